@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import subprocess
 from typing import Any
@@ -114,6 +115,28 @@ def test_the_end_is_that_of_the_pod_that_failed() -> None:
     told = json.dumps({"kind": "List", "items": pods})
     assert KUBERNETES.end(told) == Job("ended", "OOMKilled", -9)
     assert KUBERNETES.end(json.dumps({"kind": "List", "items": pods[:2]})) is None
+
+
+def test_pods_that_were_replaced_explain_nothing() -> None:
+    def of_index(name: str, index: int, minute: int, state: dict[str, Any]) -> dict[str, Any]:
+        metadata = {
+            "name": name,
+            "creationTimestamp": f"2026-01-01T00:{minute:02}:00Z",
+            "annotations": {"batch.kubernetes.io/job-completion-index": str(index)},
+        }
+        return {**pod(state), "metadata": metadata}
+
+    killed = {"terminated": {"exitCode": 137, "reason": "OOMKilled"}}
+    pods = [
+        of_index("a", 0, 0, killed),
+        of_index("b", 0, 1, {"running": {}}),
+        of_index("c", 1, 0, killed),
+        of_index("d", 1, 1, {"terminated": {"exitCode": 3, "reason": "Error"}}),
+    ]
+    for listed in itertools.permutations(pods):  # kubectl sorts them by their random names
+        told = json.dumps({"kind": "List", "items": listed})
+        assert KUBERNETES.failures(told) == {"d": Job("ended", "Error", 3)}
+        assert KUBERNETES.end(told) == Job("ended", "Error", 3)
 
 
 def test_each_reason_to_wait_is_told_once() -> None:

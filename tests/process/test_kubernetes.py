@@ -174,8 +174,23 @@ def test_what_fails_in_a_pod_is_told(tmp_path: Path) -> None:
 
 def test_a_pod_that_fails_for_good_is_told_while_others_run(tmp_path: Path) -> None:
     setup = "[ $JOB_COMPLETION_INDEX = 0 ] || { echo this node is bad; exit 3; }"
-    with pytest.raises(ClusterError, match=r"(?s)failed pods: 1.*this node is bad"):
+    why = r"(?s)failed pods: 1; a pod ended with exit code 3 \(Error\).*this node is bad"
+    with pytest.raises(ClusterError, match=why):
         kubernetes_cluster(tmp_path, 2, setup=setup).start_and_connect_sync()
+
+
+def test_a_pod_that_is_killed_whenever_it_starts_is_told(tmp_path: Path) -> None:
+    cluster = kubernetes_cluster(tmp_path, 1, setup="kill -9 $$")  # as for lack of memory
+    cluster.engine_timeout = 8.0
+    with pytest.raises(TimeoutError, match="was killed by signal 9"), cluster:
+        pass
+
+
+def test_the_end_of_a_job_is_not_that_of_a_pod_that_was_replaced(tmp_path: Path) -> None:
+    setup = f"mkdir {tmp_path}/once && kill -9 $$; exit 3"
+    with pytest.raises(ClusterError, match="exit code 3") as caught:
+        kubernetes_cluster(tmp_path, 1, setup=setup).start_and_connect_sync()
+    assert "signal 9" not in str(caught.value)
 
 
 def test_a_pod_that_is_deleted_is_replaced(kubernetes: Kubernetes, tmp_path: Path) -> None:

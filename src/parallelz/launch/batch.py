@@ -246,10 +246,8 @@ class BatchJobs:
         return f"{name} waits: {self.queue.why_waiting(job_id, job)}"
 
     def _explained(self, job_id: str) -> str:
-        job = self._jobs[job_id]
-        how = "ended" if job.exit_code is None else describe_code(job.exit_code)
-        why = f" ({job.why})" if job.why else ""
-        return f"{self.system.name} job {job_id} {how}{why}. {self._last_words(job_id)}"
+        how = describe_job_end(self._jobs[job_id])
+        return f"{self.system.name} job {job_id} {how}. {self._last_words(job_id)}"
 
     def _last_words(self, job_id: str) -> str:
         log = self._log_dir / f"job-{list(self._jobs).index(job_id) + 1}.log"
@@ -361,6 +359,12 @@ class BatchEngines(JobEngines):
             )
             for plan in spread(self.n, self._batch.nodes)
         ]
+
+
+def describe_job_end(job: Job) -> str:
+    """Describe how a job or a pod ended, to follow its name."""
+    how = "ended" if job.exit_code is None else describe_code(job.exit_code)
+    return f"{how} ({job.why})" if job.why else how
 
 
 def state_of_jobs(facts: LaunchedFacts) -> str:

@@ -100,6 +100,16 @@ class BatchQueue:
             raise QueueError(f"{command[0]} failed with exit code {done.returncode}: {said}")
         return done.stdout
 
+    def query(self, command: Sequence[str], read: Callable[[str], T]) -> T:
+        """Run a command, and return what `read` makes of its output.
+
+        Raises
+        ------
+        QueueError
+            As `run` does, or if the output has an unexpected format.
+        """
+        return _read(command, self.run(command), read)
+
     def _done(
         self,
         command: Sequence[str],
@@ -289,7 +299,7 @@ class BatchQueue:
         more = ""
         for command in self.system.why_commands(job_id):
             try:
-                more = self.system.why(self.run(command))
+                more = self.query(command, self.system.why)
             except QueueError as error:
                 more = str(error)
             if more:

@@ -16,6 +16,7 @@ import shutil
 import socket
 import sys
 import time
+from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, ClassVar
@@ -24,7 +25,7 @@ import msgspec
 
 from parallelz import settings
 from parallelz.errors import ClusterError
-from parallelz.launch.batch import BatchJobs, JobEngines
+from parallelz.launch.batch import BatchJobs, JobEngines, describe_job_end
 from parallelz.launch.batch_job import JobPlan
 from parallelz.launch.batch_queue import BatchQueue, QueueError
 from parallelz.launch.batch_system import Job
@@ -168,6 +169,25 @@ class KubernetesJob(BatchJobs):
             self._fetch_log()
         super().take(job_id, job)
 
+    def _failures(self) -> dict[str, Job]:
+        """Return how pods have failed, by name; nothing if Kubernetes does not answer."""
+        try:
+            return self.queue.query(self.system.pods_command(self._name), self.system.failures)
+        except QueueError:  # this only adds details to another error
+            return {}
+
+    def _why_with_failures(self, job: Job) -> str:
+        """Return `job.why`, and how pods have failed, which only the pods themselves know."""
+        counts = Counter(map(describe_job_end, self._failures().values()))
+        ends = [
+            f"a pod {how}" if count == 1 else f"each of {count} pods {how}"
+            for how, count in counts.items()
+        ]
+        return "; ".join(filter(None, (job.why, *ends)))
+
+    def _why_not_running(self, job_id: str, job: Job) -> str:
+        return super()._why_not_running(job_id, job._replace(why=self._why_with_failures(job)))
+
     def _fetch_log(self) -> None:
         # The pods may be gone, or the disk is full.
         with contextlib.suppress(QueueError, OSError):
@@ -224,7 +244,8 @@ class KubernetesEngines(KubernetesJob, JobEngines):
     def shortfall(self) -> str:
         """Return which pods have failed for good while others run; "": none."""
         return super().shortfall() or "\n".join(
-            f"kubernetes job {job_id} has {job.why}. {self._last_words(job_id)}"
+            f"kubernetes job {job_id} has {self._why_with_failures(job)}."
+            f" {self._last_words(job_id)}"
             for job_id, job in self._jobs.items()
             if job.state != "ended" and job.why and not self._terminated
         )

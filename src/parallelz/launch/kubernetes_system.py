@@ -9,6 +9,8 @@ import msgspec
 
 from parallelz.launch.batch_system import Job, JobSystem
 
+_INDEX = "batch.kubernetes.io/job-completion-index"
+
 
 class _Fact(msgspec.Struct, frozen=True, rename="camel"):
     """A condition of an object, or the state of a container."""
@@ -37,15 +39,17 @@ class _Status(msgspec.Struct, frozen=True, rename="camel"):
     failed_indexes: str = ""
 
 
-class _Named(msgspec.Struct, frozen=True):
+class _Metadata(msgspec.Struct, frozen=True, rename="camel"):
     name: str = ""
+    creation_timestamp: str = ""  # in UTC, so the texts sort by time
+    annotations: dict[str, str] = {}
 
 
 class _Object(msgspec.Struct, frozen=True, rename="camel"):
     """What `kubectl` tells of a Job, a pod or an event; or a list of these."""
 
     kind: str
-    metadata: _Named = _Named()
+    metadata: _Metadata = _Metadata()
     status: _Status = _Status()
     message: str = ""  # of an event
     items: list[_Object] | None = None
@@ -91,24 +95,36 @@ class Kubernetes(JobSystem):
         """Return the states of Jobs from the output of that command."""
         return {each.metadata.name: _job(each.status) for each in _listed(output)}
 
+    def pods_command(self, job_id: str) -> list[str]:
+        """Return the command that describes the pods of a Job."""
+        return self.get("pods", self.pods_of(job_id))
+
+    def failures(self, output: str) -> dict[str, Job]:
+        """Return how pods have failed, by name, from the output of that command.
+
+        Pods that were replaced are left out. Kubernetes still lists them, but they do not
+        explain why engines are missing now.
+        """
+        pods = sorted(_listed(output), key=lambda pod: pod.metadata.creation_timestamp)
+        latest = {pod.metadata.annotations.get(_INDEX, pod.metadata.name): pod for pod in pods}
+        return {
+            pod.metadata.name: failure
+            for pod in latest.values()
+            if (failure := _failure(pod.status))
+        }
+
     def end_commands(self, job_id: str) -> list[list[str]]:
         """Return the command that tells how the pods of a Job ended."""
-        return [self.get("pods", self.pods_of(job_id))]
+        return [self.pods_command(job_id)]
 
     def end(self, output: str) -> Job | None:
-        """Return the end of a Job from that of the first pod that failed."""
-        for pod in _listed(output):
-            for container in pod.status.container_statuses:
-                ended = container.state.get("terminated")
-                if ended is not None and ended.exit_code:
-                    code = ended.exit_code
-                    return Job("ended", ended.why, 128 - code if code > 128 else code)
-        return None
+        """Return the end of a Job from that of a pod that failed and was not replaced."""
+        return next(iter(self.failures(output).values()), None)
 
     def why_commands(self, job_id: str) -> list[list[str]]:
         """Return the commands that explain why pods do not run, or do not exist."""
         events = f"--field-selector=type=Warning,involvedObject.name={job_id}"
-        return [self.get("pods", self.pods_of(job_id)), self.get("events", events)]
+        return [self.pods_command(job_id), self.get("events", events)]
 
     def why(self, output: str) -> str:
         """Return what keeps pods from running, each reason once."""
@@ -137,6 +153,14 @@ def _job(status: _Status) -> Job:
         return Job("held", "it is suspended")
     why = f"failed pods: {status.failed_indexes}" if status.failed_indexes else ""
     return Job("running" if status.active and status.ready == status.active else "waiting", why)
+
+
+def _failure(status: _Status) -> Job | None:
+    for container in status.container_statuses:
+        ended = container.state.get("terminated")
+        if ended is not None and (code := ended.exit_code):
+            return Job("ended", ended.why, 128 - code if code > 128 else code)
+    return None
 
 
 def _obstacles(found: _Object) -> Iterator[str]:
