@@ -139,6 +139,12 @@ def test_pods_that_were_replaced_explain_nothing() -> None:
         assert KUBERNETES.end(told) == Job("ended", "Error", 3)
 
 
+def test_all_that_a_pod_printed_moves_to_the_end_of_the_log() -> None:
+    log = "[pod/a/c] 1 %\n2 %\n[pod/a/c] cut off[pod/ab/c] fine\n"
+    expected = "[pod/ab/c] fine\n[pod/a/c] 1 %\n2 %\n[pod/a/c] cut off\n"
+    assert KUBERNETES.with_pods_last(log, ["a"]) == expected
+
+
 def test_each_reason_to_wait_is_told_once() -> None:
     pulling = {"waiting": {"reason": "ImagePullBackOff", "message": "no such image"}}
     unplaced = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}

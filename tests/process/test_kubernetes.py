@@ -179,6 +179,18 @@ def test_a_pod_that_fails_for_good_is_told_while_others_run(tmp_path: Path) -> N
         kubernetes_cluster(tmp_path, 2, setup=setup).start_and_connect_sync()
 
 
+def test_the_last_words_are_those_of_the_pod_that_failed(tmp_path: Path) -> None:
+    setup = f"""
+if [ $JOB_COMPLETION_INDEX = 1 ]; then
+    until [ -e {tmp_path}/0 -a -e {tmp_path}/2 ]; do sleep 0.1; done
+    echo this node is bad; exit 3
+fi
+seq 100; touch {tmp_path}/$JOB_COMPLETION_INDEX
+"""
+    with pytest.raises(ClusterError, match="this node is bad"):
+        kubernetes_cluster(tmp_path, 3, setup=setup).start_and_connect_sync()
+
+
 def test_a_pod_that_is_killed_whenever_it_starts_is_told(tmp_path: Path) -> None:
     cluster = kubernetes_cluster(tmp_path, 1, setup="kill -9 $$")  # as for lack of memory
     cluster.engine_timeout = 8.0

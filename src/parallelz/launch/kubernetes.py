@@ -43,7 +43,7 @@ from parallelz.launch.kubernetes_job import (
 from parallelz.launch.kubernetes_system import Kubernetes
 from parallelz.launch.launcher import last_lines
 from parallelz.launch.launcher_options import to_options
-from parallelz.transport.security import read_connection_file
+from parallelz.transport.security import read_connection_file, write_private
 
 LOG_LINES = 1000  # of each pod
 STREAMS_MAX = 1000  # otherwise `kubectl` refuses to follow more than 5 pods
@@ -192,8 +192,12 @@ class KubernetesJob(BatchJobs):
         # The pods may be gone, or the disk is full.
         with contextlib.suppress(QueueError, OSError):
             said = self.queue.run([*self._log_command(), f"--tail={LOG_LINES}"])
-            if said:  # otherwise an earlier answer may have more
-                (self._log_dir / "job-1.log").write_text(said)
+            if not said:  # an earlier answer may have more
+                return
+            # Errors show the end of the file, so pods that have failed come last.
+            said = self.system.with_pods_last(said, self._failures())
+            # Atomically, because another thread may be reading it for an error.
+            write_private(self._log_dir / "job-1.log", said.encode())
 
     def _last_words(self, job_id: str) -> str:
         if not last_lines(self._log_dir / "job-1.log"):

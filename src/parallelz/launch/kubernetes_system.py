@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
@@ -112,6 +113,14 @@ class Kubernetes(JobSystem):
             for pod in latest.values()
             if (failure := _failure(pod.status))
         }
+
+    def with_pods_last(self, log: str, names: Iterable[str]) -> str:
+        """Move the lines of some pods to the end of the output of ``kubectl logs --prefix``."""
+        prefixes = tuple(f"[pod/{name}/" for name in names)
+        # Not by lines: progress bars add some without a prefix, and the last may have no end.
+        parts = [part.removesuffix("\n") for part in re.split(r"(?=\[pod/)", log) if part]
+        parts.sort(key=lambda part: part.startswith(prefixes))
+        return "".join(f"{part}\n" for part in parts)
 
     def end_commands(self, job_id: str) -> list[list[str]]:
         """Return the command that tells how the pods of a Job ended."""
