@@ -252,6 +252,12 @@ def test_wrong_token_is_refused_with_the_reason(secrets: ClusterSecrets) -> None
         [pack(1, 0, [AskQueues(1, [])])[:-1]],
         [b"", b"", b""],
         [pack(0, 0, []), *[b"frame"] * 100],
+        pytest.param([b"\x93\0\0" + b"\x91" * 200_000 + b"\0"], id="deep messages"),
+        pytest.param([b"\x95\0\0\x90\x90" + b"\x91" * 200_000 + b"\0"], id="deep extra field"),
+        pytest.param(
+            [pack(0, 0, [DefineFunction(F, "ä", b"")]).replace("ä".encode(), b"\xff\xff")],
+            id="no UTF-8",
+        ),
     ],
     ids=repr,
 )

@@ -22,7 +22,7 @@ from parallelz.controller.tasks import Tasks
 from parallelz.controller_limits import USUAL_LIMITS, ControllerLimits
 from parallelz.core.events import ClientForgotten, EngineArrived, EngineInTouch, EngineLost
 from parallelz.ids import NOWHERE, SessionId, TaskId
-from parallelz.protocol.envelope import Envelope, decode_raw, pack
+from parallelz.protocol.envelope import DECODE_ERRORS, Envelope, decode_raw, pack
 from parallelz.protocol.messages import (
     EngineDied,
     EngineInfo,
@@ -130,10 +130,10 @@ class Attendance:
         """Answer a message from a connection without a known peer."""
         try:
             envelope = _decode_greeting(arrival.first)
-        except msgspec.MsgspecError as error:
+        except DECODE_ERRORS as error:
             try:
                 decode_raw(arrival.first)
-            except msgspec.MsgspecError:
+            except DECODE_ERRORS:
                 self._complaints.log(now_s, "dropped a message of a stranger: %s", error)
                 return
             self._router.send(arrival.routing_id, [pack(0, 0, [SayHello()])])

@@ -32,7 +32,14 @@ from parallelz.controller_limits import USUAL_LIMITS, ControllerLimits
 from parallelz.core.events import Tick
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import SessionId
-from parallelz.protocol.envelope import Buffer, Envelope, check_counts, decode_raw, pack
+from parallelz.protocol.envelope import (
+    DECODE_ERRORS,
+    Buffer,
+    Envelope,
+    check_counts,
+    decode_raw,
+    pack,
+)
 from parallelz.protocol.messages import (
     BatchFinished,
     DebuggerSaid,
@@ -317,7 +324,7 @@ class Controller:
             envelope = _decoders[link.session.role].decode(arrival.first)
             buffers = self._shared.buffers_of(envelope, arrival.buffers, link.session.id)
             check_counts(envelope.messages, len(buffers))
-        except msgspec.MsgspecError as error:
+        except DECODE_ERRORS as error:
             text = "dropped a message of %r: %s"
             self._complaints.log(self._clock(), text, link.session, error)
             self._skip(link, arrival)
@@ -331,7 +338,7 @@ class Controller:
         """Accept an undecodable envelope, because its link would otherwise wait for it."""
         try:
             number = decode_raw(arrival.first).number
-        except msgspec.MsgspecError:
+        except DECODE_ERRORS:
             return
         link.receiver.accept(number)
 

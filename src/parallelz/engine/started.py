@@ -22,7 +22,7 @@ import msgspec
 from parallelz.engine.plain_result import PlainResult
 from parallelz.engine.result_room import CHUNK_BYTES, CHUNKS_COUNT, ResultRoom
 from parallelz.ids import SessionId, TaskId, task_id_of
-from parallelz.protocol.envelope import Buffer, encode, with_shared
+from parallelz.protocol.envelope import DECODE_ERRORS, Buffer, encode, with_shared
 from parallelz.protocol.messages import TaskFinished
 from parallelz.protocol.shared import SharedBuffer, SharedRef, view_of
 from parallelz.system_calls import new_memory_file
@@ -234,7 +234,7 @@ class StartedTasks:
         results: list[Finished] = []
         for number, task_id, place in self._open_slots():
             # A crashing engine may have written anything anywhere.
-            with contextlib.suppress(msgspec.MsgspecError, struct.error, OverflowError):
+            with contextlib.suppress(*DECODE_ERRORS, struct.error, OverflowError):
                 result = self._read(number, task_id, place, take_shared) if place else None
                 if result is not None and result[0].frame_count == len(result[1]):
                     results.append(result)

@@ -13,7 +13,7 @@ import time
 import msgspec
 
 from parallelz.errors import ClusterError
-from parallelz.protocol.envelope import Envelope, pack
+from parallelz.protocol.envelope import DECODE_ERRORS, Envelope, pack
 from parallelz.protocol.messages import Goodbye, Hello, Message, Refused, StopEngine
 from parallelz.transport.host_router import open_router
 from parallelz.transport.router import Arrival, MessageRouter
@@ -78,7 +78,7 @@ class LastWord:
     def _answer(self, router: MessageRouter, arrival: Arrival) -> None:
         try:
             greetings = _decode_greeting(arrival.first).messages
-        except msgspec.MsgspecError:
+        except DECODE_ERRORS:
             return  # a message for the controller; the peer will also send a greeting
         for hello in greetings[:1]:
             router.send(arrival.routing_id, [pack(0, 0, [self._answer_to(hello)])])

@@ -37,6 +37,7 @@ from parallelz.protocol.shared import (
 from parallelz.protocol.texts import plain, sendable_text
 
 __all__ = [
+    "DECODE_ERRORS",
     "Buffer",
     "Envelope",
     "Frame",
@@ -54,6 +55,9 @@ __all__ = [
 
 Item = tuple[Message, Sequence[Buffer]]
 M = TypeVar("M", bound=Message)
+
+DECODE_ERRORS = (msgspec.MsgspecError, RecursionError, UnicodeDecodeError)
+"""What msgspec raises for malformed data, deep nesting and (older versions) invalid texts."""
 
 
 class Envelope(msgspec.Struct, Generic[M], frozen=True, array_like=True):

@@ -53,6 +53,7 @@ from typing import Any, cast
 import msgspec
 
 from parallelz.ids import Digest, SessionId, TaskId
+from parallelz.protocol.envelope import DECODE_ERRORS
 from parallelz.protocol.messages import (
     AskHistory,
     ErrorInfo,
@@ -374,7 +375,7 @@ class Recorder:
         try:
             with limit:
                 answer = msgspec.msgpack.encode(self._look_up(self._store, message))
-        except (QueryError, msgspec.MsgspecError) as error:
+        except (QueryError, *DECODE_ERRORS) as error:
             return Reply(number, error=ErrorInfo("QueryError", str(error))), ()
         except (StoreError, TimeoutError) as error:
             if isinstance(error, DamageError):
@@ -485,7 +486,7 @@ def _decoded(raws: Iterable[msgspec.Raw], bad: list[Exception]) -> list[Record]:
     for raw in raws:
         try:
             records.append(record.decode(raw))
-        except msgspec.MsgspecError as error:
+        except DECODE_ERRORS as error:
             bad.append(error)
     return records
 

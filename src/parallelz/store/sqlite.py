@@ -25,6 +25,7 @@ from pathlib import Path
 import msgspec
 
 from parallelz.ids import Digest
+from parallelz.protocol.envelope import DECODE_ERRORS
 from parallelz.protocol.messages import EngineInfo
 from parallelz.store import sqlite_schema, sqlite_select
 from parallelz.store.choice import HistoryOptions
@@ -469,7 +470,7 @@ def _register(db: sqlite3.Connection, run: Run, now_s: float) -> int:
 def _records_of(data: bytes) -> list[msgspec.Raw]:
     try:
         return _decode_entry(data)
-    except msgspec.MsgspecError:
+    except DECODE_ERRORS:
         return [msgspec.Raw(data)]  # will be reported and dropped as an invalid record
 
 

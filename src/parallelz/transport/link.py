@@ -18,6 +18,7 @@ import msgspec
 
 from parallelz.ids import EngineId
 from parallelz.protocol.envelope import (
+    DECODE_ERRORS,
     Buffer,
     Envelope,
     Frame,
@@ -172,7 +173,7 @@ class LinkEnd(ABC, Generic[M]):
             envelope = self._decode(first)
             shared = envelope.shared
             buffers = with_shared(frames, shared, self.take_shared) if shared else frames
-        except msgspec.MsgspecError as error:
+        except DECODE_ERRORS as error:
             logger.warning("dropped a message from the controller: %s", error)
             return
         number = envelope.number

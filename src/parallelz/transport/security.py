@@ -24,6 +24,7 @@ import zmq
 from parallelz import settings
 from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.protocol.connection import ConnectionInfo, Heartbeat
+from parallelz.protocol.envelope import DECODE_ERRORS
 from parallelz.transport.addresses import LOOPBACK, Listening, listening
 from parallelz.transport.network import THIS_HOST, NetworkOptions
 from parallelz.transport.plain import is_supported
@@ -236,7 +237,7 @@ def read_secrets_file(path: Path) -> ClusterSecrets:
     """The same as `read_secrets`, with the path of the controller's file."""
     try:
         return msgspec.json.decode(read_private(path), type=ClusterSecrets)
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise ConnectionFileError(
             f"{path} was changed: {error}; start without --reuse"
         ) from error
