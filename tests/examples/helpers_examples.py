@@ -12,7 +12,7 @@ import numpy as np
 from matplotlib.image import imread
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
-TIMEOUT_S = 120.0
+TIMEOUT_S = 120
 COLORS_MIN = 20  # even anti-aliased lines on white have more
 
 

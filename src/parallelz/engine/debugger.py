@@ -80,7 +80,10 @@ class TaskDebugger(Pdb):
                 if hasattr(self, "set_theme_name"):
                     self.set_theme_name(name.lower())  # type: ignore[no-untyped-call]
                 else:
-                    self.set_colors(name)  # type: ignore[no-untyped-call]
+                    # IPython 8 accepts "nocolor" here, but later only finds "NoColor".
+                    schemes = self.color_scheme_table  # type: ignore[attr-defined]
+                    names = {each.lower(): each for each in schemes}
+                    self.set_colors(names[name.lower()])  # type: ignore[no-untyped-call]
 
     def set_continue(self) -> None:
         """Let the task go on without its debugger."""

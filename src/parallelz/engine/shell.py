@@ -163,7 +163,7 @@ class EngineShell(InteractiveShell):
 
     def enable_gui(self, gui: str | None = None) -> None:
         """Refuse to open windows, because engines have no screen."""
-        if gui is not None:
+        if gui not in (None, "inline"):  # older versions of IPython pass the latter
             raise UsageError(f"engines have no screen for {gui}: use %matplotlib inline")
 
     def ask_exit(self) -> NoReturn:
