@@ -117,7 +117,7 @@ def test_the_end_is_that_of_the_pod_that_failed() -> None:
     assert KUBERNETES.end(json.dumps({"kind": "List", "items": pods[:2]})) is None
 
 
-def test_pods_that_were_replaced_explain_nothing() -> None:
+def test_pods_that_were_replaced_explain_a_wait_but_no_end() -> None:
     def of_index(name: str, index: int, minute: int, state: dict[str, Any]) -> dict[str, Any]:
         metadata = {
             "name": name,
@@ -137,6 +137,7 @@ def test_pods_that_were_replaced_explain_nothing() -> None:
         told = json.dumps({"kind": "List", "items": listed})
         assert KUBERNETES.failures(told) == {"d": Job("ended", "Error", 3)}
         assert KUBERNETES.end(told) == Job("ended", "Error", 3)
+        assert KUBERNETES.failures(told, with_replaced=True).keys() == {"a", "d"}
 
 
 def test_all_that_a_pod_printed_moves_to_the_end_of_the_log() -> None:

@@ -198,6 +198,17 @@ def test_a_pod_that_is_killed_whenever_it_starts_is_told(tmp_path: Path) -> None
         pass
 
 
+def test_a_pod_that_was_killed_is_told_while_the_next_one_runs(tmp_path: Path) -> None:
+    setup = f"mkdir {tmp_path}/first && kill -9 $$; touch {tmp_path}/second; sleep 600"
+    cluster = kubernetes_cluster(tmp_path, 1, setup=setup)
+    try:
+        cluster.start_cluster_sync()
+        wait_for((tmp_path / "second").exists)
+        assert "was killed by signal 9" in cluster.engine_set.why_silent()
+    finally:
+        cluster.stop_cluster_sync()
+
+
 def test_the_end_of_a_job_is_not_that_of_a_pod_that_was_replaced(tmp_path: Path) -> None:
     setup = f"mkdir {tmp_path}/once && kill -9 $$; exit 3"
     with pytest.raises(ClusterError, match="exit code 3") as caught:

@@ -169,24 +169,17 @@ class KubernetesJob(BatchJobs):
             self._fetch_log()
         super().take(job_id, job)
 
-    def _failures(self) -> dict[str, Job]:
+    def _failures(self, *, with_replaced: bool = False) -> dict[str, Job]:
         """Return how pods have failed, by name; nothing if Kubernetes does not answer."""
+        read = functools.partial(self.system.failures, with_replaced=with_replaced)
         try:
-            return self.queue.query(self.system.pods_command(self._name), self.system.failures)
+            return self.queue.query(self.system.pods_command(self._name), read)
         except QueueError:  # this only adds details to another error
             return {}
 
-    def _why_with_failures(self, job: Job) -> str:
-        """Return `job.why`, and how pods have failed, which only the pods themselves know."""
-        counts = Counter(map(describe_job_end, self._failures().values()))
-        ends = [
-            f"a pod {how}" if count == 1 else f"each of {count} pods {how}"
-            for how, count in counts.items()
-        ]
-        return "; ".join(filter(None, (job.why, *ends)))
-
     def _why_not_running(self, job_id: str, job: Job) -> str:
-        return super()._why_not_running(job_id, job._replace(why=self._why_with_failures(job)))
+        why = _with_failures(job.why, self._failures(with_replaced=True))
+        return super()._why_not_running(job_id, job._replace(why=why))
 
     def _fetch_log(self) -> None:
         # The pods may be gone, or the disk is full.
@@ -239,6 +232,9 @@ class KubernetesEngines(KubernetesJob, JobEngines):
         if not self.open_jobs:
             return ""
         self._fetch_log()
+        if failures := self._failures(with_replaced=True):
+            why = _with_failures(f"kubernetes job {self._name} has lost pods", failures)
+            return f"{why}. {self._last_words(self._name)}"
         return (
             f"the pods of kubernetes job {self._name} run, but perhaps they cannot reach the"
             " controller. If it is not in Kubernetes, start it there, too:"
@@ -248,8 +244,17 @@ class KubernetesEngines(KubernetesJob, JobEngines):
     def shortfall(self) -> str:
         """Return which pods have failed for good while others run; "": none."""
         return super().shortfall() or "\n".join(
-            f"kubernetes job {job_id} has {self._why_with_failures(job)}."
+            f"kubernetes job {job_id} has {_with_failures(job.why, self._failures())}."
             f" {self._last_words(job_id)}"
             for job_id, job in self._jobs.items()
             if job.state != "ended" and job.why and not self._terminated
         )
+
+
+def _with_failures(text: str, failures: Mapping[str, Job]) -> str:
+    """Append how pods have failed, each way once, because their Job does not know that."""
+    ends = [
+        f"a pod {how}" if count == 1 else f"each of {count} pods {how}"
+        for how, count in Counter(map(describe_job_end, failures.values())).items()
+    ]
+    return "; ".join(filter(None, (text, *ends)))

@@ -100,13 +100,14 @@ class Kubernetes(JobSystem):
         """Return the command that describes the pods of a Job."""
         return self.get("pods", self.pods_of(job_id))
 
-    def failures(self, output: str) -> dict[str, Job]:
+    def failures(self, output: str, *, with_replaced: bool = False) -> dict[str, Job]:
         """Return how pods have failed, by name, from the output of that command.
 
-        Pods that were replaced are left out. Kubernetes still lists them, but they do not
-        explain why engines are missing now.
+        Only the latest pod of each index counts. With `with_replaced`, the latest one that has
+        failed does: it explains a long wait, because its successor may be about to fail, too.
         """
-        pods = sorted(_listed(output), key=lambda pod: pod.metadata.creation_timestamp)
+        pods = [pod for pod in _listed(output) if not with_replaced or _failure(pod.status)]
+        pods.sort(key=lambda pod: pod.metadata.creation_timestamp)
         latest = {pod.metadata.annotations.get(_INDEX, pod.metadata.name): pod for pod in pods}
         return {
             pod.metadata.name: failure
