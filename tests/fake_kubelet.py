@@ -166,6 +166,7 @@ class Pod:
             self._wait("ContainerCreating", "")
             return
         words = [*self._container.get("command", ()), *self._container.get("args", ())]
+        words = [word.replace("$$", "$") for word in words]  # see `Container` in the API
         for mount in self._container.get("volumeMounts", ()):
             if mount["name"] in mounted:
                 there, here = mount["mountPath"], str(mounted[mount["name"]])

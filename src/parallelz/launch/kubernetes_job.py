@@ -251,6 +251,7 @@ def _filled(
     if options.directory:
         lines.append(shlex.join(["cd", options.directory]))
     script = "\n".join([*lines, f"exec {command}"])
+    script = script.replace("$$", "$$$$")  # Kubernetes turns each $$ of a command into $
     all_fields: dict[str, str | int] = {
         **fields,
         "name": name,
