@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
+import psutil
 import pytest
 
 from parallelz.controller.guard import secrets_for, take_place
@@ -186,6 +189,20 @@ def test_who_withdraws_an_order_wants_no_controller_at_all(
     assert second.end() == 0
     assert first.end() == 0
     assert not (tmp_path / "parallelz-run").exists()
+
+
+@pytest.mark.process
+def test_further_signals_do_not_make_a_stop_look_like_a_crash(
+    tmp_path: Path, guards: list[Running]
+) -> None:
+    guards.append(guard := Running())
+    guard.begin(order_for(tmp_path))
+    (controller,) = psutil.Process(guard.process.pid).children()
+    with contextlib.suppress(psutil.NoSuchProcess):
+        while True:
+            controller.terminate()
+            time.sleep(0.001)  # often enough to hit each stage of its end
+    assert guard.end() == 0
 
 
 @pytest.mark.process

@@ -107,7 +107,8 @@ def _serve(
         shared_memory=Path(shared_memory) if shared_memory else None,
         limits=options.limits,
     )
-    for signum in (signal.SIGTERM, signal.SIGINT):
+    stop_signals = (signal.SIGTERM, signal.SIGINT)
+    for signum in stop_signals:
         signal.signal(signum, lambda number, _frame: controller.stop(_reason_for(number)))
     logger.info("= listens on %s", ", ".join(secrets.bind_urls))
     if args.ready_fd is not None:
@@ -123,6 +124,9 @@ def _serve(
     finally:
         controller.close()
         term_context()
+        # Python removes handlers as it exits, so a second signal would change the exit status.
+        for signum in stop_signals:
+            signal.signal(signum, signal.SIG_IGN)
     return 0
 
 
