@@ -27,7 +27,7 @@ COUNTING = (
 )
 
 
-@pytest.fixture(autouse=True)
+@pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(patience, "CHECK_PERIOD_S", 0.01)
 
@@ -38,6 +38,7 @@ def count_for_ever() -> None:
         db.execute(COUNTING)
 
 
+@pytest.mark.usefixtures("impatient")
 @pytest.mark.parametrize(
     "go_on", [count_for_ever, lambda: re.search("(a+)+$", "a" * 60 + "!")], ids=["sql", "regex"]
 )
@@ -52,22 +53,26 @@ def test_what_takes_too_long_or_is_not_wanted_is_interrupted(
     assert signal.getitimer(signal.ITIMER_REAL) == (0.0, 0.0)
 
 
+@pytest.mark.slow
 def test_a_question_without_end_gets_an_error_and_the_next_one_its_answer(
     open_store: Callable[[], Store], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(recorder, "ANSWER_S", 0.05)
-    made = Recorder(open_store, RUN)
     ended = end(0, outputs=Outputs(stdout="a" * 60 + "!"))
     told = StoreRecords([encode(submission(0)), encode(ended)])
     ask = AskHistory(
         1, "query", msgspec.msgpack.encode({"query": FOR_EVER, "keys": ["msg_id"]})
     )
     ask_more = AskHistory(2, "history", msgspec.msgpack.encode({}))
-    (first, _), (second, _) = made.handle([told, ask, ask_more], time.monotonic())
+    with closing(Recorder(open_store, RUN)) as made:
+        # The next question has the usual limit, because it may have to connect again.
+        with monkeypatch.context() as patched:
+            patched.setattr(recorder, "ANSWER_S", 0.05)
+            ((first, _),) = made.handle([told, ask], time.monotonic())
+        ((second, _),) = made.handle([ask_more], time.monotonic())
     assert isinstance(first, Reply)
     assert first.error is not None
     assert first.error.ename == "StoreError"
     assert "simpler $regex" in first.error.evalue
     assert isinstance(second, Reply)
+    assert second.error is None
     assert msgspec.msgpack.decode(second.data) == [tid(0)]
-    made.close()

@@ -362,7 +362,6 @@ def test_tables_that_are_locked_are_not_waited_for(
 def test_a_question_that_the_server_does_not_answer_ends_in_time(
     url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(recorder, "ANSWER_S", 0.1)
     ask = AskHistory(1, "history", msgspec.msgpack.encode({}))
     made = Recorder(lambda: PostgresStore(url, SIGNER), RUN)
 
@@ -374,7 +373,9 @@ def test_a_question_that_the_server_does_not_answer_ends_in_time(
     with closing(made), psycopg.connect(url) as other:
         assert error(0.0) is None
         other.execute("LOCK TABLE parallelz.tasks")
+        monkeypatch.setattr(recorder, "ANSWER_S", 0.1)
         late = error(1.0)
+        monkeypatch.undo()
         assert late is not None
         assert "stopped after 0.1 s" in late.evalue
         other.rollback()
