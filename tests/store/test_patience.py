@@ -7,7 +7,8 @@ import signal
 import sqlite3
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
+from itertools import repeat
 
 import msgspec
 import pytest
@@ -51,6 +52,14 @@ def test_what_takes_too_long_or_is_not_wanted_is_interrupted(
         go_on()
     assert limit.is_over
     assert signal.getitimer(signal.ITIMER_REAL) == (0.0, 0.0)
+
+
+@pytest.mark.usefixtures("impatient")
+def test_the_timer_stops_even_if_it_is_due_when_the_block_ends() -> None:
+    with suppress(TimeoutError), Patience(0.0, lambda: True):
+        # Python handles no signals meanwhile, as when it frees the rows of a large answer.
+        _ = 1 in repeat(0, 5_000_000)
+    assert signal.setitimer(signal.ITIMER_REAL, 0.0) == (0.0, 0.0)
 
 
 @pytest.mark.slow

@@ -52,6 +52,9 @@ class Patience:
             signal.signal(signal.SIGALRM, self._before)
 
     def _check(self, number: int, frame: FrameType | None) -> None:
+        # An error in `__enter__` or `__exit__` would leave the timer running.
+        if frame is not None and frame.f_globals is globals():
+            return
         if time.monotonic() > self._until_s or not self._is_wanted():
             self.is_over = True
             raise TimeoutError("it takes too long")
