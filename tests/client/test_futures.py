@@ -10,6 +10,7 @@ import time
 import weakref
 from collections.abc import Callable
 from concurrent.futures import BrokenExecutor, wait
+from contextlib import suppress
 
 import pytest
 from helpers_client import TIMEOUT_S, ThreadCluster
@@ -45,6 +46,28 @@ class Large:
 
 def make(_: int) -> Large:
     return Large()
+
+
+unpickled: list[weakref.ref[Large]] = []
+
+
+def _unpickle() -> Large:
+    made = Large()
+    unpickled.append(weakref.ref(made))
+    return made
+
+
+class Tracked:
+    """Arrives as a `Large` that is noted in `unpickled`."""
+
+    def __reduce__(self) -> tuple[Callable[[], Large], tuple[()]]:
+        return _unpickle, ()
+
+
+def make_or_fail(fails: bool) -> Tracked:
+    if fails:
+        raise ValueError("diverged")
+    return Tracked()
 
 
 def fit() -> None:
@@ -145,6 +168,20 @@ def test_who_reads_results_one_by_one_has_one_at_a_time(
             del result
             gc.collect()
             assert reference() is None
+
+
+@pytest.mark.parametrize("fails", [[False, False, True], [False, True, True]])
+def test_a_blocking_map_that_fails_frees_its_results_without_the_garbage_collector(
+    lv: LoadBalancedView, fails: list[bool]
+) -> None:
+    unpickled.clear()
+    gc.disable()
+    try:
+        with suppress(ValueError):
+            lv.map_sync(make_or_fail, fails, chunksize=1)
+        assert [reference() for reference in unpickled] == [None] * fails.count(False)
+    finally:
+        gc.enable()
 
 
 def test_an_error_names_the_function(lv: LoadBalancedView) -> None:

@@ -65,6 +65,7 @@ from parallelz.errors import (
     ClientClosed,
     ClusterError,
     CompositeError,
+    ParallelzError,
     SerializationError,
     failure_count,
 )
@@ -418,6 +419,11 @@ class AsyncResult(Future[Any]):
             with self._bars_of_tasks():
                 return self.get(return_exceptions=return_exceptions)
         except BaseException as error:
+            # An error that is kept here and has the frames of `get` in its traceback would keep
+            # all values alive until the garbage collector runs.
+            self._values = None
+            if self.done() and isinstance(error, ParallelzError):
+                raise error.with_traceback(None)  # noqa: B904 - it is the same
             # The handler of a signal may raise anything.
             if self.done() or isinstance(error, ClusterError):
                 raise
