@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import queue
 import signal
 import sys
 import threading
@@ -143,14 +144,21 @@ class Remote:
 
 
 def test_a_destructor_in_the_thread_that_receives_results_does_not_wait_for_one(
-    lv: LoadBalancedView,
+    cluster: ThreadCluster, lv: LoadBalancedView
 ) -> None:
     errors: list[Exception] = []
-    result = lv.apply_async(pause, 0.1)
+    for engine in cluster.engines:
+        engine.hold()
+    result = lv.apply_async(pause, 0.0)
     assert result._submission is not None
-    result._submission.watch(lambda _: gc.collect())
+    collected: queue.SimpleQueue[int] = queue.SimpleQueue()
+    result._submission.watch(lambda _: collected.put(gc.collect()))
+    gc.collect()  # so that no automatic collection finds it first, in this thread
     Remote(lv, errors)
+    for engine in cluster.engines:
+        engine.go_on()
     assert result.get(TIMEOUT_S) == "done"
+    collected.get(timeout=TIMEOUT_S)  # the result is there before its watchers have run
     assert "use apply_async there" in str(*errors)
 
 

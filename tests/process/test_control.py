@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import io
 import signal
 import time
+from contextlib import redirect_stderr
+from pathlib import Path
 
 import pytest
+from helpers_gate import wait_at
 
 from parallelz import Client, DirectView
 
@@ -51,14 +55,18 @@ def test_the_client_waits_for_futures_and_for_engines_without_blocking(rc: Clien
         rc.wait_for_engines(3, 0.1, block=False).result(TIMEOUT_S)
 
 
-def test_progress_bars_of_the_client_go_on(
-    rc: Client, capsys: pytest.CaptureFixture[str]
-) -> None:
-    ar = rc.load_balanced_view().map_async(time.sleep, [0.05] * 4)
-    rc.wait_interactive(timeout=TIMEOUT_S)
-    assert ar.ready()
-    with pytest.raises(TimeoutError, match="3 engines not ready"):
-        rc.wait_for_engines(3, 0.2, interactive=True)
-    shown = capsys.readouterr().err
+def test_progress_bars_of_the_client_go_on(rc: Client, tmp_path: Path) -> None:
+    class Screen(io.StringIO):
+        def write(self, text: str) -> int:
+            (tmp_path / "gate").touch()  # the tasks end only after their bar has appeared
+            return super().write(text)
+
+    ar = rc.load_balanced_view().map_async(wait_at, [tmp_path / "gate"] * 4)
+    with redirect_stderr(Screen()) as screen:
+        rc.wait_interactive(timeout=TIMEOUT_S)
+        assert ar.ready()
+        with pytest.raises(TimeoutError, match="3 engines not ready"):
+            rc.wait_for_engines(3, 0.2, interactive=True)
+    shown = screen.getvalue()
     assert "4/4" in shown
     assert "2/3" in shown

@@ -16,6 +16,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 import numpy as np
 import pytest
+from helpers_gate import wait_at
 from helpers_warnings import wait_until_warned
 
 import parallelz
@@ -284,15 +285,16 @@ def test_metadata_tells_when_where_and_how_long(lv: LoadBalancedView) -> None:
     assert metadata["started"].tzinfo is not None
 
 
-def test_abort_ends_what_has_not_started(rc: Client, lv: LoadBalancedView) -> None:
-    import time
-
-    running = [lv.apply_async(time.sleep, 0.3) for _ in range(2)]
+def test_abort_ends_what_has_not_started(
+    rc: Client, lv: LoadBalancedView, tmp_path: Path
+) -> None:
+    running = [lv.apply_async(wait_at, tmp_path / "gate") for _ in range(2)]
     waiting = [lv.apply_async(abs, n) for n in range(5)]
     rc.abort(waiting, block=True)
     for ar in waiting:
         with pytest.raises(parallelz.TaskAborted):
             ar.get(TIMEOUT_S)
+    (tmp_path / "gate").touch()
     assert [ar.get(TIMEOUT_S) for ar in running] == [None, None]
 
 

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from helpers_gate import wait_at
 from helpers_guests import check_all_have_ended, guests
 
 from parallelz import Client, Cluster
@@ -116,11 +117,13 @@ def test_engines_with_guests_stay_although_they_are_idle(
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parent))
     with Cluster(n=1, n_max=2, idle_timeout=0.5, profile_dir=tmp_path) as rc:
-        blocking = rc.load_balanced_view().map_async(time.sleep, [3.0] * 2)
+        blocking = rc.load_balanced_view().map_async(wait_at, [tmp_path / "gate"] * 2)
         rc.wait_for_engines(2, timeout=60)
-        blocking.get(60)
         idle = Guests(rc.connection, "idle", [])
-        idle.lead(GUEST, "", chosen_engines(rc.connection, [1]))
+        chosen = chosen_engines(rc.connection, [1])
+        (tmp_path / "gate").touch()
+        blocking.get(60)
+        idle.lead(GUEST, "", chosen)
         time.sleep(3.0)  # several times as long as others may be idle
         assert idle.are_alive
         idle.close()

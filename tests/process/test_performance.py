@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 
 import pytest
+from helpers_gate import wait_at
 
 from parallelz import Client, LoadBalancedView
 from parallelz.client.performance import looking
@@ -84,12 +85,13 @@ def test_profile_of_idle_engines_says_so(rc: Client) -> None:
 def test_timeline_and_report_have_the_chosen_tasks(
     rc: Client, lv: LoadBalancedView, tmp_path: Path
 ) -> None:
-    first = lv.apply_async(abs, -1)
+    first = lv.apply_async(wait_at, tmp_path / "gate")
     second = lv.apply_async(str, first)
-    assert second.get(TIMEOUT_S) == "1"
+    (tmp_path / "gate").touch()
+    assert second.get(TIMEOUT_S) == "None"
     rc.timeline(tmp_path / "run.json", [first, second])
     events = json.loads((tmp_path / "run.json").read_text())["traceEvents"]
-    assert [event["name"] for event in events if event["ph"] == "X"] == ["abs", "str"]
+    assert [event["name"] for event in events if event["ph"] == "X"] == ["wait_at", "str"]
     assert [event["ph"] for event in events if event["name"] == "dependency"] == ["s", "f"]
     rc.report(tmp_path / "run.html", {"msg_id": second.msg_ids[0]})
     page = (tmp_path / "run.html").read_text()

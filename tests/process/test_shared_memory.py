@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import gc
 import os
 import signal
 import subprocess
@@ -234,6 +235,7 @@ def test_a_killed_engine_leaves_nothing_but_what_is_read(tmp_path: Path) -> None
                     assert each.get(TIMEOUT_S).sum() == MIB
         assert kept.sum() == MIB
         del kept, results, each
+        gc.collect()  # a result and the traceback of its error refer to each other
         rc.wait_for_engines(2, TIMEOUT_S)
         dead -= {engine.session_id for engine in engines_of(rc)}
         wait_until(
