@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import threading
 from functools import partial
 
 import pytest
@@ -93,6 +94,23 @@ def test_a_map_can_end_at_its_first_failure(cluster: ThreadCluster, rc: Client) 
             get()
     with pytest.raises(ValueError, match="choose one"):
         rc[:].map_async(whole, ["x"], fail_fast=True, return_exceptions=True)
+
+
+def test_a_blocking_map_that_ends_at_its_first_failure_says_where_that_was(
+    cluster: ThreadCluster, rc: Client
+) -> None:
+    cluster.engines[1].hold()
+    is_raised = threading.Event()
+    rc.connection.callbacks.call(is_raised.wait)  # so the other task is not cancelled before
+    try:
+        with pytest.raises(ValueError, match="'x'") as caught:
+            rc[:].map(whole, ["x", "0"], block=True, fail_fast=True)
+    finally:
+        is_raised.set()
+    traceback, item, cancelled = caught.value.__notes__
+    assert traceback.startswith("Traceback on the engine")
+    assert "item 0 of the map" in item
+    assert cancelled == "The tasks of this call were cancelled."
 
 
 def test_errors_of_several_results_name_the_function_of_each(

@@ -36,6 +36,7 @@ from parallelz.client.results.progress import progress_bar
 from parallelz.client.results.streaming import OutputStream
 from parallelz.client.results.task_group import (
     CANCEL_GRACE_S,
+    CONTINUING_NOTE,
     Arrival,
     CallWhenDone,
     Place,
@@ -47,6 +48,7 @@ from parallelz.client.results.task_group import (
     have_arrived,
     limit_of,
     not_ready,
+    note_cancellation,
     noted_ends,
     pending_ids,
     pending_of,
@@ -275,10 +277,7 @@ class AsyncResult(Future[Any]):
                 return wait_or_debug(self._connection, is_done)
             return self._connection.wait(is_done, timeout_s)
         except KeyboardInterrupt as interrupt:
-            interrupt.add_note(
-                "The tasks continue as long as their cluster does; cancel() of their result"
-                " ends them."
-            )
+            interrupt.add_note(CONTINUING_NOTE)
             raise interrupt.with_traceback(None)  # noqa: B904 - it is the same
 
     def wait_interactive(self, interval: float = 0.1, timeout: float | None = None) -> None:
@@ -422,13 +421,12 @@ class AsyncResult(Future[Any]):
             # An error that is kept here and has the frames of `get` in its traceback would keep
             # all values alive until the garbage collector runs.
             self._values = None
-            if self.done() and isinstance(error, ParallelzError):
-                raise error.with_traceback(None)  # noqa: B904 - it is the same
             # The handler of a signal may raise anything.
-            if self.done() or isinstance(error, ClusterError):
+            if not self.done() and not isinstance(error, ClusterError):
+                self.cancel_soon()
+                note_cancellation(error)
+            elif not isinstance(error, ParallelzError):
                 raise
-            self.cancel_soon()
-            error.__notes__ = ["The tasks of this call were cancelled."]
             raise error.with_traceback(None)  # noqa: B904 - it is the same
         finally:
             if shows_output:

@@ -27,6 +27,10 @@ CANCEL_GRACE_S = 2.0
 ERROR_LENGTH_MAX = 300
 """Characters of an error in a table."""
 
+CONTINUING_NOTE = (
+    "The tasks continue as long as their cluster does; cancel() of their result ends them."
+)
+
 Place = tuple[Submission, int]
 
 Arrival = tuple[Callable[[], bool], Callable[[], Iterable[Any]]]
@@ -215,3 +219,9 @@ def cancel_soon(connection: Connection, places: Iterable[Place]) -> None:
     ids = pending_ids(places)
     if ids and not connection.is_closed:
         connection.ask(lambda number: CancelTasks(number, ids, math.inf), is_read=False)
+
+
+def note_cancellation(error: BaseException) -> None:
+    """Note on an error that its tasks were cancelled, in place of `CONTINUING_NOTE`."""
+    notes = [note for note in getattr(error, "__notes__", ()) if note != CONTINUING_NOTE]
+    error.__notes__ = [*notes, "The tasks of this call were cancelled."]
