@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import psutil
@@ -18,7 +18,7 @@ import pytest
 from helpers_gate import wait_at
 from helpers_guests import check_all_have_ended, guests
 
-from parallelz import Client, Cluster
+from parallelz import AsyncResult, Client, Cluster
 from parallelz.client.guests import Guests, chosen_engines
 from parallelz.errors import ClusterError
 from parallelz.guests.keeper import FOLLOWER, greet
@@ -112,6 +112,7 @@ def test_guests_end_with_the_supervisor_of_their_engines(own_rc: Client, idle: G
     assert left.wait(5)
 
 
+@pytest.mark.filterwarnings("ignore:idle starts when an engine has ended")
 def test_engines_with_guests_stay_although_they_are_idle(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -120,10 +121,15 @@ def test_engines_with_guests_stay_although_they_are_idle(
         blocking = rc.load_balanced_view().map_async(wait_at, [tmp_path / "gate"] * 2)
         rc.wait_for_engines(2, timeout=60)
         idle = Guests(rc.connection, "idle", [])
-        chosen = chosen_engines(rc.connection, [1])
-        (tmp_path / "gate").touch()
+        wait_for_guests = idle._answers
+
+        def free_engines_and_wait(results: Sequence[AsyncResult]) -> object:
+            (tmp_path / "gate").touch()  # not earlier: the engine must not be idle before
+            return wait_for_guests(results)
+
+        monkeypatch.setattr(idle, "_answers", free_engines_and_wait)
+        idle.lead(GUEST, "", chosen_engines(rc.connection, [1]))
         blocking.get(60)
-        idle.lead(GUEST, "", chosen)
         time.sleep(3.0)  # several times as long as others may be idle
         assert idle.are_alive
         idle.close()
