@@ -418,8 +418,8 @@ class AsyncResult(Future[Any]):
             with self._bars_of_tasks():
                 return self.get(return_exceptions=return_exceptions)
         except BaseException as error:
-            # An error that is kept here and has the frames of `get` in its traceback would keep
-            # all values alive until the garbage collector runs.
+            # This result keeps the error, and the traceback of the error keeps this result.
+            # Break that cycle, so that the values are freed without the garbage collector.
             self._values = None
             # The handler of a signal may raise anything.
             if not self.done() and not isinstance(error, ClusterError):

@@ -16,6 +16,7 @@ from typing import Any
 
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pump import Pump
+from parallelz.client.wire.registration import CANCELLED_NOTE
 from parallelz.client.wire.submission import Submission
 from parallelz.ids import TaskId
 from parallelz.protocol.messages import CancelTasks
@@ -224,4 +225,4 @@ def cancel_soon(connection: Connection, places: Iterable[Place]) -> None:
 def note_cancellation(error: BaseException) -> None:
     """Note on an error that its tasks were cancelled, in place of `CONTINUING_NOTE`."""
     notes = [note for note in getattr(error, "__notes__", ()) if note != CONTINUING_NOTE]
-    error.__notes__ = [*notes, "The tasks of this call were cancelled."]
+    error.__notes__ = [*notes, CANCELLED_NOTE]

@@ -18,6 +18,8 @@ from parallelz.client.wire.signal_delay import signal_delay
 from parallelz.client.wire.submission import Submission
 from parallelz.ids import Digest
 
+CANCELLED_NOTE = "The tasks of this call were cancelled."
+
 _HAS_GIL = bool(getattr(sys, "_is_gil_enabled", lambda: True)())
 # Returns what a tool watches: 0 is the debugger, 1 measures coverage.
 _events_of: Callable[[int], object]
@@ -147,4 +149,4 @@ class Registration:
     def _give_up(self, first: int, end: int, interrupt: BaseException) -> None:
         if end > first and (cancel := self._cancel()) is not None:
             cancel(first, end)
-            interrupt.add_note("The tasks of this call were cancelled.")
+            interrupt.add_note(CANCELLED_NOTE)
