@@ -1,0 +1,91 @@
+"""The states of tasks as users see them, in the dashboard, `top`, reports and notebooks.
+
+    waiting ─► queued ─► running ─► done, failed or aborted
+
+A *waiting* task needs other tasks to finish, or its next retry. A *queued* task only needs an
+engine; whether it is queued at the controller or already at an engine makes no difference to
+users. The history calls all three states ``pending``. A task is *aborted* if a user asked for
+that, which is not a failure.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from parallelz.protocol.answers import EngineLoad, Overview
+
+WAITING = "waiting"
+QUEUED = "queued"
+RUNNING = "running"
+DONE = "done"
+FAILED = "failed"
+ABORTED = "aborted"
+UNFINISHED = "unfinished"
+
+STATES = {
+    "pending": UNFINISHED,
+    "ok": DONE,
+    "error": FAILED,
+    "engine-lost": FAILED,
+    "impossible": FAILED,
+    "timeout": FAILED,
+    "lost": FAILED,
+    "aborted": ABORTED,
+}
+"""The state for each `status` of a result or a record."""
+
+
+def state_of(status: str) -> str:
+    """Return the state that users see for the status of a task.
+
+    >>> state_of("ok"), state_of("engine-lost")
+    ('done', 'failed')
+    """
+    return STATES.get(status, status)
+
+
+def statuses_in(state: str) -> list[str]:
+    """Return the statuses that a state stands for; none if it is not a state of records."""
+    return [status for status, name in STATES.items() if name == state]
+
+
+def is_failure(status: str) -> bool:
+    """Return whether a task with this status has failed."""
+    return STATES.get(status) == FAILED
+
+
+def by_state(counts: Mapping[str, int]) -> Counter[str]:
+    """Convert numbers of tasks by status to numbers by state."""
+    found: Counter[str] = Counter()
+    for status, count in counts.items():
+        found[state_of(status)] += count
+    return found
+
+
+class TaskCounts(NamedTuple):
+    """How many tasks are in each state. The fields are the names of the states."""
+
+    running: int
+    queued: int
+    waiting: int
+    done: int
+    failed: int
+    aborted: int
+
+
+def task_counts(overview: Overview) -> TaskCounts:
+    """Count the tasks of a cluster; finished ones since its controller started."""
+    running = sum(bool(engine.task) for engine in overview.engines)
+    placed = sum(engine.placed_count for engine in overview.engines)
+    ended = by_state(overview.ended_counts)
+    queued = overview.ready_count + placed - running
+    return TaskCounts(
+        running, queued, overview.waiting_count, ended[DONE], ended[FAILED], ended[ABORTED]
+    )
+
+
+def queued_at(engine: EngineLoad) -> int:
+    """Return how many tasks are queued for this particular engine."""
+    return engine.placed_count - bool(engine.task) + engine.direct_count
