@@ -11,13 +11,17 @@ from parallelz.protocol.reducers import is_copied_generator
 from parallelz.protocol.warn_user import warn_user
 
 
-def warn_of_generators(function_name: str, values: Mapping[str, object]) -> None:
+def warn_of_generators(
+    function_name: str, values: Mapping[str, object], function: object = None
+) -> None:
     """Warn if a function carries random generators, which each engine would copy.
 
     Parameters
     ----------
     values
         Everything that is sent with the function, by the names that it uses.
+    function
+        The function itself, whose code tells which attributes it can reach.
     """
     for name, generator in generators_among(values):
         warn_user(

@@ -68,6 +68,7 @@ from parallelz.protocol.reducers import (
     import_attribute,
     reducers,
 )
+from parallelz.protocol.shipped_globals import note_shipped
 from parallelz.protocol.source_lines import show_source, source_of
 from parallelz.protocol.supplies import MISSING, Globals, current_supplies
 from parallelz.protocol.variables import Variable, can_change, plain
@@ -236,7 +237,10 @@ def _reduce_function(
     for content in cells.values():
         _refuse(content)
     supplied, withheld = _globals_to_send(function, home, share)
-    warn_of_generators(function.__name__, _values_of(function, cells) | plain(supplied))
+    values = _values_of(function, cells) | plain(supplied)
+    warn_of_generators(function.__name__, values, function)
+    if home in MAIN_MODULES:
+        note_shipped(function, global_names(function.__code__))
     state = FunctionState(
         function.__name__,
         function.__qualname__,
