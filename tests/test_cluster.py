@@ -362,7 +362,7 @@ def test_a_controller_that_cannot_start_says_why(profile_dir: Path) -> None:
 
 
 def test_no_engines_are_no_cluster(profile_dir: Path) -> None:
-    with pytest.raises(ClusterError, match="n must be 1 or more"):
+    with pytest.raises(ClusterError, match="n: must be a whole number, 1 or more"):
         Cluster(profile_dir=profile_dir).start_cluster_sync(0)
     assert not profile_dir.exists()
 

@@ -38,7 +38,10 @@ from parallelz.client.showing import counted
 from parallelz.client.wire import streams
 from parallelz.client.wire.connection import Connection
 from parallelz.core.demand import Demand
+from parallelz.cores import usable_core_count
+from parallelz.engine_options import EngineOptions
 from parallelz.errors import ClusterError
+from parallelz.gpus import usable_gpus
 from parallelz.greenlets import check_threads
 from parallelz.launch import cluster_file
 from parallelz.launch.awaited import awaited
@@ -51,7 +54,7 @@ from parallelz.launch.configured import (
     launcher_options_for,
     with_arguments,
 )
-from parallelz.launch.engine_sets import EngineSets
+from parallelz.launch.engine_sets import EngineSets, check_request
 from parallelz.launch.imports import refuse_in_imports
 from parallelz.launch.launcher import (
     EngineSet,
@@ -68,7 +71,7 @@ from parallelz.launch.registry import (
     engine_launcher,
 )
 from parallelz.option import changed
-from parallelz.option_values import suggesting
+from parallelz.option_values import named, suggesting, to_count, to_flag, to_mapping, to_text
 from parallelz.protocol.left_behind import stays
 from parallelz.scaling import Scaling
 from parallelz.system_calls import fill_standard_streams
@@ -176,6 +179,9 @@ class Cluster:
     breakpoint_wait
         Seconds that a task which has stopped at a breakpoint waits for you to call rc.debug();
         then it goes on. With 0, tasks do not stop (default: 600).
+    gpus_per_engine
+        How many GPUs each engine gets, out of those that its job or host has; with 0.5, two
+        engines share one (default: every engine sees all GPUs).
     profile, profile_dir
         Name of the IPython profile, or its directory. It is created if it does not exist.
     cluster_id
@@ -234,6 +240,7 @@ class Cluster:
         threads: int | None = None,
         debug_memory: int | str | None = None,
         breakpoint_wait: float | None = None,
+        gpus_per_engine: float | None = None,
         profile: str | None = None,
         profile_dir: str | os.PathLike[str] | None = None,
         cluster_id: str | None = None,
@@ -244,11 +251,15 @@ class Cluster:
         load_profile: bool = True,
     ) -> None:
         arguments = locals()  # `with_arguments` selects the options
+        settings.check_system()
         check_threads()
         self.profile_dir = settings.profile_dir(profile, profile_dir)
-        self.cluster_id = settings.to_cluster_id(cluster_id or "")
+        self.cluster_id = settings.to_cluster_id(named("cluster_id", to_text, cluster_id or ""))
         self._may_rename = cluster_id is None
-        self.shutdown_atexit = shutdown_atexit
+        self.shutdown_atexit = named("shutdown_atexit", to_flag, shutdown_atexit or False)
+        load_profile = named("load_profile", to_flag, load_profile or False)
+        for name in ("config", "launcher_options", "controller_launcher_options"):
+            named(name, to_mapping, arguments[name] or {})
         self._configured = with_arguments(
             read_configuration(self.profile_dir if load_profile else None, given=config or {}),
             arguments,
@@ -394,6 +405,13 @@ class Cluster:
     def start_cluster_sync(self, n: int | None = None) -> Self:
         """Start the controller and `n` engines, and wait until the controller is ready."""
         count = self._engine_count(n)
+        check_request(
+            self._place(),
+            max(count, self._count_max or 0),
+            self._engine_options,
+            launcher=self._engines,
+            launcher_options=self._launcher_options,
+        )
         with self._stopped_on_failure():
             controller = self._launch_controller()
             if controller.makes_files:
@@ -435,6 +453,7 @@ class Cluster:
         threads: int | None = None,
         debug_memory: int | str | None = None,
         breakpoint_wait: float | None = None,
+        gpus_per_engine: float | None = None,
         engines: str | None = None,
         launcher_options: Mapping[str, Any] | None = None,
     ) -> str:
@@ -457,12 +476,16 @@ class Cluster:
                 self._configured, engines or self._engines, launcher_options
             )
         if n is None and engines is not None:
-            n = engine_launcher(engines).default_count(launcher_options)
+            n = _default_count(engines, launcher_options, options)
+        if self._count_max is not None and (engines or self._engines) == "local":
+            # Leave cores for the engines that may follow.
+            share = max(usable_core_count() // self._count_max, 1)
+            options = msgspec.structs.replace(options, core_share=share)
         if self._controller is None:
             raise ClusterError("start the controller before its engines: start_cluster_sync()")
         return self._engine_sets.launch(
             self._place(),
-            self._engine_count(n),
+            self._engine_count(n, options),
             engine_set_id,
             options,
             launcher=engines or self._engines,
@@ -821,15 +844,14 @@ class Cluster:
         parent_pid = os.getpid() if self.shutdown_atexit else None
         return Place(self.profile_dir, self.cluster_id, parent_pid, self._socket_dir)
 
-    def _engine_count(self, n: int | None) -> int:
+    def _engine_count(self, n: int | None, options: EngineOptions | None = None) -> int:
         chosen = n if n is not None else self.n
         if chosen is None and self._count_max is not None:
             return 1
         if chosen is None:
-            return engine_launcher(self._engines).default_count(self._launcher_options)
-        if chosen < 1:
-            raise ClusterError(f"cannot start {chosen} engines; n must be 1 or more")
-        return chosen
+            options = options or self._engine_options
+            return _default_count(self._engines, self._launcher_options, options)
+        return named("n", to_count, chosen)
 
     def _facts(self) -> cluster_file.ClusterFacts | None:
         """Return the facts of this cluster, but not those of a later one with the same id."""
@@ -895,6 +917,16 @@ class Cluster:
         # Engines of other processes may be replaced, which cannot be known here.
         if self._controller is not None and not self._controller.is_taken_up:
             yield self._controller
+
+
+def _default_count(
+    launcher: str, launcher_options: Mapping[str, Any], options: EngineOptions
+) -> int:
+    """Return how many engines to start if the user does not say."""
+    if launcher == "local" and options.gpus_per_engine:
+        served = len(usable_gpus().devices) * options.engines_per_gpu // options.gpu_count(1)
+        return max(served, 1)
+    return engine_launcher(launcher).default_count(launcher_options)
 
 
 def _is_interactive() -> bool:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import math
 import os
+import re
 import sys
-from collections.abc import Mapping
-from pathlib import Path
+from collections.abc import Iterator, Mapping
+from pathlib import Path, PurePosixPath
 
 THREAD_VARIABLES = (
     "OMP_NUM_THREADS",
@@ -16,33 +17,97 @@ THREAD_VARIABLES = (
     "VECLIB_MAXIMUM_THREADS",
     "NUMBA_NUM_THREADS",
     "NUMEXPR_NUM_THREADS",
+    "POLARS_MAX_THREADS",
+    "RAYON_NUM_THREADS",
+    "TF_NUM_INTRAOP_THREADS",
+    "OPENCV_FOR_THREADS_NUM",
 )
 """Numerical libraries read these at import. Most use the first if their own is not set."""
 
-_QUOTA_FILES = ("cpu.max", "cpu/cpu.cfs_quota_us", "cpu/cpu.cfs_period_us")
+
+def usable_core_count(
+    cgroup: Path = Path("/sys/fs/cgroup"), membership: Path = Path("/proc/self/cgroup")
+) -> int:
+    """Return how many cores this process may use.
+
+    That is the smallest of its affinity, the quotas of its cgroups, and the cores that its
+    batch job has on this host.
+    """
+    if sys.platform == "linux":
+        counts = [len(os.sched_getaffinity(0)), *_quotas(cgroup, membership)]
+    else:
+        counts = [os.cpu_count() or 1]
+    return max(min(*counts, job_core_count(os.environ) or counts[0]), 1)
 
 
-def usable_core_count(cgroup: Path = Path("/sys/fs/cgroup")) -> int:
-    """Return how many cores this process may use, by its affinity and its cgroup."""
-    if sys.platform != "linux":
-        return os.cpu_count() or 1
-    count = len(os.sched_getaffinity(0))
-    texts = [_text(cgroup / name) for name in _QUOTA_FILES]
-    quota, period, *_ = [*(texts[0] or " ".join(texts[1:])).split(), "", ""]
-    if quota.isdecimal() and period.isdecimal():  # otherwise it is "max", -1 or missing
-        count = min(count, math.ceil(int(quota) / int(period)))
-    return max(count, 1)
+def _quotas(root: Path, membership: Path) -> Iterator[int]:
+    """Yield the quotas of this process's cgroup and of all above it, in cores (cgroups(7))."""
+    own = {"": "/", "cpu": "/"}  # by controller, which is also the mount point; "" is version 2
+    for line in _text(membership).splitlines():
+        controllers, _, path = line.partition(":")[2].partition(":")
+        own |= {name: path for name in controllers.split(",") if name in own}
+    for controller, path in own.items():
+        # In a container, the path may be that on the host, and only the top exists.
+        group = PurePosixPath(path.lstrip("/"))
+        for level in (group, *group.parents):
+            names = ("cpu.cfs_quota_us", "cpu.cfs_period_us") if controller else ("cpu.max",)
+            text = " ".join(_text(root / controller / level / name) for name in names)
+            if found := re.fullmatch(r"(\d+)\s+(\d+)\s*", text):  # not "max" or -1
+                yield math.ceil(int(found[1]) / int(found[2]))
+
+
+def job_core_count(environ: Mapping[str, str]) -> int:
+    """Return how many cores the enclosing batch job has on this host; 0 outside a job.
+
+    Many sites do not bind jobs to their cores, so the affinity does not tell.
+    """
+    # These name the hosts of the job with their cores. The first host runs the script.
+    lsf_hosts = environ.get("LSB_MCPU_HOSTS", "")
+    sge_hosts = _text(Path(environ["PE_HOSTFILE"])) if "PE_HOSTFILE" in environ else ""
+    slot = _text(Path(environ["_CONDOR_MACHINE_AD"])) if "_CONDOR_MACHINE_AD" in environ else ""
+    pbs = environ.get("NCPUS") or environ.get("PBS_NUM_PPN", "")  # the latter is Torque's
+    return (
+        _slurm_core_count(environ)
+        or (_number(pbs) if "PBS_JOBID" in environ else 0)
+        or _number(lsf_hosts or sge_hosts, after=r"\S+\s+")
+        or _number(environ.get("LSB_DJOB_NUMPROC") or environ.get("NSLOTS", ""))
+        or _number(slot, after=r"(?ims).*^cpus = ")
+    )
+
+
+def _slurm_core_count(environ: Mapping[str, str]) -> int:
+    on_node = _number(environ.get("SLURM_CPUS_ON_NODE", ""))
+    per_task = _number(environ.get("SLURM_CPUS_PER_TASK", ""))
+    # If srun has started several tasks on this node, they share its cores.
+    task_count = len(environ.get("SLURM_GTIDS", "").split(","))
+    if on_node:
+        return on_node if task_count == 1 else per_task or max(on_node // task_count, 1)
+    # The shell of salloc only knows the cores of all nodes, such as 72(x2),36.
+    per_node = re.findall(r"(?:^|,)(\d+)", environ.get("SLURM_JOB_CPUS_PER_NODE", ""))
+    return min(map(int, per_node), default=per_task)
+
+
+def _number(text: str, after: str = "") -> int:
+    found = re.match(rf"{after}(\d+)", text.strip(), re.ASCII)
+    return int(found[1]) if found else 0
 
 
 def _text(path: Path) -> str:
     try:
-        return path.read_text()
+        return os.fsdecode(path.read_bytes())
     except OSError:
         return ""
 
 
 def thread_variables(count: int, given: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables for the threads of numerical libraries; what is given counts."""
+    """Return the variables for the threads of numerical libraries; those in `given` win.
+
+    PBS and HTCondor set some of them to the cores of the whole job. That is not the user's
+    choice for each engine, so it does not count.
+    """
+    if "PBS_JOBID" in given or "_CONDOR_MACHINE_AD" in given:
+        whole_job = str(job_core_count(given))
+        given = {name: text for name, text in given.items() if text != whole_job}
     text = given.get(THREAD_VARIABLES[0], "").partition(",")[0]  # only OpenMP has lists
     return {name: given.get(name) or text or str(count) for name in THREAD_VARIABLES}
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import math
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Annotated
 
 import msgspec
@@ -13,10 +14,23 @@ import msgspec
 from parallelz import settings
 from parallelz.errors import ClusterError
 from parallelz.option import Option
-from parallelz.option_values import to_allowance, to_count, to_grace, to_seconds, to_size
+from parallelz.option_values import (
+    to_allowance,
+    to_count,
+    to_gpu_share,
+    to_grace,
+    to_path,
+    to_seconds,
+    to_size,
+)
 
 STOP_MARGIN_S = 3.0
 STOP_SHARE = 0.4  # where the margin would leave less
+
+HOST_ENGINES_MAX = 2048
+LABEL_LENGTH_MAX = 256  # of the labels of engines, and the names of their resources
+LABELS_COUNT_MAX = 256
+CODE_BYTES_MAX = 130_000  # it travels in an environment variable, which Linux limits to 128 KiB
 
 _NAME = re.compile(r"[^\s,=]+")
 
@@ -73,7 +87,7 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
         Option(
             "Python file that each engine runs first, in its namespace; an engine ends if that"
             " fails. The path is one on the engine's host",
-            os.fspath,
+            to_path,
             accepts=str | os.PathLike[str],
             keyword="startup_file",
             flags=("--startup",),
@@ -133,6 +147,32 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
             metavar="SECONDS",
         ),
     ] = 600.0
+    gpus_per_engine: Annotated[
+        float,
+        Option(
+            "how many GPUs each engine gets, out of those that its job or host has; with 0.5,"
+            " two engines share one",
+            to_gpu_share,
+            default_means="every engine sees all GPUs",
+            keyword="gpus_per_engine",
+            metavar="N",
+        ),
+    ] = 0.0
+    core_share: int = 0  # cores per engine, if the launcher knows; 0: divide the usable ones
+
+    @property
+    def engines_per_gpu(self) -> int:
+        """How many engines share a GPU."""
+        return int(1 / self.gpus_per_engine + 1e-6) if 0 < self.gpus_per_engine < 1 else 1
+
+    def gpu_count(self, engine_count: int) -> int:
+        """Return how many GPUs this many engines on one host need."""
+        return math.ceil(engine_count / self.engines_per_gpu) * math.ceil(self.gpus_per_engine)
+
+    @property
+    def offered_resources(self) -> dict[str, float]:
+        """The resources of each engine, including its GPUs unless the user has named these."""
+        return ({"gpu": self.gpus_per_engine} if self.gpus_per_engine else {}) | self.resources
 
     @property
     def engine_grace_s(self) -> float:
@@ -153,7 +193,8 @@ class IpenginezOptions(EngineOptions, frozen=True, array_like=True):
 
 def to_labels(labels: Sequence[str] | str) -> tuple[str, ...]:
     """Return labels, each once, from a collection or a text such as ``"gpu,fast"``."""
-    given = _parts(labels) if isinstance(labels, str) else labels
+    given = _parts(labels) if isinstance(labels, str) else list(labels)
+    check_labels(given)
     for label in given:
         if not isinstance(label, str) or not _NAME.fullmatch(label):
             raise ClusterError(
@@ -168,11 +209,36 @@ def to_resources(resources: Mapping[str, float] | str) -> dict[str, float]:
     if isinstance(resources, str):
         pairs = [part.partition("=")[::2] for part in _parts(resources)]
         names = [name for name, _ in pairs]
+        check_labels(names)
         for name in names:
             if names.count(name) > 1:
                 raise ClusterError(f"the resource {name!r} is given twice")
         return dict(_resource(name, amount) for name, amount in pairs)
+    check_labels(resources.keys())
     return dict(_resource(name, amount) for name, amount in resources.items())
+
+
+def check_labels(names: Collection[object]) -> None:
+    """Raise ClusterError if there are too many labels or resources, or one is too long."""
+    if len(names) > LABELS_COUNT_MAX:
+        raise ClusterError(
+            f"{len(names):,} names are too many; the limit is {LABELS_COUNT_MAX}"
+        )
+    for name in names:
+        if isinstance(name, str) and len(name) > LABEL_LENGTH_MAX:
+            raise ClusterError(
+                f"the name {name[:20]!r}... has {len(name):,} characters; the limit is"
+                f" {LABEL_LENGTH_MAX}"
+            )
+
+
+def check_engine_count(count: int) -> None:
+    """Raise ClusterError if this many engines are too many for one host."""
+    if count > HOST_ENGINES_MAX:
+        raise ClusterError(
+            f"{count:,} engines are too many for one host; the limit is {HOST_ENGINES_MAX:,}."
+            " An engine runs any number of tasks, so n is usually the number of cores"
+        )
 
 
 def _resource(name: str, given: object) -> tuple[str, float]:
@@ -190,6 +256,11 @@ def _resource(name: str, given: object) -> tuple[str, float]:
 
 def to_code(code: str) -> str:
     """Return Python code, checked as far as that is possible without running it."""
+    if len(json.dumps(code)) > CODE_BYTES_MAX:
+        raise ClusterError(
+            f"the startup code is longer than the limit of {CODE_BYTES_MAX:,} bytes; put it"
+            " into a startup file"
+        )
     try:
         compile(code, "<startup>", "exec")
     except SyntaxError as error:

@@ -26,17 +26,24 @@ import functools
 import inspect
 import json
 import os
+import reprlib
 from collections.abc import Callable, Mapping
 from typing import Annotated, Any, NamedTuple, TypeVar, get_args, get_origin
 
 import msgspec
 
 from parallelz.errors import ClusterError
-from parallelz.option_values import size_text, to_allowance, to_size
+from parallelz.option_values import named, size_text, to_allowance, to_flag, to_size, to_text
 
 T = TypeVar("T", bound=msgspec.Struct)
 
 PRIVATE_VARIABLE = "PARALLELZ_PRIVATE_OPTIONS"
+
+_CONVERTERS: dict[object, Callable[[Any], object]] = {
+    bool: to_flag,
+    str: to_text,
+    str | None: to_text,
+}
 
 
 class Option(NamedTuple):
@@ -47,8 +54,8 @@ class Option(NamedTuple):
     text
         Its meaning: a phrase that starts in lower case and has no full stop at the end.
     convert
-        Returns the value for what a user gave, or raises ClusterError. None: use what the user
-        gave.
+        Returns the value for what a user gave, or raises ClusterError. None: booleans and
+        strings get the usual conversion, and anything else is left to the launcher.
     default_means
         The meaning of the default in words, for a default such as None.
     accepts
@@ -128,8 +135,19 @@ class OptionField(NamedTuple):
 
     def to_value(self, given: object) -> object:
         """Return the value for what a user gave; raise ClusterError if it makes no sense."""
-        convert = self.option.convert
-        return given if given is None or convert is None else convert(given)
+        convert = self.option.convert or _CONVERTERS.get(self.given_type)
+        if given is None or convert is None:
+            return given
+        try:
+            value = convert(given)
+            msgspec.msgpack.encode(value)  # files and messages must be able to hold it
+        except ClusterError:
+            raise
+        except (TypeError, ValueError, AttributeError, OverflowError) as error:
+            raise ClusterError(
+                f"cannot be {reprlib.repr(given)}. Its meaning: {self.option.text}"
+            ) from error
+        return value
 
 
 @functools.cache
@@ -171,10 +189,7 @@ def changed(options: T, arguments: Mapping[str, object]) -> T:
 
 def converted(place: str, field: OptionField, given: object) -> object:
     """Return the value of an option; errors start with `place`, where the user gave it."""
-    try:
-        return field.to_value(given)
-    except ClusterError as error:
-        raise ClusterError(f"{place}: {error}") from None
+    return named(place, field.to_value, given)
 
 
 def as_arguments(options: msgspec.Struct) -> list[str]:

@@ -7,17 +7,22 @@ from __future__ import annotations
 
 import math
 import operator
+import os
 import re
 import signal
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import wraps
 from types import FunctionType
-from typing import ParamSpec, SupportsFloat, SupportsIndex, TypeVar, cast
+from typing import Any, ParamSpec, SupportsFloat, SupportsIndex, TypeVar, cast
 
 from parallelz.errors import ClusterError
 
 _SIZE = re.compile(r"(\d+(?:\.\d+)?)\s*(?:([kMGT])(i?))?B?", re.IGNORECASE)
 _PREFIXES = "kMGT"
+_FLAGS = {
+    **dict.fromkeys(("true", "yes", "on", "1"), True),
+    **dict.fromkeys(("false", "no", "off", "0"), False),
+}
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -87,6 +92,14 @@ def signal_number(name: str) -> int:
     return number if number in signal.valid_signals() else 0
 
 
+def named(name: str, convert: Callable[[Any], T], given: object) -> T:
+    """Convert the value of an argument; errors start with its name."""
+    try:
+        return convert(given)
+    except ClusterError as error:
+        raise ClusterError(f"{name}: {error}") from None
+
+
 def to_count(value: Countable) -> int:
     """Convert a count of at least one.
 
@@ -132,6 +145,45 @@ def to_period(value: Measurable) -> float:
     return number
 
 
+def to_gpu_share(value: Measurable) -> float:
+    """Convert a whole number of GPUs, or a fraction of one."""
+    number = _number(value)
+    if not (0.01 <= number < 1 or (number >= 0 and number.is_integer())):
+        raise ClusterError(
+            f"must be a whole number, or a fraction from 0.01 to 1 such as 0.5, not {value!r}"
+        )
+    return number
+
+
+def to_flag(value: object) -> bool:
+    """Convert True or False, also from numpy, from 1 or 0, or from a word such as ``"no"``."""
+    flag = _FLAGS.get(str(value).strip().lower())
+    if flag is None:
+        raise ClusterError(f"must be True or False, not {value!r}")
+    return flag
+
+
+def to_text(value: object) -> str:
+    """Convert a string that can be part of a command line or a file name."""
+    if not isinstance(value, str) or "\0" in value:
+        raise ClusterError(f"must be a string without null characters, not {value!r}")
+    return str.__str__(value)
+
+
+def to_path(value: str | os.PathLike[str]) -> str:
+    """Convert a path."""
+    if not isinstance(value, str | os.PathLike):
+        raise ClusterError(f"must be a path, not {value!r}")
+    return to_text(os.fspath(value))
+
+
+def to_mapping(value: object) -> Mapping[str, Any]:
+    """Check that a value is a dictionary of options."""
+    if not isinstance(value, Mapping) or not all(isinstance(name, str) for name in value):
+        raise ClusterError(f"must be a dict of names and values, not {value!r}")
+    return value
+
+
 def to_size(size: int | str) -> int:
     """Convert a number of bytes, or a text such as ``"500MB"`` or ``"2GiB"``."""
     found = _SIZE.fullmatch(str(size).strip())
@@ -165,16 +217,16 @@ def size_text(count: int) -> str:
 
 def _whole(value: Countable, least: int, expected: str, *, most: float = math.inf) -> int:
     try:
-        number = int(value) if isinstance(value, str) else operator.index(value)
-    except (TypeError, ValueError):
-        number = least - 1
-    if not least <= number <= most:
+        number = int(value) if isinstance(value, str) else integer_of(value)
+    except ValueError:
+        number = None
+    if number is None or not least <= number <= most:
         raise ClusterError(f"must be {expected}, not {value!r}")
     return number
 
 
 def _number(value: Measurable) -> float:
     try:
-        return float(value)
+        return math.nan if isinstance(value, bool) else float(value)
     except (TypeError, ValueError):
         return math.nan

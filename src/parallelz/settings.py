@@ -24,11 +24,13 @@ import logging
 import os
 import re
 import stat
+import sys
 import tempfile
 from pathlib import Path
 from typing import Literal
 
 from parallelz.errors import ClusterError
+from parallelz.option_values import named, to_path, to_text
 
 logger = logging.getLogger(__name__)
 
@@ -91,6 +93,15 @@ def ipython_dir() -> Path:
         return _spare_ipython_dir()
 
 
+def check_system() -> None:
+    """Raise ClusterError on Windows, which cannot run controllers or engines."""
+    if sys.platform == "win32":
+        raise ClusterError(
+            "parallelz cannot run a cluster on Windows; it needs Linux or macOS. On this"
+            " computer, use it in WSL, the Windows Subsystem for Linux (`wsl --install`)"
+        )
+
+
 def profile_dirs() -> list[Path]:
     """Return the directories of all profiles, including spare ones."""
     spare = _spare_ipython_dir()
@@ -116,7 +127,9 @@ def profile_dir(
     ClusterError
         If both are given, or the name cannot be part of a file name.
     """
+    profile = named("profile", to_text, profile or "")
     if profile_dir:
+        profile_dir = named("profile_dir", to_path, profile_dir)
         if profile:
             raise ClusterError(
                 f"give a profile ({profile!r}) or a profile directory"

@@ -8,8 +8,9 @@ from itertools import count
 from typing import Any
 
 from parallelz import settings
-from parallelz.engine_options import EngineOptions
+from parallelz.engine_options import EngineOptions, check_engine_count
 from parallelz.errors import ClusterError
+from parallelz.gpus import usable_gpus
 from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts
 from parallelz.launch.launcher import EngineSet, Place
 from parallelz.launch.local import LocalEngines
@@ -65,6 +66,9 @@ class EngineSets:
         launcher_options: Mapping[str, Any],
     ) -> str:
         """Start engines without waiting until they are ready; return the id of their set."""
+        check_request(
+            place, engine_count, options, launcher=launcher, launcher_options=launcher_options
+        )
         _check_is_reachable(place, launcher, launcher_options)
         with self._changing_facts() as facts:
             if facts.is_stopping:
@@ -142,6 +146,30 @@ class EngineSets:
         for set_id, engines in self.by_id().items():
             if shortfall := engines.shortfall():
                 raise ClusterError(f"some engines of set {set_id} will not come: {shortfall}")
+
+
+def check_request(
+    place: Place,
+    engine_count: int,
+    options: EngineOptions,
+    *,
+    launcher: str,
+    launcher_options: Mapping[str, Any],
+) -> None:
+    """Raise ClusterError if such a set cannot start, as far as that is known beforehand.
+
+    Supervisors check the rest: their own hosts, and which GPUs earlier sets have taken.
+    """
+    # A launcher checks its options when it is created, and does nothing else yet.
+    engine_launcher(launcher)(
+        place, engine_count, options=options, launcher_options=launcher_options
+    )
+    if launcher == LocalEngines.name:
+        check_engine_count(engine_count)
+        if options.gpus_per_engine:
+            gpus = usable_gpus()
+            if options.gpu_count(engine_count) > len(gpus.devices):
+                raise gpus.shortage(engine_count, options.gpus_per_engine)
 
 
 def _check_is_reachable(

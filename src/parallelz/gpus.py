@@ -1,0 +1,92 @@
+"""The GPUs that a process may use, and the variables that give an engine its own.
+
+No GPU library is loaded here: that takes seconds, and CUDA does not survive a fork.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+import re
+import socket
+import subprocess
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from parallelz.errors import ClusterError
+
+CUDA, HIP, ROCR = "CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES"
+LIST_TIMEOUT_S = 60.0  # an idle driver may take several seconds for each device
+AMD_NODES = Path("/sys/class/kfd/kfd/topology/nodes")
+
+_DEVICE = re.compile(r"\d+|(?:GPU|MIG)-\S+")
+
+
+class Gpus(NamedTuple):
+    """The devices that this process may use."""
+
+    devices: tuple[str, ...]  # indices or UUIDs
+    source: str  # how they were found, for messages
+    # HIP counts within the devices that ROCR leaves visible, so only one of the two may change.
+    variables: tuple[str, ...] = (CUDA, HIP)
+
+    def only(self, devices: Sequence[str]) -> dict[str, str]:
+        """Return the environment variables that hide all other devices."""
+        return dict.fromkeys(self.variables, ",".join(devices))
+
+    def shortage(self, engine_count: int, share: float) -> ClusterError:
+        """Return the error for more engines than these devices can serve."""
+        engines = "1 engine" if engine_count == 1 else f"{engine_count} engines"
+        return ClusterError(
+            f"too few GPUs for {engines} with gpus_per_engine={share:g}:"
+            f" {socket.gethostname()} has {len(self.devices)} ({self.source}). Ask for more"
+            " GPUs, start fewer engines, or let engines share a GPU with a fraction such as 0.5"
+        )
+
+
+def usable_gpus(environ: Mapping[str, str] = os.environ) -> Gpus:
+    """Return the GPUs that the user or a batch system has chosen, or else those of the host."""
+    for name in (HIP, CUDA, ROCR):
+        if name in environ:
+            # As in CUDA, the list ends at the first invalid entry, such as -1 or NoDevFiles.
+            entries = (each.strip() for each in environ[name].split(","))
+            devices = tuple(dict.fromkeys(itertools.takewhile(_DEVICE.fullmatch, entries)))
+            gpus = Gpus(devices, f"{name}={environ[name]!r}")
+            return gpus._replace(variables=(ROCR,)) if name == ROCR else gpus
+    nvidia = _nvidia_gpus()
+    return nvidia if nvidia.devices else _amd_gpus() or nvidia
+
+
+def _nvidia_gpus() -> Gpus:
+    try:
+        listing = subprocess.run(
+            ["nvidia-smi", "-L"],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=LIST_TIMEOUT_S,
+            check=False,
+        )
+    except FileNotFoundError:
+        return Gpus((), f"{CUDA} is not set, and there is no nvidia-smi")
+    except (OSError, subprocess.TimeoutExpired) as error:
+        return Gpus((), f"nvidia-smi failed: {error}")
+    text = listing.stdout.decode(errors="replace")
+    devices: list[str] = []
+    for index, rest in re.findall(r"^GPU (\d+):(.*(?:\n[ \t]+.*)*)", text, re.MULTILINE):
+        # A partitioned GPU can only be used through its instances.
+        devices += re.findall(r"UUID: (MIG-[^)\s]+)", rest) or [index]
+    if devices:
+        return Gpus(tuple(devices), "listed by nvidia-smi")
+    said = (text + listing.stderr.decode(errors="replace")).strip().partition("\n")[0]
+    return Gpus((), f"nvidia-smi says {said!r}")
+
+
+def _amd_gpus() -> Gpus | None:
+    count = 0
+    for path in AMD_NODES.glob("*/gpu_id"):
+        try:
+            count += path.read_text().strip() != "0"  # processors are nodes, too
+        except OSError:  # the cgroup of a job hides the devices of other jobs
+            continue
+    return Gpus(tuple(map(str, range(count))), "listed by AMD's driver") if count else None
