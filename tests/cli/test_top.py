@@ -45,7 +45,7 @@ def test_one_look_is_a_text_or_json(cluster: Shell) -> None:
     assert (text.returncode, text.stderr) == (0, "")
     assert "2 engines: 1 busy, 1 idle\n" in text.stdout
     assert f"wait_for {result.msg_ids[0]}\n" in text.stdout
-    assert "ZeroDivisionError: division by zero\n" in text.stdout
+    assert "ZeroDivisionError: division by zero (" in text.stdout
     (busy,) = (each for each in shown["engines"] if each["state"] == "busy")
     assert (busy["function"], busy["task"]) == ("wait_for", result.msg_ids[0])
     assert busy["memory_bytes"] > 1_000_000
@@ -106,7 +106,7 @@ def test_a_controller_that_is_started_again_is_waited_for(cluster: Shell) -> Non
             lambda text: (
                 "2 engines: 2 idle" in text
                 and f"the controller {pid} " not in text
-                and "waiting" not in text
+                and "waiting for the" not in text
             )
         )
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from parallelz.cli.top_screen import lines_of
 from parallelz.client.sampling import Moment, Usage, rates_of
 from parallelz.ids import EngineId, SessionId
-from parallelz.protocol.answers import EngineLoad, FailedTask, Overview, Queue
+from parallelz.protocol.answers import EngineLoad, FailedTask, Overview, Progress, Queue
 
 
 def engine(number: int, ended_count: int = 0, *, is_busy: bool = False) -> EngineLoad:
@@ -31,14 +31,27 @@ LATER = Overview(
     77,
     [engine(0, 30, is_busy=True), engine(1, 2), engine(2, 0)],
     [
-        Queue("", SessionId("a"), "ann@login pid 5", 1200, "engine 0 is busy"),
-        Queue("has the label 'gpu'", SessionId("b"), "", 1),
+        Queue("", SessionId("a"), "ann@login pid 5", 1200, "engine 0 is busy", "simulate"),
+        Queue(
+            "has the label 'gpu'",
+            SessionId("b"),
+            "",
+            1,
+            "no engine has the label 'gpu'",
+            "train",
+        ),
     ],
     ready_count=1201,
     waiting_count=4,
     ended_counts={"ok": 31, "error": 1, "aborted": 500},
-    failures=[FailedTask(2.0, "a-3", EngineId(1), "ValueError: no\ngood \x1b[2J")],
+    failures=[
+        FailedTask(n, "a-3", EngineId(1), f"ValueError: no\ngood {n} \x1b[2J", "fit")
+        for n in (2, 3)
+    ],
     trouble="",
+    awaited="for a-7",
+    functions=[Progress("simulate", 1200, 599, 1, 0, 1, 38.0, 38.0)],
+    maps=[Progress("simulate", 1200, 599, 1, 0, 1, 38.0, 38.0, "night run", "a-0")],
 )
 BEFORE = Moment(100.0, EARLIER, {})
 NOW = Moment(102.0, LATER, {EngineId(0): Usage(99.6, 120_000_000)})
@@ -47,22 +60,37 @@ NOW = Moment(102.0, LATER, {EngineId(0): Usage(99.6, 120_000_000)})
 def test_all_of_it_on_one_screen() -> None:
     assert lines_of(BEFORE, NOW) == [
         "3 engines: 1 busy, 2 idle",
-        "10.5 tasks/s: 1 run, 2 placed ahead, 1,201 ready, 4 wait for others",
-        "ended since the controller 77 was started: 31 ok, 1 error, 500 aborted",
+        "10.5 tasks/s: 1 running, 1,203 queued, 4 waiting",
+        "since the controller 77 was started: 31 done, 1 failed, 500 aborted",
         "",
-        "ENGINE  HOST    PID  STATE  CPU%  MEMORY  AHEAD  DIRECT  ENDED  TASKS/S    FOR  RUNS",
-        "     0  node1  1000  busy    100  120 MB      2       0     30     10.0  3.2 s"
+        "ENGINE  HOST    PID  STATE  CPU%  MEMORY  QUEUED  FINISHED  TASKS/S    FOR  RUNS",
+        "     0  node1  1000  busy    100  120 MB       2        30     10.0  3.2 s"
         "  simulate 'night run' (a-7)",
-        "     1  node1  1001  idle      -       -      0       0      2      0.5",
-        "     2  node1  1002  idle      -       -      0       0      0        -",
+        "     1  node1  1001  idle      -       -       0         2      0.5",
+        "     2  node1  1002  idle      -       -       0         0        -",
+        "",
+        "PROGRESS",
+        "  simulate 'night run'  [#####.....] 600 of 1,200, 1 failed, 38.0 s left",
         "",
         "WAITING",
-        "  1,200 for any engine, of ann@login pid 5: engine 0 is busy",
-        "  1 for an engine that has the label 'gpu', of b, who is away",
+        "  1,200 of simulate: engine 0 is busy (from ann@login pid 5)",
+        "  1 of train: no engine has the label 'gpu' (from b, who is away)",
+        "  4 waiting, for example for a-7",
         "",
-        "LATEST ERRORS",
-        "  2.0 s ago, a-3 on engine 1: ValueError: no good ?[2J",
+        "LATEST FAILURES",
+        "  fit ValueError: no good 2 ?[2J (a-3 on engine 1, 2.0 s ago, and 1 more)",
     ]
+
+
+def test_eighty_columns_show_what_runs_and_why_tasks_wait() -> None:
+    why = "all 4 engines that may run it are busy, engine 0 for 8.1 s"
+    queue = Queue("", SessionId("a"), "ann@login pid 5", 1200, why, "fit_the_whole_model")
+    engines = [replace(engine(0, is_busy=True), host="node1.cluster.example.org")]
+    now = Moment(NOW.at_s, replace(LATER, engines=engines, queues=[queue]), NOW.usage)
+    text = " ".join(" ".join(line[:80] for line in lines_of(BEFORE, now, 24, 80)).split())
+    assert text.startswith("1 engine: 1 busy")
+    assert "3.2 s simulate 'night run' (a-7)" in text
+    assert why in text
 
 
 def test_without_a_moment_before_nobody_knows_how_fast_it_goes() -> None:
@@ -89,7 +117,7 @@ def test_what_is_busy_is_shown_where_not_all_has_room() -> None:
     assert shown[0] == "0"
     assert shown[-1] == "90"
     assert f"... and {100 - len(shown)} more" in lines
-    assert "LATEST ERRORS" in lines
+    assert "LATEST FAILURES" in lines
 
 
 def test_no_height_is_too_low() -> None:

@@ -79,7 +79,7 @@ def test_a_story_reads_as_lines_of_text() -> None:
         story = rc.story(task)
         assert repr(story).splitlines()[0] == f"task {task.msg_ids[0]}:"
         assert story[0].strip() == (  # type: ignore[union-attr]
-            "2.5 s ago: waiting -> placed, engine 1 (engine 1 was free)"
+            "2.5 s ago: sent to engine 1 (engine 1 was free)"
         )
         assert story[0].line == LINE  # type: ignore[union-attr]
         assert [list(each) for each in rc.story([task, "x-9"])] == [story, []]
@@ -93,10 +93,10 @@ def test_why_asks_the_history_for_what_the_controller_has_forgotten() -> None:
             [f"x-{n}" for n in (0, 1, 2, 3, 4, 5)]
         )
         assert known == "it runs"
-        assert ok.startswith("it ended ok ")
-        assert ok.endswith(" s ago on engine 2")
-        assert failed == "it failed (KeyError: k)"
-        assert lost == "it ended: engine-lost (EngineError: e)"
+        assert ok.startswith("it finished ")
+        assert ok.endswith(" s ago on engine 2: done")
+        assert failed == "it finished: failed (KeyError: k)"
+        assert lost == "it finished: failed (EngineError: e)"
         assert pending == (
             "it was submitted to an earlier controller, which ended before the task did"
         )
@@ -106,10 +106,11 @@ def test_why_asks_the_history_for_what_the_controller_has_forgotten() -> None:
 def test_reasons_of_tasks_that_are_alike_are_printed_once() -> None:
     told = [
         "a-1 has been running on engine 0 for 3.0 s",
-        "a-2 is ready: engine 0 has been running a-1 for 1 s, and it is next; in 300 ms",
-        "a-9 is ready: engine 0 has been running a-1 for 1 s, and 1 other is before it; in 2 s",
-        "'fit 3' (a-3) waits: for a-2, which is ready",
-        "'fit 4' (a-4) waits: for a-2, which is ready",
+        "a-2 is queued: engine 0 has been running a-1 for 1 s, and it is next; in 300 ms",
+        "a-9 is queued: engine 0 has been running a-1 for 1 s,"
+        " and 1 other is before it; in 2 s",
+        "'fit 3' (a-3) waits: for a-2, which is queued",
+        "'fit 4' (a-4) waits: for a-2, which is queued",
         "it ended ok 5 s ago",
         "it ended ok 7.5 s ago",
         "there is no task a-7: its record was deleted",
@@ -120,7 +121,7 @@ def test_reasons_of_tasks_that_are_alike_are_printed_once() -> None:
     assert str(reasons).splitlines() == [
         told[0],
         f"2 tasks are alike; the first {told[1][4:]}",
-        "2 tasks are alike; the first waits: for a-2, which is ready",
+        "2 tasks are alike; the first waits: for a-2, which is queued",
         "2 tasks are alike; the first ended ok 5 s ago",
         "2 tasks are alike: there is no task a-7: its record was deleted",
     ]

@@ -17,7 +17,7 @@ from helpers_core import (
 )
 
 from parallelz.core.events import Event
-from parallelz.core.overview import overview
+from parallelz.core.overview import BATCHES_NAMED_MAX, overview
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import Digest, SessionId, TaskId
 from parallelz.protocol.answers import Overview, Queue
@@ -73,13 +73,13 @@ def test_queues_are_counted_by_what_they_need_and_by_client() -> None:
     seen.hear(submit(7, after=[6]))
     look = seen.look()
     busy = "engine 0 has been running me-0 for 5.0 s"
-    assert look.queues[0] == Queue("", ME, "ME", 4, busy)
+    assert look.queues[0] == Queue("", ME, "ME", 4, busy, "f1")
     assert set(look.queues[1:]) == {
-        Queue("", SessionId("you"), "YOU", 1, busy),
-        Queue("has the label 'gpu'", ME, "ME", 1, "no engine has the label 'gpu'"),
-        Queue("was named alone", ME, "ME", 1, busy),
+        Queue("", SessionId("you"), "YOU", 1, busy, "f0"),
+        Queue("has the label 'gpu'", ME, "ME", 1, "no engine has the label 'gpu'", "f5"),
+        Queue("was named alone", ME, "ME", 1, busy, "f6"),
     }
-    assert look.awaited == "for me-6, which is ready"
+    assert look.awaited == "for me-6, which is queued"
     assert (look.ready_count, look.waiting_count) == (7, 1)
     assert look.engines[0].direct_count == 1
 
@@ -148,4 +148,4 @@ def test_a_look_does_as_much_with_many_tasks_as_with_few() -> None:
         assert look.waiting_count == scale
         return calls
 
-    assert call_count(1000) == call_count(10)
+    assert call_count(1000) == call_count(2 * BATCHES_NAMED_MAX)

@@ -46,7 +46,7 @@ def test_a_task_is_called_by_its_label_and_its_id() -> None:
     told.hear(msgspec.structs.replace(submit_direct(0, [0]), options=TaskOptions(label="load")))
     told.hear(msgspec.structs.replace(submit(1), options=TaskOptions(label="fit")))
     assert told.why(0).startswith("'load' (me-0) has been running")
-    assert told.why(1).startswith("'fit' (me-1) is ready: engine 0 has been running 'load'")
+    assert told.why(1).startswith("'fit' (me-1) is queued: engine 0 has been running 'load'")
 
 
 def test_a_task_that_waits_for_others() -> None:
@@ -62,7 +62,7 @@ def test_a_task_that_waits_for_many_names_some() -> None:
     told = Told()
     told.hear(submit_map(0, 6))
     told.hear(submit(6, after=[0, 1, 2, 3, 4, 5]))
-    assert told.why(6).endswith("me-1, which is ready; me-2, which is ready; and 3 more")
+    assert told.why(6).endswith("me-1, which is queued; me-2, which is queued; and 3 more")
 
 
 def test_a_task_that_waits_for_the_history_or_a_value() -> None:
@@ -76,16 +76,16 @@ def test_a_task_that_waits_for_the_history_or_a_value() -> None:
 def test_a_task_that_is_ready() -> None:
     told = Told(0)
     told.hear(submit(0))
-    assert told.why(0) == "me-0 is ready: there are no engines"
+    assert told.why(0) == "me-0 cannot run yet: there are no engines"
     told.hear(arrive(0), engine_session(0))
     told.hear(submit(1))
     told.hear(submit(2))
     told.hear(submit_direct(3, [0]))
     assert told.why(2) == (
-        "me-2 is ready: engine 0 has been running me-0 for 4.0 s, and 1 other is before it"
+        "me-2 is queued: engine 0 has been running me-0 for 4.0 s, and 1 other is before it"
     )
     assert told.why(3) == (
-        "me-3 is ready: engine 0 has been running me-0 for 4.0 s, and it is next there"
+        "me-3 is queued: engine 0 has been running me-0 for 4.0 s, and it is next there"
     )
 
 
@@ -93,12 +93,11 @@ def test_a_task_that_is_ready_while_several_engines_are_busy() -> None:
     told = Told(2)
     told.hear(submit_map(0, 3))
     assert told.why(2) == (
-        "me-2 is ready: the 2 engines all have something to do, engine 0 for 1.0 s,"
-        " and it is next"
+        "me-2 is queued: all 2 engines are busy, engine 0 for 1.0 s, and it is next"
     )
     told.hear(DrainEngines(1, [EngineId(0), EngineId(1)]))
     assert told.why(2) == (
-        "me-2 is ready: all engines that may run it (0, 1) are being drained, and it is next"
+        "me-2 is queued: all engines that may run it (0, 1) are being drained, and it is next"
     )
 
 
@@ -111,7 +110,7 @@ def test_a_task_that_is_placed() -> None:
     runs = [is_running(told.core, task(number)) for number in range(4)]
     assert runs == [False, True, False, False]
     assert told.why(2) == (
-        "me-2 is at engine 0, 1 place behind me-1, which has been running for 1.0 s"
+        "me-2 is queued at engine 0, 1 place behind me-1, which has been running for 1.0 s"
     )
     told.hear(CancelTasks(1, [task(1)], 9.0))
     told.hear(dropped([2]), engine_session(0))
@@ -140,7 +139,8 @@ def test_a_task_that_has_ended() -> None:
     told.hear(submit(0))
     told.hear(lose(0, "killed"), engine_session(0))
     assert told.why(0) == (
-        "me-0 has ended 1.0 s ago on engine 0: engine 0 (pid 100 on host) is gone: killed"
+        "me-0 finished 1.0 s ago on engine 0:"
+        " failed (engine 0 (pid 100 on host) is gone: killed)"
     )
 
 

@@ -14,7 +14,7 @@ from parallelz.protocol.messages import Dependency, TaskOptions
 
 YOU = SessionId("you")
 NEEDS_GPU = msgspec.structs.replace(submit(0), options=TaskOptions(labels=["gpu"]))
-WHY = "me-0 is ready: no engine has the label 'gpu'"
+WHY = "me-0 cannot run yet: no engine has the label 'gpu'"
 
 
 @pytest.fixture

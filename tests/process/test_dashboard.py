@@ -105,7 +105,7 @@ def test_what_waits_is_explained(cluster: Client, cluster_profile_dir: Path) -> 
         rc.cancel([wanting, later])
         (queue,) = seen["queues"]
         assert queue["why"] == "no engine has the label 'gpu'"
-        assert seen["awaited"] == f"for {wanting.msg_ids[0]}, which is ready"
+        assert seen["awaited"] == f"for {wanting.msg_ids[0]}, which is queued"
 
 
 def check_past(store: str, profile_dir: Path) -> None:

@@ -126,7 +126,7 @@ def test_what_happens_now_is_seen_and_explained(page: Page, live: tuple[Client, 
     waiting = lv.map_async(lambda s: time.sleep(s), [600] * 6)  # until they are cancelled
     page.go(url)
     page.wait_for_text("2 of 2")
-    page.wait_for_text("something to do")
+    page.wait_for_text("engines are busy")
     page.keep_picture("now")
     page.use_dark()
     page.keep_picture("now-dark")

@@ -333,16 +333,18 @@ def test_why_says_what_a_task_waits_for(
         after = lv.apply_async(abs, -1)
     direct = rc[0].apply_async(abs, -1)
     assert "running on engine" in rc.why(running[0])
-    assert "is ready: the 2 engines all have something to do" in rc.why(waiting)
-    assert f"waits: for {waiting.msg_ids[0]}, which is ready" in rc.why(after)
+    assert "running on engine" in rc.story(running[0])[-1]
+    assert "is queued: all 2 engines are busy" in rc.why(waiting)
+    assert f"waits: for {waiting.msg_ids[0]}, which is queued" in rc.why(after)
     assert "engine 0 has been running" in rc.why(direct)
     state = rc.dump(tmp_path / "state.json")
     assert state["tasks"] == {"placed": 2, "ready": 2, "waiting": 1}
     assert (tmp_path / "state.json").stat().st_size > 100
     rc.cancel(running)
     assert after.get(TIMEOUT_S) == 1
-    assert "has ended" in rc.why(after)
-    assert "placed" in str(rc.story(after))
+    assert rc.why(after).endswith(": done")
+    steps = [line.partition(": ")[2].split()[0] for line in rc.story(after)]
+    assert steps == ["queued", "sent", "running", "done"]
 
 
 def test_why_knows_tasks_of_yesterday_from_the_history(
@@ -351,5 +353,5 @@ def test_why_knows_tasks_of_yesterday_from_the_history(
     with Client(profile_dir=cluster_profile_dir) as other:
         ar: AsyncResult = other.load_balanced_view().apply_async(abs, -1)
         ar.get(TIMEOUT_S)
-    assert "ok" in rc.why(ar.msg_ids[0]) or "well" in rc.why(ar.msg_ids[0])
+    assert "done" in rc.why(ar.msg_ids[0])
     assert "nobody" in rc.why("nobody-7").lower() or "unknown" in rc.why("nobody-7").lower()

@@ -13,6 +13,7 @@ import curses
 import json
 import locale
 import os
+import shutil
 import sys
 import time
 import warnings
@@ -85,15 +86,15 @@ class Sampler:
         if facts is None or not facts.is_running:
             raise ClusterEnded("the cluster has ended: its processes are gone")
 
-    def text(self, height: int | None = None) -> list[str]:
-        """Return the lines to show, at most `height`."""
+    def text(self, height: int | None = None, width: int | None = None) -> list[str]:
+        """Return the lines to show on a screen of this size; None: no limit."""
         lines = []
         if self.silent_since_s is not None:
             away = span_text(time.monotonic() - self.silent_since_s)
             lines.append(f"waiting for the controller, which has not answered for {away}")
         if self.now is not None:
             room = None if height is None else max(height - len(lines), 0)
-            lines += lines_of(self.before, self.now, room)
+            lines += lines_of(self.before, self.now, room, width)
         return lines
 
 
@@ -126,7 +127,13 @@ def _show_once(sampler: Sampler, args: argparse.Namespace) -> None:
     if args.output == "json":
         print(json.dumps(_as_dict(sampler.before, sampler.now), indent=1))
     else:
-        print("\n".join(sampler.text()))
+        print(_printed(sampler))
+
+
+def _printed(sampler: Sampler) -> str:
+    """Return the whole text, fitted to the width of the terminal if there is one."""
+    width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
+    return "\n".join(sampler.text(width=width))
 
 
 def _as_dict(before: Moment | None, now: Moment) -> dict[str, object]:
@@ -146,7 +153,7 @@ def _as_dict(before: Moment | None, now: Moment) -> dict[str, object]:
 def _show_as_texts(sampler: Sampler, period_s: float) -> None:
     while True:
         sampler.look()
-        print("\n".join(sampler.text()), end="\n\n", flush=True)
+        print(_printed(sampler), end="\n\n", flush=True)
         time.sleep(period_s if sampler.before else min(period_s, FIRST_PERIOD_S))
 
 
@@ -187,9 +194,9 @@ def _draw(screen: curses.window, sampler: Sampler) -> None:
     size = os.get_terminal_size(sys.stdout.fileno())
     if all(size) and curses.is_term_resized(size.lines, size.columns):
         curses.resizeterm(size.lines, size.columns)
-    height, _ = screen.getmaxyx()
+    height, width = screen.getmaxyx()
     screen.erase()
-    for row, line in enumerate(sampler.text(height)):
+    for row, line in enumerate(sampler.text(height, width)):
         style = curses.A_REVERSE if line.startswith(ENGINE_TITLE) else curses.A_NORMAL
         screen.insstr(row, 0, line, style)  # cut long lines instead of wrapping them
     screen.refresh()

@@ -5,11 +5,16 @@ It shows the second sample, and rates between both. This module does no I/O.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from textwrap import TextWrapper
 
 from parallelz.client.sampling import Moment, Rates, rates_of
+from parallelz.client.showing import counted
 from parallelz.option_values import size_text
-from parallelz.protocol.answers import EngineLoad, Overview, Queue
+from parallelz.protocol.answers import EngineLoad, FailedTask, Overview, Progress, Queue
+from parallelz.protocol.failure_groups import Cause, cause_of, group_failures
+from parallelz.protocol.states import call_name, queued_at, task_counts
 from parallelz.protocol.texts import span_text
 
 ENGINE_TITLE = "ENGINE"
@@ -20,59 +25,63 @@ TITLES = {  # titles and alignment of the columns
     "STATE": "<",
     "CPU%": ">",
     "MEMORY": ">",
-    "AHEAD": ">",
-    "DIRECT": ">",
-    "ENDED": ">",
+    "QUEUED": ">",
+    "FINISHED": ">",
     "TASKS/S": ">",
     "FOR": ">",
     "RUNS": "<",
 }
-PART_LINES_MAX = 5  # lines for queues and for failures, if the height is limited
+OPTIONAL = ("PID", "TASKS/S", "FINISHED", "HOST", "QUEUED", "STATE")
+"""The columns that a narrow screen loses, in this order."""
+
+RUNS_WIDTH_MIN = 28
+NAME_WIDTH_MAX = 24
+BAR_WIDTH = 10
+PART_LINES_MAX = 5  # lines of each part but the engines, if the height is limited
 UNKNOWN = "-"
 
 
-def lines_of(before: Moment | None, now: Moment, height: int | None = None) -> list[str]:
+def lines_of(
+    before: Moment | None, now: Moment, height: int | None = None, width: int | None = None
+) -> list[str]:
     """Return the lines to show.
 
     Parameters
     ----------
     before
         An earlier sample, or None.
-    height
-        The maximum number of lines. None: no limit.
+    height, width
+        The size of the screen. None: no limit.
     """
     overview, rates = now.overview, rates_of(before, now)
-    part = None if height is None else PART_LINES_MAX
-    queues = _part("WAITING", [_queue_line(each) for each in overview.queues], part)
-    failures = _part("LATEST ERRORS", _failure_lines(overview), part)
-    head = _head(overview, rates)
-    room = None
-    if height is not None:
-        room = max(height - len(head) - len(queues) - len(failures) - 1, 1)
-    engines = _engine_lines(now, rates, room)
-    lines = [*head, "", *engines, *queues, *failures]
-    return [_printable(line) for line in (lines if height is None else lines[:height])]
+    part = None if height is None else min(max(height // 8, 2), PART_LINES_MAX)
+    head = _wrapped(_head(overview, rates), width)
+    parts = [
+        *_part("PROGRESS", _progress_lines(overview), part, width),
+        *_part("WAITING", _waiting_lines(overview), part, width),
+        *_part("LATEST FAILURES", _failure_lines(overview), part, width),
+    ]
+    room = None if height is None else max(height - len(head) - len(parts) - 1, 3)
+    lines = [*head, "", *_engine_lines(now, rates, room, width), *parts]
+    return [_printable(line) for line in lines[:height]]
 
 
 def _head(overview: Overview, rates: Rates) -> list[str]:
     states = [each.state for each in overview.engines]
     engines = _listed(f"{states.count(s)} {s}" for s in dict.fromkeys(sorted(states)))
-    placed_count = sum(each.placed_count for each in overview.engines)
-    runs_count = sum(bool(each.task) for each in overview.engines)
-    ended = _listed(f"{count:,} {how}" for how, count in overview.ended_counts.items())
+    counts = [f"{count:,} {state}" for state, count in task_counts(overview)._asdict().items()]
     rate = UNKNOWN if rates.tasks is None else _rate(rates.tasks)
     lines = [
-        f"{len(states)} engines{f': {engines}' if engines else ''}",
-        f"{rate} tasks/s: {runs_count:,} run, {placed_count - runs_count:,} placed ahead,"
-        f" {overview.ready_count:,} ready, {overview.waiting_count:,} wait for others",
-        f"ended since the controller {overview.controller_pid} was started: {ended or 'none'}",
+        f"{counted(len(states), 'engine')}{f': {engines}' if engines else ''}",
+        f"{rate} tasks/s: {_listed(counts[:3])}",
+        f"since the controller {overview.controller_pid} was started: {_listed(counts[3:])}",
     ]
     if overview.trouble:
         lines.append(f"the history is not written: {overview.trouble}")
     return lines
 
 
-def _engine_lines(now: Moment, rates: Rates, room: int | None) -> list[str]:
+def _engine_lines(now: Moment, rates: Rates, room: int | None, width: int | None) -> list[str]:
     engines = now.overview.engines
     hidden_count = 0
     if room is not None and len(engines) > room - 1:
@@ -80,8 +89,14 @@ def _engine_lines(now: Moment, rates: Rates, room: int | None) -> list[str]:
         kept = kept[: max(room - 2, 0)]
         hidden_count = len(engines) - len(kept)
         engines = sorted(kept, key=lambda each: each.engine_id)
-    rows = [_engine_row(each, now, rates) for each in engines]
-    lines = _table(TITLES, rows)
+    rows = [dict(zip(TITLES, _engine_row(each, now, rates), strict=True)) for each in engines]
+    titles = dict(TITLES)
+    lines = _table(titles, rows)
+    for title in OPTIONAL:
+        if width is None or lines[0].index("RUNS") + RUNS_WIDTH_MIN <= width:
+            break
+        del titles[title]
+        lines = _table(titles, rows)
     return [*lines, f"... and {hidden_count} more"] if hidden_count else lines
 
 
@@ -95,8 +110,7 @@ def _engine_row(each: EngineLoad, now: Moment, rates: Rates) -> list[str]:
         each.state,
         UNKNOWN if cpu is None else f"{cpu:.0f}",
         UNKNOWN if memory is None else size_text(memory),
-        str(max(each.placed_count - 1, 0)),
-        str(each.direct_count),
+        f"{queued_at(each):,}",
         f"{each.ended_count:,}",
         UNKNOWN if rate is None else _rate(rate),
         span_text(each.for_s) if each.task else "",
@@ -104,34 +118,88 @@ def _engine_row(each: EngineLoad, now: Moment, rates: Rates) -> list[str]:
     ]
 
 
-def _queue_line(queue: Queue) -> str:
-    engine = f"an engine that {queue.needs}" if queue.needs else "any engine"
-    who = queue.client or f"{queue.session_id}, who is away"
-    why = f": {queue.why}" if queue.why else ""
-    return f"  {queue.count:,} for {engine}, of {who}{why}"
+def _progress_lines(overview: Overview) -> list[str]:
+    """Return a line for each unfinished map, and for functions with other unfinished tasks."""
+    maps = [each for each in overview.maps if each.finished < each.total]
+    in_maps: Counter[str] = Counter()
+    for each in maps:
+        in_maps[each.function] += each.total - each.finished
+    functions = [f for f in overview.functions if f.total - f.finished > in_maps[f.function]]
+    shown = sorted([*maps, *functions], key=lambda each: not each.running)
+    names = [call_name(each.function, each.label)[:NAME_WIDTH_MAX] for each in shown]
+    width = max(map(len, names), default=0)
+    return [f"{name:{width}}  {_bar(each)}" for name, each in zip(names, shown, strict=True)]
 
 
-def _failure_lines(overview: Overview) -> list[str]:
-    lines = []
-    for each in overview.failures:
-        where = "" if each.engine_id is None else f" on engine {each.engine_id}"
-        cause = " ".join(each.cause.split())
-        lines.append(f"  {span_text(each.ago_s)} ago, {each.task}{where}: {cause}")
+def _bar(progress: Progress) -> str:
+    filled = "#" * (BAR_WIDTH * progress.finished // progress.total)
+    parts = [f"[{filled:.<{BAR_WIDTH}}] {progress.finished:,} of {progress.total:,}"]
+    if progress.failed:
+        parts.append(f"{progress.failed:,} failed")
+    if progress.left_s is not None:
+        parts.append(f"{span_text(progress.left_s)} left")
+    return _listed(parts)
+
+
+def _waiting_lines(overview: Overview) -> list[str]:
+    lines = [_queue_line(queue) for queue in overview.queues]
+    if overview.waiting_count:
+        lines.append(f"{overview.waiting_count:,} waiting, for example {overview.awaited}")
     return lines
 
 
-def _part(title: str, lines: Sequence[str], count_max: int | None) -> list[str]:
-    return ["", title, *lines[:count_max]] if lines else []
+def _queue_line(queue: Queue) -> str:
+    calls = f" of {queue.calls}" if queue.calls else ""
+    why = f": {queue.why}" if queue.why else ""
+    is_said = not queue.needs or queue.needs in queue.why
+    needs = "" if is_said else f"for an engine that {queue.needs}, "
+    who = queue.client or f"{queue.session_id}, who is away"
+    return f"{queue.count:,}{calls}{why} ({needs}from {who})"
 
 
-def _table(titles: Mapping[str, str], rows: Sequence[Sequence[str]]) -> list[str]:
-    widths = [max(map(len, column)) for column in zip(titles, *rows, strict=True)]
+def _failure_lines(overview: Overview) -> list[str]:
+    """Return a line for each cause among the latest failures, the latest first."""
+
+    def cause(failed: FailedTask) -> Cause:
+        error, _, message = failed.cause.partition(": ")
+        return cause_of(failed.function, error, message)
+
+    lines = []
+    groups = group_failures(overview.failures, cause).values()
+    for latest, *others in sorted(groups, key=lambda group: group[0].ago_s):
+        where = "" if latest.engine_id is None else f" on engine {latest.engine_id}"
+        more = f", and {len(others)} more" if others else ""
+        what = " ".join(f"{latest.function} {latest.cause}".split())
+        lines.append(f"{what} ({latest.task}{where}, {span_text(latest.ago_s)} ago{more})")
+    return lines
+
+
+def _part(
+    title: str, entries: Sequence[str], count_max: int | None, width: int | None
+) -> list[str]:
+    """Return a titled list whose entries take at most two lines each."""
+    lines: list[str] = []
+    for place, entry in enumerate(entries):
+        if count_max is not None and len(lines) >= count_max:
+            title += f" ({place} of {len(entries)})"
+            break
+        lines += _wrapped([f"  {entry}"], width)
+    return ["", title, *lines] if lines else []
+
+
+def _wrapped(lines: Sequence[str], width: int | None) -> list[str]:
+    if width is None or width < RUNS_WIDTH_MIN:
+        return [*lines]
+    wrapper = TextWrapper(width, subsequent_indent="    ", max_lines=2, placeholder=" ...")
+    return [part for line in lines for part in wrapper.wrap(line)]
+
+
+def _table(titles: Mapping[str, str], rows: Sequence[Mapping[str, str]]) -> list[str]:
+    rows = [{title: title for title in titles}, *rows]
+    widths = {title: max(len(row[title]) for row in rows) for title in titles}
     return [
-        "  ".join(
-            f"{cell:{align}{width}}"
-            for cell, align, width in zip(row, titles.values(), widths, strict=True)
-        ).rstrip()
-        for row in [titles, *rows]
+        "  ".join(f"{row[t]:{align}{widths[t]}}" for t, align in titles.items()).rstrip()
+        for row in rows
     ]
 
 

@@ -33,7 +33,7 @@ class Reasons(list[str]):
         alike = f"{len(places):,} tasks are alike"
         if first.startswith("it "):
             return f"{alike}; the first {first[3:]}"
-        # Others begin with "a1-7 is ready" or "'load' (a1-7) is ready".
+        # Others begin with "a1-7 is queued" or "'load' (a1-7) is queued".
         label, _, rest = first.partition(self._task_ids[places[0]])
         if label and not label.endswith(" ("):
             return f"{alike}: {first}"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable
-from typing import Literal, Self, cast
+from typing import Any, Literal, Self, cast
 
 import msgspec
 
@@ -20,6 +20,7 @@ from parallelz.errors import RemoteError
 from parallelz.ids import EngineId, TaskId, number_of
 from parallelz.protocol.answers import NO_ENGINES, StoryLine, content_of
 from parallelz.protocol.messages import AskState
+from parallelz.protocol.states import RUNNING, state_of, step_text
 
 RECORD_KEYS = (
     "msg_id",
@@ -50,12 +51,8 @@ class StoryText(str):
 
     def __new__(cls, line: StoryLine) -> Self:
         """Create the text from its parts."""
-        where = "" if line.engine_id is None else f", engine {line.engine_id}"
         when = _ago(line.ago_s) if line.ago_s else "now"
-        what = f"{line.start} -> {line.finish}" if line.start else line.finish
-        cause = f" ({line.cause})" if line.cause else ""
-        text = f"{when:>12}: {what}{where}{cause}"
-        made = super().__new__(cls, text)
+        made = super().__new__(cls, f"{when:>12}: {step_text(line)}")
         made.line = line
         return made
 
@@ -83,11 +80,40 @@ def story(connection: Connection, jobs: Jobs) -> Story | list[Story]:
     lines = msgspec.msgpack.decode(data, type=list[list[StoryLine]])
     untold = [task_ids[place] for place, steps in enumerate(lines) if not steps]
     outlines = _outlines(connection, untold) if untold else {}
+    ended = [t for t, steps in zip(task_ids, lines, strict=True) if _has_ended_there(steps)]
+    durations_s = _durations(connection, ended)
     stories = [
-        Story(task_id, steps or outlines[task_id])
+        Story(task_id, _with_start(steps, durations_s.get(task_id)) or outlines[task_id])
         for task_id, steps in zip(task_ids, lines, strict=True)
     ]
     return stories[0] if is_one(jobs, task_ids) else stories
+
+
+def _has_ended_there(steps: list[StoryLine]) -> bool:
+    """Return whether a story ends with the end of the task on an engine."""
+    return len(steps) > 1 and (steps[-1].start, steps[-1].finish) == ("placed", "ended")
+
+
+def _durations(connection: Connection, task_ids: list[TaskId]) -> dict[TaskId, float]:
+    """Return how long finished tasks ran, if they did. The controller does not keep that."""
+    times: dict[TaskId, tuple[Any, Any]] = {}
+    for task_id in task_ids:
+        place = connection.ledger.find(task_id)
+        if place is not None and (answer := place[0].answers[place[1]]) is not None:
+            times[task_id] = (answer.started_s, answer.completed_s)
+    if others := [task_id for task_id in task_ids if task_id not in times]:
+        records, _ = _recorded(connection, others)
+        times |= {key: (each["started"], each["completed"]) for key, each in records.items()}
+    return {key: end_s - start_s for key, (start_s, end_s) in times.items() if start_s}
+
+
+def _with_start(steps: list[StoryLine], ran_s: float | None) -> list[StoryLine]:
+    """Insert the start of a task before its end."""
+    if ran_s is None:
+        return steps
+    *earlier, sent, end = steps
+    ago_s = min(end.ago_s + ran_s, sent.ago_s)
+    return [*earlier, sent, StoryLine(ago_s, sent.finish, RUNNING, "", sent.engine_id), end]
 
 
 def _outlines(connection: Connection, task_ids: list[TaskId]) -> dict[TaskId, list[StoryLine]]:
@@ -230,8 +256,7 @@ def _is_pending(record: Record | None) -> bool:
 
 
 def _end_of(record: Record) -> str:
-    status = str(record["status"])
-    return {"ok": "ended ok", "error": "failed"}.get(status, f"ended: {status}")
+    return state_of(str(record["status"]))
 
 
 def _cause_of(record: Record) -> str:
@@ -245,7 +270,7 @@ def _how_it_ended(record: Record) -> str:
     when = f" {_ago(time.time() - ended_s)}" if isinstance(ended_s, int | float) else ""
     where = "" if record["engine_id"] is None else f" on engine {record['engine_id']}"
     cause = f" ({_cause_of(record)})" if record["ename"] else ""
-    return f"it {_end_of(record)}{when}{where}{cause}"
+    return f"it finished{when}{where}: {_end_of(record)}{cause}"
 
 
 def _outline(record: Record) -> list[StoryLine]:
@@ -255,7 +280,7 @@ def _outline(record: Record) -> list[StoryLine]:
     retries = f"after {record['retries']} retries" if record["retries"] else ""
     steps = [
         ("submitted", record["submitted"], "", None),
-        ("started", record["started"], retries, engine_id),
+        (RUNNING, record["started"], retries, engine_id),
     ]
     if not _is_pending(record):
         ended_s = record["completed"] or record["received"]

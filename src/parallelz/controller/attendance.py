@@ -239,7 +239,8 @@ class Attendance:
         for frames in again:
             self._router.send(arrival.routing_id, frames)
         self._touch(link)
-        logger.info("= %s link of %r", hello.link, link.session)
+        if hello.link == "control":  # one line per peer, although it has two links
+            logger.info("= %r has connected", link.session)
 
     def join(self, session: Session, now_s: float) -> None:
         """Tell the core that an engine has joined or is reachable again."""
@@ -294,7 +295,7 @@ class Attendance:
     def _suspect(self, session: Session, now_s: float) -> None:
         """Find out why a connection broke, and how long to wait for its peer."""
         verdict = self._judge(session.peer, self._host_id)
-        logger.info("= a line to %r broke: it is %s", session, verdict.value)
+        logger.info("= a connection to %r broke: it is %s", session, verdict.value)
         session.is_stopped = verdict in (Verdict.STOPPED, Verdict.TRACED)
         pid, host = session.peer.pid, session.peer.host
         if session.has_joined:

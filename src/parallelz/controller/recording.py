@@ -311,6 +311,10 @@ class Recording:
         if not self._holding.awaits_records:
             self._progress_s = self._clock()
 
+    def unix_time_s(self) -> float:
+        """Return the time by the clock that dates all records."""
+        return self._wall_clock()
+
     def engine_changed(self, engine: EngineInfo, cause: str) -> None:
         """Record that an engine has joined (`cause` is ""), or why it is gone."""
         if self._start is not None:

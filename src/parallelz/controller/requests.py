@@ -255,6 +255,7 @@ class Requests:
                     received_bytes=self.received_bytes,
                     unrecorded_bytes=self._recording.unrecorded_bytes,
                     usage=self.usage.latest(now_s),
+                    progress=self._tasks.progress(now_s),
                 )
 
     def _why(self, task_id: TaskId, now_s: float) -> str:

@@ -139,7 +139,13 @@ class Session:
         return self.bulk, self.control
 
     def __repr__(self) -> str:
-        return f"<{self.role} {self.id} (pid {self.peer.pid} on {self.peer.host})>"
+        """Name the peer in logs: engines and clients as users know them."""
+        name = self.role
+        if self.engine is not None:
+            name = f"engine {self.engine.engine_id}"
+        elif self.role == "client":
+            name = f"client {self.id}"  # the ids of its tasks start with this
+        return f"{name} (pid {self.peer.pid} on {self.peer.host})"
 
 
 class Sessions:

@@ -34,6 +34,7 @@ from parallelz.core.events import (
     ValueProvided,
     Warn,
 )
+from parallelz.core.progress import Tallies
 from parallelz.core.scheduler import Scheduler
 from parallelz.errors import UnknownFunction
 from parallelz.ids import (
@@ -47,7 +48,7 @@ from parallelz.ids import (
     session_of,
     task_id_of,
 )
-from parallelz.protocol.answers import content_of
+from parallelz.protocol.answers import Progress, content_of
 from parallelz.protocol.envelope import Buffer, Sender
 from parallelz.protocol.messages import (
     TRACE_TAG,
@@ -115,12 +116,20 @@ class Tasks:
         self._values: dict[TaskId, KeptResult] = {}
         self._later: deque[tuple[Event, SessionId]] = deque()  # events caused by actions
         self._is_to_place = False
+        self._tallies = Tallies()
+        scheduler.board.function_of = self.function_of
         self.lookups = LookUps(scheduler, sessions, recording, self._take_ends)
 
     def function_of(self, batch: Batch) -> str:
         """Return the name of the function that live tasks call."""
         work = self._work.get((batch.session_id, batch.origin))
         return "" if work is None else work.definition.name
+
+    def progress(self, now_s: float) -> tuple[list[Progress], list[Progress]]:
+        """Return the progress of functions and of maps."""
+        running = (engine.current for engine in self._scheduler.roster.engines.values())
+        works = (self._work.get((batch.session_id, batch.origin)) for batch in running if batch)
+        return self._tallies.progress((w.tally for w in works if w and w.tally), now_s)
 
     @property
     def payload_count(self) -> int:
@@ -220,6 +229,7 @@ class Tasks:
         if work is None:
             return False
         self._work[task.client, number] = work
+        work.tally = self._tallies.add(work.definition.name, task.client, number, 1)
         for task_id in work.inputs:
             self._wanted.setdefault(task_id, {})[task.task_id] = None
             if (result := self._recording.left.result_of(task_id)) is not None:
@@ -251,6 +261,9 @@ class Tasks:
                     work = Work(message.digest, definition, [*items], len(items))
                     work.trace = _trace_of(message, message.options)
                     self._work[client, first] = work
+                    work.tally = self._tallies.add(
+                        definition.name, client, first, len(items), message
+                    )
                     return
             case SubmitDirect():
                 first, items = message.first_number, [message.data] * len(message.engine_ids)
@@ -267,6 +280,7 @@ class Tasks:
                 continue
             work = Work(message.digest, definition, [data], 1, buffers)
             self._work[client, number] = work
+            work.tally = self._tallies.add(definition.name, client, number, 1, message)
             if each_options:
                 options = each_options[index]
             if options is not None:
@@ -441,6 +455,8 @@ class Tasks:
         for action in placed:
             client, number, count = action.session_id, action.number, action.count
             work = self._work[client, action.origin]
+            if work.tally is not None and work.tally.began_s is None:
+                work.tally.begin(self._scheduler.board.now_s)
             start = number - action.origin
             items = work.items[start : start + count]
             is_usual = not (work.buffers or work.inputs or work.trace)
@@ -560,9 +576,7 @@ class Tasks:
                 task_id,
                 action.status,
                 action.engine_id,
-                # A task that was stopped may have run and printed something.
-                0.0 if said is None else said.started_s,
-                0.0 if said is None else said.completed_s,
+                *self._times(action, said),
                 error=action.error,
                 outputs=None if said is None else said.outputs,
                 retries=retries,
@@ -572,6 +586,15 @@ class Tasks:
             self._put_answer(session, ended, buffers)
         engine = self._sessions.by_engine.get(action.engine_id)
         self._recording.ended(ended, buffers, engine, session)
+
+    def _times(self, action: EndBatch, said: TaskFinished | None) -> tuple[float, float]:
+        """Return when a task without a result started and stopped; zeros if it never ran."""
+        if said is not None:
+            return said.started_s, said.completed_s
+        if action.ran_s is None:
+            return 0.0, 0.0
+        now_s = self._recording.unix_time_s()
+        return now_s - action.ran_s, now_s
 
     def _put_answer(
         self, client: Session, ended: TaskEnded | BatchEnded, buffers: Sequence[Buffer] = ()
@@ -586,6 +609,9 @@ class Tasks:
         key = (action.session_id, action.origin)
         work = self._work[key]
         work.count -= action.count
+        if work.tally is not None:
+            now_s = self._scheduler.board.now_s
+            self._tallies.finish(work.tally, action.status, action.count, now_s)
         if work.count:
             start = action.number - action.origin
             work.items[start : start + action.count] = [b""] * action.count

@@ -8,6 +8,7 @@ from typing import NamedTuple
 import msgspec
 
 from parallelz.controller.sessions import Definition
+from parallelz.core.progress import Tally
 from parallelz.ids import Digest, TaskId
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.shared import size_of
@@ -26,6 +27,7 @@ class Work(msgspec.Struct, gc=False):
     trace: tuple[str, float] | None = None  # the span of the caller, and when it submitted
     is_large: bool = False  # the history lacks a part; `LeftArguments` has to know its end
     files: tuple[int, ...] = ()  # where `LeftArguments` has stored that part
+    tally: Tally | None = None  # where its tasks are counted
 
 
 class KeptResult(NamedTuple):

@@ -32,7 +32,9 @@ from parallelz.core.task import (
     Transition,
 )
 from parallelz.ids import NOWHERE, EngineId, SessionId, TaskId, parse_task_id, task_id_of
+from parallelz.protocol.answers import CANCELLED
 from parallelz.protocol.messages import ErrorInfo, Status
+from parallelz.protocol.states import is_failure
 
 STORY_LENGTH_MAX = 10_000
 FAILURES_KEPT_MAX = 50
@@ -81,6 +83,7 @@ class FailedTask(NamedTuple):
     status: Status
     cause: str
     engine_id: EngineId
+    function: str
 
 
 class Board:
@@ -106,6 +109,7 @@ class Board:
         # By task: what the last engine that refused it said.
         self.refusals: dict[TaskId, str] = {}
         self.fetch_inputs: Callable[[Batch, str], None]  # `Intake` sets it
+        self.function_of: Callable[[Batch], str] = lambda _: ""  # only the controller knows
         self.alarms = Alarms()
         self.ended_counts: Counter[Status] = Counter()
         self.queued_s = 0.0  # how long all placed tasks were READY before
@@ -416,6 +420,7 @@ class Board:
         how: str = "",
         root: str = "",
         raised: ErrorInfo | None = None,
+        ran_s: float | None = None,
     ) -> None:
         """Answer the client and forget a batch; `tell` informs dependent tasks.
 
@@ -425,6 +430,8 @@ class Board:
             For dependent tasks: see `News`. "": derived from the status.
         raised
             The error that the task's own result reports; `error` is one of the controller's.
+        ran_s
+            See `EndBatch`.
         """
         if batch.state is READY:
             self._leave_queue(batch)
@@ -450,6 +457,7 @@ class Board:
                 batch.run_count,
                 by_result,
                 error,
+                ran_s,
             )
         )
         if not ok:
@@ -474,9 +482,14 @@ class Board:
         how = how or HOW[status]
         for number, task_id in enumerate(batch.task_ids(), batch.number):
             name = batch.name_of(task_id)
-            if status != "aborted":  # somebody asked for that
+            if is_failure(status):
                 failed = FailedTask(
-                    self.now_s, name, status, cause[:CAUSE_LENGTH_MAX], engine_id
+                    self.now_s,
+                    name,
+                    status,
+                    cause[:CAUSE_LENGTH_MAX],
+                    engine_id,
+                    self.function_of(batch),
                 )
                 self.failed.append(failed)
             blame = Blame(name, how, root or f"{name} {how}")
@@ -530,16 +543,16 @@ class Board:
         elif batch.engine_ids is not None and batch.engine_ids[0] in self.roster.engines:
             self.roster.engines[batch.engine_ids[0]].direct.remove(batch)
 
-    def fail_stopped(self, task: Batch, engine: Engine) -> None:
+    def fail_stopped(self, task: Batch, engine: Engine, ran_s: float | None = None) -> None:
         """End a task that was stopped while it was running."""
         if task.stop is Stop.OVERRUN:
             assert task.options is not None
             text = f"it ran longer than max_runtime = {task.options.max_runtime_s:g} s"
             error = ErrorInfo("TaskTimeout", text)
-            self.end(task, "timeout", engine_id=engine.id, error=error)
+            self.end(task, "timeout", engine_id=engine.id, error=error, ran_s=ran_s)
         else:
-            error = ErrorInfo("TaskAborted", "it was cancelled while it ran")
-            self.end(task, "aborted", engine_id=engine.id, error=error)
+            error = ErrorInfo("TaskAborted", CANCELLED)
+            self.end(task, "aborted", engine_id=engine.id, error=error, ran_s=ran_s)
 
     # -- checks ----------------------------------------------------------------------------
 

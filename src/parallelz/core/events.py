@@ -210,6 +210,7 @@ class EndBatch(BatchAction, frozen=True):
     run_count: int
     by_result: bool
     error: ErrorInfo | None = None
+    ran_s: float | None = None  # how long it had been running when its engine was lost
 
 
 class RecallTasks(Item, frozen=True):

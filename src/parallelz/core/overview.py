@@ -13,14 +13,18 @@ from types import MappingProxyType
 from typing import Literal
 
 from parallelz.core.batch import Batch
+from parallelz.core.fairness import FairQueue
 from parallelz.core.roster import ANY, Engine, Lane, Roster
 from parallelz.core.scheduler import Scheduler
 from parallelz.core.story import why_queued, why_some_wait
 from parallelz.ids import EngineId, SessionId
-from parallelz.protocol.answers import EngineLoad, FailedTask, Overview, Queue, Totals
+from parallelz.protocol.answers import EngineLoad, FailedTask, Overview, Progress, Queue, Totals
 from parallelz.protocol.messages import Usage
+from parallelz.protocol.states import call_name
 
 QUEUES_SHOWN_MAX = 50
+BATCHES_NAMED_MAX = 100  # how far into a queue the overview looks for names
+CALLS_NAMED_MAX = 3
 ONE_ENGINE = "was named alone"
 
 
@@ -35,6 +39,7 @@ def overview(
     received_bytes: int = 0,
     unrecorded_bytes: int = 0,
     usage: Mapping[EngineId, Usage] = MappingProxyType({}),
+    progress: tuple[list[Progress], list[Progress]] = ([], []),
 ) -> Overview:
     """Return what is running and what is waiting.
 
@@ -46,19 +51,24 @@ def overview(
         See `Overview` and `Totals`.
     usage
         What engines use, if it is known.
+    progress
+        Of functions and of maps.
     """
     roster, board = scheduler.roster, scheduler.board
     engines = list(roster.engines.values())
     counts: Counter[tuple[str, SessionId]] = Counter()
     places: dict[str, Lane | Engine] = {}  # by needs
+    queues: dict[tuple[str, SessionId], FairQueue] = {}
     for lane in roster.lanes.values():
         needs = "" if lane.needs == ANY else str(lane.needs)
         for session_id, count in lane.queue.counts().items():
             counts[needs, session_id] += count
             places[needs] = lane
+            queues[needs, session_id] = lane.queue
     for engine in engines:
         for session_id, count in engine.direct.counts().items():
             counts[ONE_ENGINE, session_id] += count
+            queues[ONE_ENGINE, session_id] = engine.direct
     if engines:
         places[ONE_ENGINE] = max(engines, key=lambda engine: engine.direct.count)
     ready_count = counts.total()
@@ -73,7 +83,14 @@ def overview(
         controller_pid,
         [_load(engine, now_s, function_of) for engine in engines],
         [
-            Queue(needs, who, client_of(who), count, causes[needs])
+            Queue(
+                needs,
+                who,
+                client_of(who),
+                count,
+                causes[needs],
+                _calls(queues[needs, who].first_of(who), function_of),
+            )
             for (needs, who), count in longest
         ],
         ready_count,
@@ -85,6 +102,7 @@ def overview(
                 failed.name,
                 failed.engine_id if failed.engine_id >= 0 else None,
                 failed.cause,
+                failed.function,
             )
             for failed in reversed(board.failed)
         ],
@@ -100,7 +118,20 @@ def overview(
         ),
         dict(usage),
         _balanced_count(roster),
+        *progress,
     )
+
+
+def _calls(batch: Batch | None, function_of: Callable[[Batch], str]) -> str:
+    """Name the functions and labels in a queue, from this batch on."""
+    names: dict[str, None] = {}
+    for _ in range(BATCHES_NAMED_MAX):
+        if batch is None:
+            break
+        names[call_name(function_of(batch), batch.label)] = None
+        batch = batch.behind
+    more = ["..."] if len(names) > CALLS_NAMED_MAX else []
+    return ", ".join([*names][:CALLS_NAMED_MAX] + more)
 
 
 def _balanced_count(roster: Roster) -> int:

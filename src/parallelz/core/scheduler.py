@@ -516,8 +516,12 @@ class Scheduler:
         self.roster.remove(engine, text)
         error = ErrorInfo("EngineError", text)
         again: list[tuple[Batch, bool]] = []
+        current = engine.current
         for batch, has_started in self._taken_from(engine, event.started_count):
-            if not self._ends_with(batch, engine, error, has_started=has_started):
+            is_running = has_started and batch is current and batch.count == 1
+            if not self._ends_with(
+                batch, engine, error, has_started=has_started, is_running=is_running
+            ):
                 again.append((batch, has_started))
         for batch, has_started in reversed(again):
             self._place_again(batch, engine, has_started=has_started)
@@ -562,7 +566,13 @@ class Scheduler:
         return starts
 
     def _ends_with(
-        self, batch: Batch, engine: Engine, error: ErrorInfo, *, has_started: bool
+        self,
+        batch: Batch,
+        engine: Engine,
+        error: ErrorInfo,
+        *,
+        has_started: bool,
+        is_running: bool,
     ) -> bool:
         """End tasks of a lost engine, unless they can run elsewhere; return whether they ended.
 
@@ -571,12 +581,13 @@ class Scheduler:
         """
         board = self.board
         board.alarms.clear(batch.id)
+        ran_s = board.now_s - engine.since_s if is_running else None
         if batch.stop is Stop.CANCEL or (batch.stop is Stop.OVERRUN and not batch.retries_left):
-            board.fail_stopped(batch, engine)
+            board.fail_stopped(batch, engine, ran_s)
         elif batch.stop is Stop.ABORT:
             board.end(batch, "aborted")
         elif batch.is_direct or (has_started and not batch.retries_left):
-            board.end(batch, "engine-lost", engine_id=engine.id, error=error)
+            board.end(batch, "engine-lost", engine_id=engine.id, error=error, ran_s=ran_s)
         else:
             return False
         return True

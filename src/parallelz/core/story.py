@@ -15,7 +15,10 @@ from parallelz.core.scheduler import Scheduler
 from parallelz.core.task import Stop, TaskState
 from parallelz.ids import Digest, EngineId, SessionId, TaskId, number_of, task_id_of
 from parallelz.protocol.answers import NO_ENGINES, EngineQueue, QueueStatus, StoryLine
+from parallelz.protocol.states import DONE, FAILED, QUEUED, RUNNING, WAITING, step_text
 from parallelz.protocol.texts import span_text
+
+START_MIN_S = 0.05  # a shorter wait is not worth predicting
 
 
 def queue_status(
@@ -67,12 +70,20 @@ def _is_bound(batch: Batch) -> bool:
 
 def story_lines(scheduler: Scheduler, task_id: TaskId, now_s: float) -> list[StoryLine]:
     """Return what happened to a task, oldest first, as far back as the story reaches."""
-    return [
+    lines = [
         StoryLine(
             now_s - line.now_s, line.start.value, line.finish.value, line.cause, line.engine_id
         )
         for line in scheduler.story(task_id)
     ]
+    if (
+        lines
+        and (engine_id := lines[-1].engine_id) is not None
+        and is_running(scheduler, task_id)
+    ):
+        ago_s = min(now_s - scheduler.roster.engines[engine_id].since_s, lines[-1].ago_s)
+        lines.append(StoryLine(ago_s, lines[-1].finish, RUNNING, "", engine_id))
+    return lines
 
 
 def why(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
@@ -88,9 +99,14 @@ def why(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
         case TaskState.WAITING:
             return f"{name} waits: {_why_waiting(scheduler, batch, now_s)}"
         case TaskState.READY:
-            return f"{name} is ready: {_why_ready(scheduler, batch, before_count, now_s)}"
+            state = "cannot run yet" if _lacks_engines(scheduler, batch) else f"is {QUEUED}"
+            return f"{name} {state}: {_why_ready(scheduler, batch, before_count, now_s)}"
         case TaskState.PLACED | TaskState.ENDED:
             return f"{name} {_why_placed(scheduler, batch, before_count, now_s)}"
+
+
+def _lacks_engines(scheduler: Scheduler, batch: Batch) -> bool:
+    return not batch.is_direct and not scheduler.roster.lane_of(batch).engines
 
 
 def is_running(scheduler: Scheduler, task_id: TaskId) -> bool:
@@ -109,12 +125,13 @@ def _why_over(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
         where = next(
             (f" on engine {x.engine_id}" for x in lines if x.engine_id is not None), ""
         )
-        return f"{task_id} has ended {span_text(now_s - last.now_s)} ago{where}: {last.cause}"
+        end = step_text(StoryLine(0.0, "", last.finish.value, last.cause, None))
+        return f"{task_id} finished {span_text(now_s - last.now_s)} ago{where}: {end}"
     end = scheduler.board.ended.find(task_id)
     if end is None:
         return ""
     where = "" if end.engine_id < 0 else f" on engine {end.engine_id}"
-    return f"{task_id} has {'ended well' if end.ok else 'failed'}{where}"
+    return f"{task_id} finished{where}: {DONE if end.ok else FAILED}"
 
 
 def _why_waiting(scheduler: Scheduler, task: Batch, now_s: float) -> str:
@@ -147,7 +164,7 @@ def _standing(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
     if batch.state is TaskState.PLACED:
         before_count = number_of(task_id) - batch.number
         return f"{name}, which {_why_placed(scheduler, batch, before_count, now_s)}"
-    return f"{name}, which is {batch.state.value}"
+    return f"{name}, which is {QUEUED if batch.state is TaskState.READY else WAITING}"
 
 
 def _why_ready(scheduler: Scheduler, batch: Batch, before_count: int, now_s: float) -> str:
@@ -207,16 +224,16 @@ def _lane_busy(scheduler: Scheduler, lane: Lane, now_s: float) -> str:
     if len(engines) == 1:
         return _busy(engines[0], now_s)
     busy = [engine for engine in engines if engine.placed]
-    which = "all" if lane is scheduler.roster.open else "that may run it all"
+    which = "" if lane is scheduler.roster.open else " that may run it"
     away = [str(engine.id) for engine in engines if engine.is_away]
     if len(away) == len(engines):
         return f"all engines that may run it ({', '.join(away)}) are out of reach"
     if not busy:
-        return "the engines have not answered yet what they give back"
+        return "the engines have not yet confirmed that they dropped earlier tasks"
     oldest = min(busy, key=lambda engine: engine.since_s)
     return (
-        f"the {len(engines)} engines {which} have something to do,"
-        f" engine {oldest.id} for {span_text(now_s - oldest.since_s)}"
+        f"{'all' if len(busy) == len(engines) else f'{len(busy)} of the'} {len(engines)}"
+        f" engines{which} are busy, engine {oldest.id} for {span_text(now_s - oldest.since_s)}"
     )
 
 
@@ -227,7 +244,7 @@ def _busy(engine: Engine, now_s: float) -> str:
         what, span = engine.current.name, span_text(now_s - engine.since_s)
         return f"engine {engine.id} has been running {what} for {span}"
     if engine.recall_count:
-        return f"engine {engine.id} has not answered yet what it gives back"
+        return f"engine {engine.id} has not yet confirmed that it dropped earlier tasks"
     return f"engine {engine.id} is being drained"
 
 
@@ -247,7 +264,9 @@ def _before(count: int) -> str:
 
 
 def _start(in_s: float | None) -> str:
-    return "" if in_s is None else f"; it should start in about {span_text(in_s)}"
+    if in_s is None or in_s < START_MIN_S:
+        return ""
+    return f"; it should start in about {span_text(in_s)}"
 
 
 def _why_placed(scheduler: Scheduler, batch: Batch, before_count: int, now_s: float) -> str:
@@ -264,8 +283,8 @@ def _why_placed(scheduler: Scheduler, batch: Batch, before_count: int, now_s: fl
     place = count_of(before)
     start = _start(left_s(scheduler.roster, engine, before, now_s))
     return (
-        f"is at engine {engine.id}, {place} {'places' if place > 1 else 'place'} behind"
-        f" {engine.current.name if engine.current else '?'}, which has been running for"
+        f"is {QUEUED} at engine {engine.id}, {place} {'places' if place > 1 else 'place'}"
+        f" behind {engine.current.name if engine.current else '?'}, which has been running for"
         f" {span_text(now_s - engine.since_s)}{asked}{start}"
     )
 

@@ -14,6 +14,9 @@ from parallelz.protocol.shared import Buffer, view_of
 NO_ENGINES = "there are no engines"
 """How the sentence about a task ends that waits for the first engine."""
 
+CANCELLED = "it was cancelled while it ran"
+"""The cause of the end of such a task."""
+
 
 class EngineQueue(msgspec.Struct, frozen=True):
     """The part of `QueueStatus` for one engine: counts, or ids if verbose."""
@@ -67,6 +70,27 @@ class Queue(msgspec.Struct, frozen=True):
     client: str  # user, host and pid, as far as known
     count: int
     why: str = ""  # why they are not running
+    calls: str = ""  # the functions and labels of the first of them
+
+
+class Progress(msgspec.Struct, frozen=True):
+    """How far the tasks of a function or of a map are; see `protocol.states`."""
+
+    function: str
+    total: int
+    done: int
+    failed: int
+    aborted: int
+    running: int
+    elapsed_s: float | None  # since the first one started; None: none has
+    left_s: float | None  # None: unknown, or none is running
+    label: str = ""  # of a map
+    first_id: str = ""  # of a map: the id of its first task
+
+    @property
+    def finished(self) -> int:
+        """How many tasks have finished in any way."""
+        return self.done + self.failed + self.aborted
 
 
 class FailedTask(msgspec.Struct, frozen=True):
@@ -76,6 +100,7 @@ class FailedTask(msgspec.Struct, frozen=True):
     task: str
     engine_id: EngineId | None
     cause: str
+    function: str = ""
 
 
 class Totals(msgspec.Struct, frozen=True):
@@ -104,6 +129,8 @@ class Overview(msgspec.Struct, frozen=True):
     totals: Totals = Totals(0.0, 0, 0.0, 0)
     usage: dict[EngineId, Usage] = {}  # of engines with a supervisor; at first nothing is known
     balanced_count: int = 0  # ready tasks that more engines could run
+    functions: list[Progress] = []  # unfinished ones first
+    maps: list[Progress] = []
 
 
 class Frame(msgspec.Struct, frozen=True, array_like=True):

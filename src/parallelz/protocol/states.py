@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from parallelz.protocol.answers import EngineLoad, Overview
+from parallelz.protocol.answers import CANCELLED, EngineLoad, Overview, StoryLine
 
 WAITING = "waiting"
 QUEUED = "queued"
@@ -62,6 +62,29 @@ def by_state(counts: Mapping[str, int]) -> Counter[str]:
     for status, count in counts.items():
         found[state_of(status)] += count
     return found
+
+
+def step_text(line: StoryLine) -> str:
+    """Describe a line of a task's story without the scheduler's own names of states.
+
+    >>> step_text(StoryLine(2.0, "placed", "ended", "ok", None))
+    'done'
+    """
+    state, cause = line.finish, line.cause
+    where = "" if line.engine_id is None else f" on engine {line.engine_id}"
+    if state == "ready":
+        state = QUEUED
+    elif state == "placed":
+        state, where = "sent", f" to engine {line.engine_id}"
+    elif state == "ended":  # the cause is a status, or the message of an error
+        state = ABORTED if cause == CANCELLED else STATES.get(cause, FAILED)
+    is_news = cause not in ("", "placed", "ok", "error", ABORTED)
+    return f"{state}{where} ({cause})" if is_news else f"{state}{where}"
+
+
+def call_name(function: str, label: str) -> str:
+    """Return how lists name tasks: by their function, and their label if they have one."""
+    return f"{function} {label!r}" if label else function
 
 
 class TaskCounts(NamedTuple):

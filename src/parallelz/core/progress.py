@@ -1,0 +1,206 @@
+"""Counts the tasks of each function and each map, for progress bars.
+
+The counts change once per message or batch, not once per task, and reading them takes the same
+time however many tasks there are. They start at zero when the controller starts.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Iterable
+from itertools import islice
+
+from parallelz.ids import SessionId, task_id_of
+from parallelz.protocol.answers import Progress
+from parallelz.protocol.messages import SubmitMap, SubmitMessage, SubmitTask
+from parallelz.protocol.states import ABORTED, DONE, FAILED, by_state
+
+SHOWN_COUNT_MAX = 30  # unfinished functions, and as many finished ones; the same for maps
+FUNCTIONS_KEPT_MAX = 1000
+RATE_SPAN_S = 30.0
+RATE_COUNT_MIN = 100
+"""The time left follows from the rate over at least `RATE_SPAN_S` and this many tasks."""
+
+
+class Tally:
+    """The tasks of one function, or of one map.
+
+    Attributes
+    ----------
+    parent
+        For a map, the tally of its function.
+    """
+
+    __slots__ = (
+        *("began_s", "ended", "first_id", "function", "label", "last_s", "left_count"),
+        *("mark", "next_mark", "parent", "total"),
+    )
+
+    def __init__(self, function: str, parent: Tally | None = None) -> None:
+        self.function = function
+        self.parent = parent
+        self.label = ""
+        self.first_id = ""
+        self.total = 0
+        self.left_count = 0
+        self.ended: dict[str, int] = {}  # by status
+        self.began_s: float | None = None  # None: no task has reached an engine yet
+        self.last_s = 0.0  # when a task last finished
+        # A time, and how many tasks had finished by then. The rate is measured from `mark`.
+        self.mark = self.next_mark = (0.0, 0)
+
+    def begin(self, now_s: float) -> None:
+        """Start the clock, because the first of the unfinished tasks has reached an engine."""
+        self.began_s = now_s
+        self.mark = self.next_mark = (now_s, self.total - self.left_count)
+        if self.parent is not None and self.parent.began_s is None:
+            self.parent.begin(now_s)
+
+    def time_left_s(self, now_s: float) -> float | None:
+        """Return how long the rest should take at the recent rate; None if unknown."""
+        since_s, earlier_count = self.mark
+        count = self.total - self.left_count - earlier_count
+        if self.began_s is None or count <= 0:
+            return None
+        left_s = self.left_count * (self.last_s - since_s) / count - (now_s - self.last_s)
+        return left_s if left_s > 0 else None
+
+
+class Tallies:
+    """The tallies of all unfinished functions and maps, and of those that finished last."""
+
+    def __init__(self) -> None:
+        self._functions: dict[str, Tally] = {}
+        self._unfinished_functions: dict[Tally, None] = {}
+        self._unfinished_maps: dict[Tally, None] = {}
+        self._finished_functions: dict[Tally, None] = {}  # the latest last
+        self._finished_maps: deque[Tally] = deque(maxlen=SHOWN_COUNT_MAX)
+        self._latest_maps: dict[SessionId, tuple[float, Tally]] = {}  # with `submitted_s`
+
+    def add(
+        self,
+        function: str,
+        client: SessionId,
+        number: int,
+        count: int,
+        message: SubmitMessage | None = None,
+    ) -> Tally:
+        """Count `count` new tasks from `number` on; return the tally to pass to `finish`.
+
+        Parameters
+        ----------
+        message
+            Their submission. None: they were restored, and only count for their function.
+        """
+        tally = self._functions.get(function)
+        if tally is None:
+            tally = self._functions[function] = Tally(function)
+        part = None
+        if message is not None and _may_be_of_map(message):
+            part = self._map_of(tally, client, number, message)
+        if not tally.left_count:
+            self._finished_functions.pop(tally, None)
+            self._unfinished_functions[tally] = None
+            if part is None or part.began_s is None:
+                tally.began_s = None  # the pause before these tasks does not count
+        tally.total += count
+        tally.left_count += count
+        if part is None:
+            return tally
+        part.total += count
+        part.left_count += count
+        if part.total > 1:
+            self._unfinished_maps[part] = None
+        return part
+
+    def _map_of(
+        self, parent: Tally, client: SessionId, number: int, message: SubmitMessage
+    ) -> Tally:
+        """Return the tally of a map, whose messages all have the same time of submission."""
+        submitted_s, tally = self._latest_maps.get(client, (0.0, None))
+        if tally is not None and tally.parent is parent and submitted_s == message.submitted_s:
+            if not tally.left_count and tally in self._finished_maps:
+                self._finished_maps.remove(tally)  # the engines were faster than the client
+            return tally
+        tally = Tally(parent.function, parent)
+        tally.first_id = task_id_of(client, number)
+        tally.label = "" if message.options is None else message.options.label
+        self._latest_maps.pop(client, None)
+        self._latest_maps[client] = (message.submitted_s, tally)
+        if len(self._latest_maps) > FUNCTIONS_KEPT_MAX:
+            del self._latest_maps[next(iter(self._latest_maps))]
+        return tally
+
+    def finish(self, tally: Tally, status: str, count: int, now_s: float) -> None:
+        """Count tasks that have finished."""
+        tally.left_count -= count
+        tally.ended[status] = tally.ended.get(status, 0) + count
+        tally.last_s = now_s
+        if now_s - tally.next_mark[0] > RATE_SPAN_S:
+            ended_count = tally.total - tally.left_count
+            if ended_count - tally.next_mark[1] >= RATE_COUNT_MIN:
+                tally.mark, tally.next_mark = tally.next_mark, (now_s, ended_count)
+        if tally.parent is not None:
+            self.finish(tally.parent, status, count, now_s)
+            if not tally.left_count and tally.total > 1:
+                del self._unfinished_maps[tally]
+                self._finished_maps.append(tally)
+        elif not tally.left_count:
+            del self._unfinished_functions[tally]
+            self._finished_functions[tally] = None
+            if len(self._finished_functions) > FUNCTIONS_KEPT_MAX:
+                oldest = next(iter(self._finished_functions))
+                del self._finished_functions[oldest], self._functions[oldest.function]
+
+    def progress(
+        self, running: Iterable[Tally], now_s: float
+    ) -> tuple[list[Progress], list[Progress]]:
+        """Return the progress of functions and of maps.
+
+        Unfinished ones come first, the oldest first; then finished ones, the latest first.
+
+        Parameters
+        ----------
+        running
+            The tally of each running task.
+        """
+        counts = Counter(running)
+        for tally, count in list(counts.items()):
+            if tally.parent is not None:
+                counts[tally.parent] += count
+
+        def shown(unfinished: dict[Tally, None], finished: Iterable[Tally]) -> list[Progress]:
+            # Running ones are shown even if they are not among the oldest.
+            chosen = dict.fromkeys(islice(unfinished, SHOWN_COUNT_MAX))
+            chosen |= dict.fromkeys(tally for tally in counts if tally in unfinished)
+            chosen |= dict.fromkeys(islice(finished, SHOWN_COUNT_MAX))
+            return [_progress(tally, counts[tally], now_s) for tally in chosen]
+
+        return (
+            shown(self._unfinished_functions, reversed(self._finished_functions)),
+            shown(self._unfinished_maps, reversed(self._finished_maps)),
+        )
+
+
+def _may_be_of_map(message: SubmitMessage) -> bool:
+    """Whether a message may come from a map, whose items with large buffers travel alone."""
+    if isinstance(message, SubmitTask):
+        return message.frame_count > 0
+    return isinstance(message, SubmitMap) and not message.times_s
+
+
+def _progress(tally: Tally, running_count: int, now_s: float) -> Progress:
+    ended = by_state(tally.ended)
+    end_s = now_s if tally.left_count else tally.last_s
+    return Progress(
+        tally.function,
+        tally.total,
+        ended[DONE],
+        ended[FAILED],
+        ended[ABORTED],
+        running_count,
+        None if tally.began_s is None else end_s - tally.began_s,
+        tally.time_left_s(now_s) if running_count else None,
+        tally.label,
+        tally.first_id,
+    )
