@@ -136,7 +136,7 @@ def status(wanted: list[str]) -> int:  # noqa: C901 - four systems
             letters = {"waiting": "PEND", "running": "RUN"}.get(state) or (
                 "EXIT" if code else "DONE"
             )
-            print(f"{job.name}|{letters}|{'-' if code is None else code}|{reason or '-'}")
+            print(f"{job.name}|{letters}|{code or '-'}|-|{reason or '-'}")
     gone = set(wanted) - {job.name for job in jobs}
     if SYSTEM == "pbs":
         gone |= {job.name for job in jobs if state_of(job)[0] == "ended"}

@@ -19,6 +19,7 @@ from parallelz.launch.batch_system import Job
 from parallelz.launch.htcondor import HTCondorEngines
 from parallelz.launch.launcher import Place
 from parallelz.launch.pbs import PBS, PBSEngines
+from parallelz.launch.slurm import Slurm
 
 TIMEOUT_S = 20
 
@@ -218,3 +219,25 @@ def test_jobs_are_taken_up_without_the_template_they_were_made_of(
     other = PBSEngines.from_facts(facts, Place(tmp_path, "", None), set_id="1")
     assert other.state == "running"
     end(programs, other)
+
+
+def test_a_job_whose_end_was_only_inferred_is_still_cancelled(
+    programs: Programs, engines: BatchEngines, tmp_path: Path
+) -> None:
+    programs.write(qdel=f'echo "$@" >> {tmp_path}/cancelled; exit 153')
+    engines.start()
+    end(programs, engines)
+    engines.stop()
+    assert (tmp_path / "cancelled").read_text() == "1.s 2.s\n"
+
+
+def test_signals_go_only_to_running_jobs_on_their_own_clusters(
+    programs: Programs, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SCANCEL_PARTITION", "short")
+    programs.write(
+        squeue='case "$*" in *=gpu*) echo "7|RUNNING|";; *) echo "7|PENDING|";; esac',
+        scancel=f'echo "$@" $SCANCEL_PARTITION >> {tmp_path}/signalled',
+    )
+    BatchQueue(Slurm()).signal(["7", "7;gpu"], "USR1")
+    assert (tmp_path / "signalled").read_text() == "--batch --signal=USR1 --clusters=gpu 7\n"

@@ -213,7 +213,17 @@ def test_engines_are_spread_evenly() -> None:
 
 @pytest.mark.parametrize(
     ("given", "seconds"),
-    [("", 0), (90, 90), ("90", 90), ("1:30", 90), ("2:00:00", 7200), ("1-00:00:00", 86400)],
+    [
+        ("", 0),
+        (90, 90),
+        ("90", 90),
+        ("1:30", 90),
+        ("2:00:00", 7200),
+        ("1-00:00:00", 86400),
+        ("0-12:00", 43200),
+        ("2-12", 216000),
+        ("0-1:02:03", 3723),
+    ],
 )
 def test_walltimes(given: str | int, seconds: int) -> None:
     assert to_walltime_s(given) == seconds
@@ -224,7 +234,7 @@ def test_walltimes(given: str | int, seconds: int) -> None:
     ("system", "output", "job_id"),
     [
         (Slurm(), "12\n", "12"),
-        (Slurm(), "12;cluster\n", "12"),
+        (Slurm(), "12;cluster\n", "12;cluster"),
         (Slurm(), "sbatch: warning\n13\n", "13"),
         (PBS(), "12.server\n", "12.server"),
         (SGE(), "12\n", "12"),
@@ -308,13 +318,15 @@ WARNING:  Be advised:
     [
         (
             Slurm(),
-            "1|PENDING|Resources\n2|RUNNING|None\n3|COMPLETED|None\n4|NODE_FAIL|None\n5|PONDERING|None\n",
+            "1|PENDING|Resources\n2|RUNNING|None\n3|COMPLETED|None\n4|NODE_FAIL|None\n5|PONDERING|None\n"
+            "6|PENDING|JobHeldAdmin\n",
             {
                 "1": Job("waiting", "Resources"),
                 "2": Job("running", "RUNNING"),
                 "3": Job("ended", "COMPLETED"),
                 "4": Job("ended", "NODE_FAIL"),
                 "5": Job("waiting", "in the state PONDERING"),
+                "6": Job("held", "JobHeldAdmin"),
             },
         ),
         (
@@ -332,17 +344,20 @@ WARNING:  Be advised:
             SGE(),
             QSTAT,
             {
-                "1": Job("waiting", "in the state Eqw"),
+                "1": Job("held", "in the state Eqw"),
                 "2": Job("running", "in the state r"),
             },
         ),
         (
             LSF(),
-            "1|PEND|-|New job is waiting\n2|RUN|-|-\n3|EXIT|137|-\n",
+            "1|PEND|-|-|New job is waiting\n2|RUN|-|-|-\n4|DONE|-|-|-\n5|PSUSP|-|-|-\n"
+            "3|EXIT|140|TERM_RUNLIMIT: job killed|-\n",
             {
                 "1": Job("waiting", "New job is waiting"),
                 "2": Job("running"),
-                "3": Job("ended", "", 137),
+                "3": Job("ended", "TERM_RUNLIMIT: job killed", 140),
+                "4": Job("ended", "", 0),
+                "5": Job("held"),
             },
         ),
         (
@@ -445,3 +460,53 @@ def test_a_supervisor_passes_on_only_what_its_engines_do_not_get_anyway() -> Non
     assert "--leave-signals" in script(LSF())
     assert "--pass-signals" not in script(LSF())
     assert "--pass-signals" in script(PBS())
+
+
+def test_lsf_reads_a_walltime_with_one_colon_as_hours_and_minutes() -> None:
+    for walltime in ("12:00", "12:00:00", "0-12", 43200):
+        assert "#BSUB -W 12:00\n" in script(LSF(), walltime=walltime)
+
+
+def test_every_slurm_command_goes_to_the_cluster_of_its_job() -> None:
+    slurm = Slurm()
+    assert slurm.by_server(["7;gpu", "7", "8;gpu"]) == [["7;gpu", "8;gpu"], ["7"]]
+    for job_id, expected in (("7;gpu", ["--clusters=gpu"]), ("7", [])):
+        commands = [slurm.cancel_command([job_id]), slurm.signal_command([job_id], "INT")]
+        commands += slurm.end_commands(job_id)
+        assert {command[-1] for command in commands} == {"7"}
+        for command in [*commands, slurm.status_command([job_id], "ada")]:
+            assert [word for word in command if "gpu" in word] == expected
+
+
+def test_only_scontrol_is_believed_if_it_calls_a_job_alive() -> None:
+    shown = "JobId=7 JobState=PENDING Reason=Priority ExitCode=0:0"
+    assert Slurm().end(shown) == Job("waiting", "Priority")
+    assert Slurm().end("RUNNING|0:0\n") is None
+
+
+def test_variables_do_not_override_what_a_slurm_script_asks_for() -> None:
+    text = script(Slurm(), walltime=60, memory="1GB", directives=["#SBATCH -q high -Cbig"])
+    dropped = Slurm().overriding_variables(text)
+    names = ("TIMELIMIT", "MEM_PER_CPU", "QOS", "CONSTRAINT", "OUTPUT", "JOB_NAME", "WAIT")
+    assert dropped >= {f"SBATCH_{name}" for name in names}
+    assert not dropped & {"SBATCH_PARTITION", "SBATCH_ACCOUNT", "SBATCH_RESERVATION"}
+
+
+@pytest.mark.parametrize("system", ALL, ids=lambda system: system.name)
+@pytest.mark.parametrize("option", ["queue", "account"])
+@pytest.mark.parametrize("text", ["long\necho hello", "a -n 9", "$(id)", "a;b", "-x", "a\n"])
+def test_a_name_stays_a_name(system: BatchSystem, option: str, text: str) -> None:
+    for template in ("", "#!/bin/sh\necho ${queue} ${account}\n"):
+        with pytest.raises(ClusterError, match=f"the option {option}=.* is not a name"):
+            script(system, template=template, **{option: text})
+
+
+def test_usual_names_of_queues_are_accepted() -> None:
+    for queue in ("gpu,long", "all.q@@big", "*@node1", "@server", "a100-80g"):
+        assert f"#$ -q {queue}\n" in script(SGE(), queue=queue)
+
+
+@pytest.mark.parametrize("name", ["V=1; echo hello; W", "MY-VAR", "1A", "é", ""])
+def test_a_variable_that_no_shell_can_set_is_refused(name: str) -> None:
+    with pytest.raises(ClusterError, match="option environment is not the name of a variable"):
+        SlurmEngines(PLACE, 1, launcher_options={"environment": {name: "x"}}).start()

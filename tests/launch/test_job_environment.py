@@ -44,3 +44,21 @@ def test_a_shell_reads_what_was_chosen_as_it_was(tmp_path: Path) -> None:
     command = ["sh", "-c", f'. {path}; printf %s "$MY_A"']
     done = subprocess.run(command, capture_output=True, text=True, check=True)
     assert (done.stdout, done.stderr) == (text, "")
+
+
+@pytest.mark.parametrize(
+    ("needed", "of_job"),
+    [
+        ("SLURM_CONF", "SLURM_JOB_ID SLURM_MEM_PER_CPU SLURM_CPU_BIND SLURM_NTASKS_PER_NODE"),
+        ("PBS_DEFAULT", "PBS_JOBID PBS_NODEFILE PBS_ARRAY_INDEX PBS_NUM_PPN"),
+        ("SGE_CELL", "SGE_O_HOST SGE_TASK_ID SGE_BINDING SGE_HGR_gpu"),
+        ("LSF_ENVDIR", "LSB_JOBID LSB_MCPU_HOSTS LSB_DJOB_NUMPROC LSB_AFFINITY_HOSTFILE"),
+        ("CONDOR_CONFIG", "_CONDOR_JOB_AD _CONDOR_SCRATCH_DIR _CONDOR_AssignedGPUs"),
+    ],
+)
+def test_a_new_job_inherits_nothing_from_the_job_that_submits_it(
+    needed: str, of_job: str
+) -> None:
+    outside = {needed: "x", "TMPDIR": "/scratch"}
+    assert public_variables(outside) == outside
+    assert public_variables(outside | dict.fromkeys(of_job.split(), "1")) == {needed: "x"}

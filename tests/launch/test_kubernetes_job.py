@@ -159,3 +159,8 @@ def test_each_reason_to_wait_is_told_once() -> None:
 def test_commands_name_the_place() -> None:
     for command in (KUBERNETES.submit, KUBERNETES.cancel, KUBERNETES.status_command("j", "")):
         assert [*command[:3]] == ["kubectl", "--context=here", "--namespace=mine"]
+
+
+def test_an_engine_is_replaced_before_it_takes_its_pod_over_the_memory_limit() -> None:
+    assert '"memory_limit":900000000' in value(manifest(2, memory="1GB"), "command")[-1]
+    assert "memory_limit" not in manifest(2)

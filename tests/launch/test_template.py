@@ -43,3 +43,22 @@ def test_fields_are_filled_in(template: str, filled: str) -> None:
 def test_what_is_no_field_is_told(template: str, said: str) -> None:
     with pytest.raises(ClusterError, match=said):
         fill(template, FIELDS)
+
+
+@pytest.mark.parametrize(
+    ("template", "path"),
+    [
+        ('ls "${log}"', "/$(id)"),
+        ('ls "{log}"', "/`id`"),
+        ("ls ${ log }", "/a;id"),
+        ("# ${log}", "/a\nid"),
+    ],
+)
+def test_data_does_not_become_code(template: str, path: str) -> None:
+    with pytest.raises(ClusterError, match=r"cannot use \$\{log\}"):
+        fill(template, {"log": path}, data=["log"])
+    assert fill("ls", {"log": path}, data=["log"]) == "ls"
+
+
+def test_double_quotes_protect_most_paths() -> None:
+    assert fill('ls "${log}"', {"log": "/R&D (old)"}, data=["log"]) == 'ls "/R&D (old)"'

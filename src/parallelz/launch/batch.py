@@ -7,6 +7,7 @@ starts it. The script and the output of each job are in the log directory of its
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import shutil
@@ -21,10 +22,15 @@ from parallelz.cores import thread_variables
 from parallelz.engine_options import NO_OPTIONS, EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.batch_job import BatchOptions, JobNeeds, JobPlan, job_script, spread
-from parallelz.launch.batch_queue import BatchQueue, QueueError
+from parallelz.launch.batch_queue import UNSEEN, BatchQueue, QueueError
 from parallelz.launch.batch_system import BatchSystem, Job, JobSystem
 from parallelz.launch.ending import Ending
-from parallelz.launch.job_environment import chosen_variables, private_file, write_private
+from parallelz.launch.job_environment import (
+    check_variables,
+    chosen_variables,
+    private_file,
+    write_private,
+)
 from parallelz.launch.launcher import (
     LaunchedFacts,
     LaunchState,
@@ -55,6 +61,7 @@ class BatchJobs:
         self._log_dir = self._log.with_suffix("")
         self._variables_file = private_file(place.profile_dir, place.cluster_id, name)
         self._jobs: dict[str, Job] = {}
+        self._unseen: list[str] = []  # jobs that count as ended only because nothing lists them
         self._terminated = False
         self._ended = Ending()
 
@@ -82,7 +89,8 @@ class BatchJobs:
             If one is refused. Those before are cancelled; it names them if they cannot be.
         """
         variables = self._private_variables()
-        # What makes no sense is told before anything is changed.
+        # Invalid options are refused before anything is changed.
+        check_variables(variables)
         scripts = self._scripts(self._variables_file if variables else None)
         shutil.rmtree(self._log_dir, ignore_errors=True)
         self._hand_over(variables)
@@ -108,7 +116,7 @@ class BatchJobs:
 
     def _cancel_after(self, error: BaseException, job_ids: list[str]) -> None:
         try:
-            self.queue.run([*self.system.cancel, *job_ids])
+            self.queue.cancel(job_ids)
         except QueueError as refusal:
             raise ClusterError(
                 f"{error}. Cancel the {self.system.name} jobs {' '.join(job_ids)} yourself:"
@@ -128,6 +136,8 @@ class BatchJobs:
         """Take in what is known of a job now."""
         if job.state == "held" and self._jobs[job_id].state != "held":
             logger.warning("! %s", self._why_not_running(job_id, job))
+        if UNSEEN in job.why and not self._terminated:
+            self._unseen.append(job_id)
         self._jobs[job_id] = job
         if job.state == "ended" and not self.open_jobs:
             self._ended.come()
@@ -178,9 +188,7 @@ class BatchJobs:
                 f"{self.system.name} cannot send signals to jobs: use interrupt() or shutdown()"
                 " of a client instead"
             )
-        if running := self.open_jobs:
-            name = signal.Signals(signum).name.removeprefix("SIG")
-            self.queue.run(self.system.signal_command(running, name))
+        self.queue.signal(self.open_jobs, signal.Signals(signum).name.removeprefix("SIG"))
 
     def terminate(self) -> None:
         """Cancel the jobs, without waiting. To ask twice is to ask once.
@@ -190,12 +198,13 @@ class BatchJobs:
         ClusterError
             If the system does not let us; then they go on.
         """
+        self._cancel_unseen()
         job_ids = self.open_jobs
         if self._terminated or not job_ids:
             return
         self._terminated = True  # from now on jobs that are not listed have ended
         try:
-            self.queue.run([*self.system.cancel, *job_ids])
+            self.queue.cancel(job_ids)
         except QueueError as refusal:
             # All systems but Slurm also refuse what has ended since we last asked.
             self.queue.hurry()
@@ -206,6 +215,12 @@ class BatchJobs:
                     f" {refusal}"
                 ) from refusal
         self.queue.hurry()
+
+    def _cancel_unseen(self) -> None:
+        """Cancel jobs whose end was only inferred, in case they are merely hidden."""
+        job_ids, self._unseen = self._unseen, []
+        with contextlib.suppress(QueueError):  # usually they are really gone
+            self.queue.cancel(job_ids)
 
     def stop(self, grace_s: float = settings.STOP_GRACE_S) -> None:
         """Cancel the jobs and wait for their end: to use force is up to the system.
@@ -241,9 +256,10 @@ class BatchJobs:
 
     def _why_not_running(self, job_id: str, job: Job) -> str:
         name = f"{self.system.name} job {job_id}"
+        why = self.queue.why_waiting(job_id, job)
         if job.state == "held":
-            return f"{name} is held, and starts only if somebody releases it: {job.why}"
-        return f"{name} waits: {self.queue.why_waiting(job_id, job)}"
+            return f"{name} is held, and starts only if somebody releases it: {why}"
+        return f"{name} waits: {why}"
 
     def _explained(self, job_id: str) -> str:
         how = describe_job_end(self._jobs[job_id])

@@ -24,9 +24,15 @@ from parallelz import settings
 from parallelz.controller_options import ControllerOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.batch import BatchJobs
-from parallelz.launch.batch_job import BatchControllerOptions, JobNeeds, JobPlan, script_of
+from parallelz.launch.batch_job import (
+    BatchControllerOptions,
+    JobNeeds,
+    JobPlan,
+    request_of,
+    script_of,
+)
 from parallelz.launch.batch_queue import QueueError
-from parallelz.launch.batch_system import BatchSystem, Job, Request, to_walltime_s
+from parallelz.launch.batch_system import BatchSystem, Job
 from parallelz.launch.cluster_file import ChangingFacts
 from parallelz.launch.job_environment import DATABASE_VARIABLES, chosen_variables
 from parallelz.launch.launcher import LaunchedFacts, Place
@@ -34,7 +40,6 @@ from parallelz.launch.launcher_options import to_options
 from parallelz.launch.local import NO_LAUNCHER_OPTIONS
 from parallelz.launch.local_controller import DEFAULTS
 from parallelz.option import as_arguments
-from parallelz.option_values import to_size
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.store.choice import is_postgresql
 from parallelz.transport.addresses import LOOPBACKS
@@ -256,17 +261,8 @@ class BatchController(JobbedController):
 
     def _scripts(self, variables: Path | None = None) -> list[tuple[JobPlan, str]]:
         place, batch = self._place, self._batch
-        memory = to_size(batch.memory) if batch.memory else 0
-        request = Request(
-            f"parallelz-{place.cluster_id or 'controller'}",
-            str(self._log_dir / "job-1.log"),
-            batch.cores,
-            to_walltime_s(batch.walltime),
-            -(-memory // 1_000_000),
-            batch.queue,
-            batch.account,
-            getattr(batch, "parallel_environment", ""),
-        )
+        name = f"parallelz-{place.cluster_id or 'controller'}"
+        request = request_of(self.system, batch, name, self._log_dir / "job-1.log", 1)
         fields: dict[str, str | int] = {
             "log_dir": str(self._log_dir),
             "profile_dir": str(place.profile_dir),

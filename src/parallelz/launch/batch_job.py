@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import sys
 from collections.abc import Mapping, Sequence
@@ -13,7 +14,7 @@ import msgspec
 from parallelz import settings
 from parallelz.engine_options import EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.launch.batch_system import BatchSystem, Request, clock, to_walltime_s
+from parallelz.launch.batch_system import BatchSystem, Request, clock
 from parallelz.launch.job_environment import with_variables
 from parallelz.launch.launcher import Place
 from parallelz.launch.template import fill
@@ -21,6 +22,8 @@ from parallelz.option import Option, as_arguments
 from parallelz.option_values import to_size
 
 OF_SYSTEM = "the default of the batch system"
+_PATH_FIELDS = ("log", "log_dir", "profile_dir")
+_WORD = re.compile(r"(?!-)[\w@*.,:/+=%-]*")  # such as gpu,long or *@@big
 
 DrainPeriod = Annotated[
     int, Option("seconds before the end of the walltime from which engines accept no new tasks")
@@ -126,20 +129,9 @@ def job_script(
     ClusterError
         If the template, or what it is to be filled with, makes no sense.
     """
-    log = log_dir / f"job-{plan.number}.log"
-    walltime_s = to_walltime_s(options.walltime)
-    memory = to_size(options.memory) * plan.n if options.memory else 0
-    request = Request(
-        f"parallelz-{place.cluster_id or 'engines'}-{set_id}",
-        str(log),
-        options.cores * plan.n,
-        walltime_s,
-        -(-memory // 1_000_000),
-        options.queue,
-        options.account,
-        getattr(options, "parallel_environment", ""),
-    )
-    command = _command(system, options, engine, plan, place, log_dir, walltime_s)
+    name = f"parallelz-{place.cluster_id or 'engines'}-{set_id}"
+    request = request_of(system, options, name, log_dir / f"job-{plan.number}.log", plan.n)
+    command = _command(system, options, engine, plan, place, log_dir, request.walltime_s)
     fields: dict[str, str | int] = {
         "n": plan.n,
         "log_dir": str(log_dir),
@@ -147,6 +139,40 @@ def job_script(
         "cluster_id": place.cluster_id,
     }
     return script_of(system, options, request, command, fields, variables)
+
+
+def request_of(
+    system: BatchSystem, options: JobOptions, name: str, log: Path, count: int
+) -> Request:
+    """Return what a job with `count` engines or controllers asks for.
+
+    Raises
+    ------
+    ClusterError
+        If an option is invalid, or would be more than a name in the script.
+    """
+    words = {
+        option: getattr(options, option, "")
+        for option in ("queue", "account", "parallel_environment")
+    }
+    for option, word in words.items():
+        if not _WORD.fullmatch(word):
+            raise ClusterError(
+                f"the option {option}={word!r} is not a name: use letters, digits and"
+                " _-.,:/@*+=%. To pass anything else, use the option directives"
+            )
+    for option, path in (("python", options.python), ("directory", options.directory)):
+        if "\n" in path or "\0" in path:  # Grid Engine finds directives even inside quotes
+            raise ClusterError(f"the option {option}={path!r} must be a path on one line")
+    memory = to_size(options.memory) * count if options.memory else 0
+    return Request(
+        re.sub(r"[^\w.-]", "_", name),
+        str(log),
+        options.cores * count,
+        system.walltime_s(options.walltime),
+        -(-memory // 1_000_000),
+        **words,
+    )
 
 
 def script_of(
@@ -180,6 +206,7 @@ def script_of(
         **fields,
         "nodes": 1,
         "cores": request.cores,
+        "gpus": request.gpus,
         "memory_mb": request.memory_mb,
         "walltime": clock(request.walltime_s) if request.walltime_s else "",
         "queue": options.queue,
@@ -189,7 +216,7 @@ def script_of(
         "command": shlex.join(with_variables(command, variables) if variables else command),
         "body": body,
     }
-    return fill(template_text(options.template), all_fields)
+    return fill(template_text(options.template), all_fields, data=_PATH_FIELDS)
 
 
 def template_text(given: str) -> str:

@@ -21,7 +21,7 @@ from typing import Protocol, TypeVar
 
 from parallelz.errors import ClusterError
 from parallelz.launch.batch_system import Job, JobSystem
-from parallelz.launch.job_environment import public_variables
+from parallelz.launch.job_environment import public_variables, without_variables
 
 logger = logging.getLogger(__name__)
 
@@ -32,6 +32,8 @@ SUBMIT_PERIOD_S = 0.1
 PERIOD_FIRST_S, PERIOD_MAX_S, PERIOD_GROWTH = 0.25, 15.0, 2.0  # between queries
 FAILURES_MAX = 3  # in a row; beyond this, nothing is submitted
 UNSEEN_GRACE_S = 30.0  # a job that is missing from the list for longer has ended
+
+UNSEEN = "no longer knows it"
 
 
 class QueueError(ClusterError):
@@ -87,7 +89,9 @@ class BatchQueue:
         script: str | None = None,
         environment: Mapping[str, str] | None = None,
     ) -> str:
-        """Run a command and return its output. By default, it gets all variables.
+        """Run a command and return its output.
+
+        By default, it gets all variables but those that would make it miss our jobs.
 
         Raises
         ------
@@ -110,12 +114,33 @@ class BatchQueue:
         """
         return _read(command, self.run(command), read)
 
+    def cancel(self, job_ids: Sequence[str]) -> None:
+        """Cancel jobs without waiting; raise QueueError if that is refused for some."""
+        refusals = []
+        for group in self.system.by_server(job_ids):
+            try:
+                self.run(self.system.cancel_command(group))
+            except QueueError as refusal:  # another server may answer
+                refusals.append(refusal)
+        if refusals:
+            raise refusals[0]
+
+    def signal(self, job_ids: Sequence[str], signame: str) -> None:
+        """Send a signal to those of the jobs that run now; raise QueueError if that fails."""
+        # For a job that has not started, the command would hang, or end the job.
+        jobs = self.ask(job_ids)
+        running = [job_id for job_id, job in jobs.items() if job and job.state == "running"]
+        for group in self.system.by_server(running):
+            self.run(self.system.signal_command(group, signame))
+
     def _done(
         self,
         command: Sequence[str],
         script: str | None = None,
         environment: Mapping[str, str] | None = None,
     ) -> subprocess.CompletedProcess[str]:
+        if environment is None:
+            environment = without_variables(os.environ, self.system.ignored_variables)
         try:
             return subprocess.run(
                 command,
@@ -173,6 +198,8 @@ class BatchQueue:
         environment = None
         if self.system.copies_environment:  # then everybody can see it
             environment = public_variables(os.environ, self.system.credentials)
+            for name in self.system.overriding_variables(script):
+                environment.pop(name, None)
         try:
             if self.system.reads_stdin:
                 output = self.run(command, script=script, environment=environment)
@@ -192,7 +219,8 @@ class BatchQueue:
     def watch(self, holder: JobHolder) -> None:
         """Report the states of jobs to their launcher, until all have ended."""
         with self._changed:
-            self._holders.append(holder)
+            if holder not in self._holders:
+                self._holders.append(holder)
             if self._thread is None:
                 name = f"asks {self.system.name}"
                 self._thread = threading.Thread(target=self._ask_on, name=name, daemon=True)
@@ -234,13 +262,12 @@ class BatchQueue:
                 unseen_s = now_s - self._seen_s.setdefault(job_id, now_s)
                 is_over = holder.is_stopping or unseen_s >= UNSEEN_GRACE_S
                 job = self._unlisted_job(job_id, is_over=is_over)
-            else:
-                self._seen_s[job_id] = now_s
-                if job.state == "ended" and job.exit_code is None:
-                    # Otherwise the exit code stays unknown.
-                    with contextlib.suppress(QueueError):
-                        job = self._ended(job_id) or job
+            elif job.state == "ended" and job.exit_code is None:
+                # Otherwise the exit code stays unknown.
+                with contextlib.suppress(QueueError):
+                    job = self._details(job_id) or job
             if job is not None:
+                self._seen_s[job_id] = now_s
                 if job.state == "ended":
                     self._seen_s.pop(job_id, None)
                 holder.take(job_id, job)
@@ -260,6 +287,14 @@ class BatchQueue:
         }
 
     def _states(self, job_ids: Sequence[str]) -> dict[str, Job]:
+        found: dict[str, Job] = {}
+        for group in self.system.by_server(job_ids):
+            listed = self._listed(group)
+            keys = {job_id: self.system.listed_id(job_id) for job_id in group}
+            found |= {job_id: listed[key] for job_id, key in keys.items() if key in listed}
+        return found
+
+    def _listed(self, job_ids: Sequence[str]) -> dict[str, Job]:
         command = self.system.status_command(job_ids, _user())
         done = self._done(command)
         knows_none = done.returncode and self.system.knows_none(done.stderr)
@@ -269,27 +304,25 @@ class BatchQueue:
         return _read(command, done.stdout, self.system.states)
 
     def _unlisted_job(self, job_id: str, *, is_over: bool) -> Job | None:
-        """Return the end of a job that is no longer listed, or None if it may still run."""
-        why = f"{self.system.name} no longer knows it"
+        """Return the state of a job that is not listed, or None if it may still run."""
+        why = f"{self.system.name} {UNSEEN}"
         try:
-            ended = self._ended(job_id)
+            job = self._details(job_id)
         except QueueError as error:  # for example, the site has no accounting
-            ended, why = None, f"{why}, and {error}"
-        return ended or (Job("ended", why) if is_over else None)
+            job, why = None, f"{why}, and {error}"
+        return job or (Job("ended", why) if is_over else None)
 
-    def _ended(self, job_id: str) -> Job | None:
+    def _details(self, job_id: str) -> Job | None:
         refusal: QueueError | None = None
         for command in self.system.end_commands(job_id):
             try:
                 done = self._done(command)
-                ended = (
-                    None if done.returncode else _read(command, done.stdout, self.system.end)
-                )
+                job = None if done.returncode else _read(command, done.stdout, self.system.end)
             except QueueError as error:  # another command may know
                 refusal = error
                 continue
-            if ended is not None and ended.state == "ended":
-                return ended
+            if job is not None:
+                return job
         if refusal is not None:
             raise refusal
         return None

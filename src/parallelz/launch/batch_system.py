@@ -16,7 +16,8 @@ JobState = Literal["waiting", "held", "running", "ended"]
 """A held job does not start before somebody releases it."""
 
 _PLAIN_PATH = re.compile(r"[\w%+,./:=@^~-]+")
-_CLOCK = re.compile(r"(?:(\d+)-)?(?:(\d+):)?(\d+):(\d{2})")
+_CLOCK = re.compile(r"()(?:(\d+):)?(\d+):(\d{2})")
+_DAYS_AND_CLOCK = re.compile(r"(\d+)-(\d+)(?::(\d+)(?::(\d{2}))?)?")
 
 
 class Job(NamedTuple):
@@ -38,6 +39,7 @@ class Request(NamedTuple):
     queue: str = ""
     account: str = ""
     parallel_environment: str = ""  # only for Grid Engine
+    gpus: int = 0
 
 
 class JobSystem(ABC):
@@ -64,12 +66,32 @@ class JobSystem(ABC):
     """Whether it sets OMP_NUM_THREADS for a whole job, whatever its engines need."""
     gone: tuple[str, ...] = ()
     """Texts in error lines which say that a job no longer exists."""
+    cancelled: tuple[str, ...] = ()
+    """Texts in `Job.why` which say that a person has cancelled the job."""
+    ignored_variables: tuple[str, ...] = ()
+    """Patterns of variables that would make queries or `cancel` miss our jobs."""
 
     def job_id(self, output: str) -> str | None:
         """Return the job id from the output of a submission, or None."""
         told = [re.fullmatch(self.submitted, line.strip()) for line in output.splitlines()]
         found = [each[1] for each in told if each]
         return found[-1] if found else None
+
+    def by_server(self, job_ids: Sequence[str]) -> list[list[str]]:
+        """Divide jobs into groups that one command can address."""
+        return [list(job_ids)] if job_ids else []
+
+    def listed_id(self, job_id: str) -> str:
+        """Return the key of a job in the result of `states`."""
+        return job_id
+
+    def cancel_command(self, job_ids: Sequence[str]) -> list[str]:
+        """Return the command that cancels jobs."""
+        return [*self.cancel, *job_ids]
+
+    def overriding_variables(self, script: str) -> set[str]:
+        """Return the variables that would override a script at its submission."""
+        return set()
 
     def advice(self, refusal: str) -> str:
         """Return advice for a refused job, or ""."""
@@ -99,7 +121,10 @@ class JobSystem(ABC):
         return []
 
     def end(self, output: str) -> Job | None:
-        """Return the end of a job from the output of such a command, or None if unknown."""
+        """Return the end of a job from the output of such a command, or None if unknown.
+
+        If the output proves that the job has not ended, return its state.
+        """
         return None
 
     def why_commands(self, job_id: str) -> list[list[str]]:
@@ -127,6 +152,10 @@ class BatchSystem(JobSystem):
         ClusterError
             If the system has no such resource.
         """
+
+    def walltime_s(self, given: str | int) -> int:
+        """Convert a walltime to seconds, as the users of this system mean it."""
+        return to_walltime_s(given)
 
     def script(self, directives: Sequence[str], body: str) -> str:
         """Return a complete script with these directives and shell commands."""
@@ -163,6 +192,8 @@ def job_in(
 def to_walltime_s(given: str | int) -> int:
     """Convert a walltime to seconds: a number, or a text such as ``"1-12:00:00"``, ``"30:00"``.
 
+    As in Slurm, ``"30:00"`` is minutes and seconds, but hours come first after days.
+
     Raises
     ------
     ClusterError
@@ -173,11 +204,11 @@ def to_walltime_s(given: str | int) -> int:
         return 0
     if text.isdecimal():
         return int(text)
-    found = _CLOCK.fullmatch(text)
+    found = _CLOCK.fullmatch(text) or _DAYS_AND_CLOCK.fullmatch(text)
     if found is None:
         raise ClusterError(
-            f"{given!r} is not a walltime: give seconds, or hours:minutes:seconds"
-            " such as 12:00:00"
+            f"{given!r} is not a walltime: give seconds, hours:minutes:seconds such as"
+            " 12:00:00, or days-hours such as 2-12"
         )
     days, hours, minutes, seconds = (int(part or 0) for part in found.groups())
     return ((days * 24 + hours) * 60 + minutes) * 60 + seconds

@@ -54,11 +54,17 @@ class HTCondor(BatchSystem):
     submitted = r"(\d+)\.\d+ - \d+\.\d+"
     cancel = ("condor_rm",)
     sets_threads = True
+    cancelled = ("via condor_rm",)
 
     def directives(self, request: Request) -> list[str]:
         """Return the lines of a description that request resources."""
         if request.queue:
             raise ClusterError("htcondor has no queues: leave out the option queue")
+        if not request.log.isprintable():
+            raise ClusterError(
+                f"htcondor cannot use the path {request.log!r}: choose one without control"
+                " characters"
+            )
         log = request.log.replace("$", "$(DOLLAR)")  # spaces and quotes need no escape
         lines = [
             "universe = vanilla",
@@ -69,6 +75,7 @@ class HTCondor(BatchSystem):
             # Many sites forbid True. What is secret is not there when the job is submitted.
             f"getenv = {','.join(PUBLIC_VARIABLES)}",
             "max_retries = 0",
+            "transfer_executable = false",  # the shell of this host may not run on another
         ]
         if request.memory_mb:
             lines.append(f"request_memory = {request.memory_mb}MB")
@@ -79,6 +86,8 @@ class HTCondor(BatchSystem):
             lines.append(f"periodic_remove = {over}")
         if request.account:
             lines.append(f"accounting_group = {request.account}")
+        if request.gpus:
+            lines.append(f"request_gpus = {request.gpus}")
         return lines
 
     def script(self, directives: Sequence[str], body: str) -> str:
@@ -108,7 +117,8 @@ class HTCondor(BatchSystem):
         for facts in _listed(output):
             if facts.job_status == _REMOVED:  # in the queue it would still be on its way out
                 return Job("ended", facts.remove_reason or "removed", -signal.SIGTERM)
-            return _job(facts)
+            job = _job(facts)
+            return job if job.state == "ended" else None
         return None
 
     def why_commands(self, job_id: str) -> list[list[str]]:
@@ -138,8 +148,6 @@ def _listed(output: str) -> list[_Facts]:
 
 def _job(facts: _Facts) -> Job:
     job = job_in(_STATES, str(facts.job_status), facts.hold_reason or "")
-    if job.state == "held" and not job.why:
-        return job._replace(why="HTCondor gives no reason")
     if job.state != "ended":
         return job
     code = -(facts.exit_signal or 0) if facts.exit_by_signal else facts.exit_code

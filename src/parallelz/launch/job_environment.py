@@ -16,6 +16,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 from parallelz import settings
+from parallelz.errors import ClusterError
 from parallelz.store.choice import DATABASE_VARIABLE
 
 PUBLIC_VARIABLES = (
@@ -27,9 +28,23 @@ PUBLIC_VARIABLES = (
     *("OMP_*", "KMP_*", "MKL_*", "OPENBLAS_*", "GOTO_*", "BLIS_*", "NUMEXPR_*", "VECLIB_*"),
     *("MALLOC_*", "MODULEPATH", "MODULESHOME", "LOADEDMODULES", "_LMFILES_", "LMOD_*"),
     # The commands of the batch systems need these to find their daemons.
-    *("SGE_*", "PBS_*", "LSF_*", "LSB_*", "EGO_*", "SLURM_*", "SBATCH_*", "CONDOR_*"),
-    *("_CONDOR_*", "KRB5CCNAME"),
+    *("SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_CLUSTERS", "SBATCH_*"),
+    *("PBS_CONF_FILE", "PBS_DEFAULT", "PBS_SERVER*", "PBS_PRIMARY", "PBS_SECONDARY"),
+    *("PBS_EXEC", "PBS_HOME", "PBS_*_SERVICE_PORT*", "PBS_*_METHOD*"),
+    *("SGE_*", "LSF_*", "LSB_*", "EGO_*", "CONDOR_*", "_CONDOR_*", "KRB5CCNAME"),
 )
+_OF_ONE_JOB = (
+    "SBATCH_MEM_BIND_*",
+    *("SGE_TASK_*", "SGE_O_*", "SGE_BINDING", "SGE_HGR_*", "SGE_STD*", "SGE_JOB_*"),
+    *("SGE_CWD_PATH", "LSB_JOBID", "LSB_BATCH_JID", "LSB_JOBINDEX*", "LSB_JOBNAME"),
+    *("LSB_JOBFILENAME", "LSB_*HOSTS", "LSB_*HOSTFILE", "LSB_DJOB_*", "LSB_BIND_*"),
+    *("LSB_MAX_NUM_PROCESSORS", "LSB_QUEUE", "LSB_SUB_*", "LSB_*_RSRCREQ", "LSB_INTERACTIVE"),
+    *("LSB_OUTPUTFILE", "LSB_ERRORFILE", "CONDOR_*INHERIT", "_CONDOR_*_AD", "_CONDOR_JOB_*"),
+    *("_CONDOR_SLOT*", "_CONDOR_SCRATCH_DIR", "_CONDOR_ANCESTOR_*", "_CONDOR_Assigned*"),
+)
+"""Public variables that describe the job in which this process runs, not a new one."""
+_JOB_MARKS = ("SLURM_JOB_ID", "PBS_JOBID", "SGE_O_HOST", "LSB_JOBID", "_CONDOR_JOB_AD")
+_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 DATABASE_VARIABLES = (DATABASE_VARIABLE, "PG*")
 _SECRET = re.compile(
     r"DATABASE_URL|PASS|SECRET|TOKEN|KEY|JWT|CREDENTIAL|PRIVATE|LAUNCHER", re.IGNORECASE
@@ -46,10 +61,14 @@ def public_variables(environ: Mapping[str, str], also: Iterable[str] = ()) -> di
     also
         Names of further variables, which the batch system does not show to others.
     """
+    public = chosen_variables(environ, PUBLIC_VARIABLES)
+    if any(name in environ for name in _JOB_MARKS):
+        public.pop("TMPDIR", None)  # it is usually on this node only, and ends with this job
+    public = without_variables(public, _OF_ONE_JOB)
     return {
         name: text
         for name, text in environ.items()
-        if name in also or (_matches(name, PUBLIC_VARIABLES) and not _SECRET.search(name))
+        if name in also or (name in public and not _SECRET.search(name))
     }
 
 
@@ -59,9 +78,26 @@ def chosen_variables(environ: Mapping[str, str], patterns: Iterable[str]) -> dic
     return {name: text for name, text in environ.items() if _matches(name, chosen)}
 
 
+def without_variables(environ: Mapping[str, str], patterns: Sequence[str]) -> dict[str, str]:
+    """Return the variables whose names match none of `patterns`."""
+    return {name: text for name, text in environ.items() if not _matches(name, patterns)}
+
+
+def check_variables(variables: Mapping[str, str]) -> None:
+    """Raise ClusterError if a shell cannot set one of these variables."""
+    for name, text in variables.items():
+        if not _NAME.fullmatch(name):
+            raise ClusterError(
+                f"{name!r} in the option environment is not the name of a variable: use"
+                " letters, digits and _, and do not begin with a digit"
+            )
+        if "\0" in text:
+            raise ClusterError(f"the variable {name} cannot contain a null character")
+
+
 def _matches(name: str, patterns: Iterable[str]) -> bool:
     # Skip names that a script cannot set, such as functions that bash exports.
-    return name.isidentifier() and any(fnmatchcase(name, each) for each in patterns)
+    return bool(_NAME.fullmatch(name)) and any(fnmatchcase(name, each) for each in patterns)
 
 
 def private_file(profile_dir: Path, cluster_id: str, name: str) -> Path:
@@ -84,6 +120,7 @@ def write_private(path: Path, variables: Mapping[str, str]) -> None:
 
 
 def exporting(variables: Mapping[str, str]) -> str:
-    """Return a shell script that sets variables."""
+    """Return a shell script that sets variables; raise ClusterError if it cannot."""
+    check_variables(variables)
     lines = [f"export {name}={shlex.quote(text)}\n" for name, text in variables.items()]
     return "".join(lines)

@@ -11,6 +11,8 @@ import shlex
 from collections.abc import Mapping
 from typing import Annotated, Any, NamedTuple
 
+import msgspec
+
 from parallelz import settings
 from parallelz.controller_options import ControllerOptions
 from parallelz.engine_options import EngineOptions
@@ -27,6 +29,7 @@ CLUSTER, OWNER = "cluster.json", "owner"
 LABELS = {"app.kubernetes.io/managed-by": "parallelz"}
 NAME_LENGTH_MAX = 40  # Kubernetes appends the number of a pod, and allows 63
 END_MARGIN_S = 5  # beyond the time that the processes of a pod have to end
+MEMORY_LIMIT_SHARE = 0.9  # of an engine's memory; the rest is for its supervisor, and a margin
 
 TEMPLATE = """\
 apiVersion: batch/v1
@@ -158,6 +161,10 @@ def engines_manifest(
         If the template, or what it is to be filled with, makes no sense.
     """
     pods = Pods.for_engines(n, options.engines_per_pod)
+    if options.memory and not engine.memory_limit:
+        # At its own limit, Kubernetes kills all processes of the pod.
+        limit = int(to_size(options.memory) * MEMORY_LIMIT_SHARE)
+        engine = msgspec.structs.replace(engine, memory_limit=limit)
     command = [options.python, "-m", "parallelz.engine.process", "--pass-signals"]
     command += ["--controller-wait-s", str(options.controller_wait_s), *as_arguments(engine)]
     words = [shlex.join(command), "-n", pods.engines_expression, '--file="$file"']

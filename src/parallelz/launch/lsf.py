@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 
 from parallelz.launch.batch import BatchEngines
@@ -10,8 +11,9 @@ from parallelz.launch.batch_queue import BatchQueue
 from parallelz.launch.batch_system import BatchSystem, Job, JobState, Request, job_in
 
 _STATES: dict[str, JobState] = {
-    **dict.fromkeys(("PEND", "PSUSP", "WAIT"), "waiting"),
-    **dict.fromkeys(("RUN", "USUSP", "SSUSP", "PROV", "UNKWN"), "running"),
+    **dict.fromkeys(("PEND", "PROV", "WAIT"), "waiting"),
+    "PSUSP": "held",
+    **dict.fromkeys(("RUN", "USUSP", "SSUSP", "UNKWN"), "running"),
     **dict.fromkeys(("DONE", "EXIT", "ZOMBI"), "ended"),
 }
 
@@ -26,6 +28,12 @@ class LSF(BatchSystem):
     cancel = ("bkill",)
     passes_signals = "all"
     gone = ("is not found",)
+    cancelled = ("TERM_OWNER", "TERM_ADMIN", "TERM_FORCE_", "TERM_BUCKET_KILL")
+
+    def walltime_s(self, given: str | int) -> int:
+        """Convert a walltime to seconds. In LSF, ``12:00`` is hours and minutes."""
+        is_short = re.fullmatch(r"\d+:\d\d", text := str(given).strip())
+        return super().walltime_s(f"{text}:00" if is_short else given)
 
     def directives(self, request: Request) -> list[str]:
         """Return the lines of a script that request resources."""
@@ -45,20 +53,23 @@ class LSF(BatchSystem):
             lines.append(f"-q {request.queue}")
         if request.account:
             lines.append(f"-P {request.account}")
+        if request.gpus:
+            lines.append(f'-gpu "num={request.gpus}"')
         return [f"#BSUB {line}" for line in lines]
 
     def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
         """Return the command that lists the states of jobs."""
-        columns = "jobid stat exit_code pend_reason delimiter='|'"
+        columns = "jobid stat exit_code exit_reason pend_reason delimiter='|'"
         return ["bjobs", "-a", "-noheader", "-o", columns, *job_ids]
 
     def states(self, output: str) -> dict[str, Job]:
         """Return the states of jobs from the output of that command."""
         found: dict[str, Job] = {}
         for line in output.splitlines():
-            job_id, state, code, reason = line.strip().split("|", 3)
-            why = "" if reason == "-" else reason
-            exit_code = int(code) if code.isdecimal() else None
+            job_id, state, code, exit_reason, pend_reason = line.strip().split("|", 4)
+            why = next((each for each in (exit_reason, pend_reason) if each != "-"), "")
+            unstated = {"DONE": 0, "EXIT": 1}.get(state)  # bjobs prints "-" instead of 0
+            exit_code = int(code) if code.isdecimal() else unstated
             found[job_id] = job_in(_STATES, state, why, exit_code)
         return found
 

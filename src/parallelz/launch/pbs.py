@@ -19,7 +19,8 @@ from parallelz.launch.batch_system import (
 )
 
 _STATES: dict[str, JobState] = {
-    **dict.fromkeys("QHWT", "waiting"),
+    **dict.fromkeys("QWT", "waiting"),
+    "H": "held",
     **dict.fromkeys("RESUB", "running"),
     **dict.fromkeys("CFX", "ended"),
 }
@@ -44,6 +45,8 @@ class PBS(BatchSystem):
         chunk = f"select=1:ncpus={request.cores}"
         if request.memory_mb:
             chunk += f":mem={request.memory_mb}mb"
+        if request.gpus:
+            chunk += f":ngpus={request.gpus}"
         lines = [
             f"-N {request.name[:15]}",
             "-V",
@@ -59,6 +62,12 @@ class PBS(BatchSystem):
         if request.account:
             lines.append(f"-A {request.account}")
         return [f"#PBS {line}" for line in lines]
+
+    def advice(self, refusal: str) -> str:
+        """Return advice for a refused job, or ""."""
+        if "select" not in refusal:
+            return ""
+        return "If this is Torque, which has no `-l select`, use the template in docs/pbs.md."
 
     def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
         """Return the command that lists the states of jobs."""

@@ -53,17 +53,22 @@ class SGE(BatchSystem):
             lines.append(f"-q {request.queue}")
         if request.account:
             lines.append(f"-P {request.account}")
+        if request.gpus:
+            lines.append(f"-l gpu={request.gpus}")
         return [f"#$ {line}" for line in lines]
 
     def advice(self, refusal: str) -> str:
         """Return advice for a refused job, or ""."""
+        if 'unknown resource "gpu"' in refusal:
+            return "Ask for GPUs in the option directives, by the name that `qconf -sc` lists."
         if "parallel environment" not in refusal:
             return ""
         return "The option parallel_environment is to be one that `qconf -spl` lists."
 
     def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
         """Return the command that lists the states of jobs."""
-        return ["qstat", "-u", user]
+        # Name all states, because the file .sge_qstat of a user or site may select fewer.
+        return ["qstat", "-u", user, "-s", "prs"]
 
     def states(self, output: str) -> dict[str, Job]:
         """Return the states of jobs from the output of that command."""
@@ -106,7 +111,9 @@ class SGE(BatchSystem):
 
 def _state(code: str) -> JobState:
     # A code combines letters: "Eqw" waits with an error, "dr" runs and is being deleted.
-    return "waiting" if "w" in code else "running"
+    if "w" not in code:
+        return "running"
+    return "held" if "E" in code or "h" in code else "waiting"
 
 
 class SGEEngines(BatchEngines):
