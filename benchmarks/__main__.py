@@ -55,7 +55,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         say(f"noisy: the machine's own speed changed by a factor of {noise(speeds):.2f}")
     if args.json:
         entry = ledger_entry(begun, args, figures, versions, speeds)
-        say(f"written: {write_entry(entry, begun)}")
+        say(f"written: {write_entry(entry)}")
     return 0 if all(OURS in figures[row.key] for row in args.only) else 1
 
 
@@ -114,9 +114,9 @@ def ledger_entry(
     }
 
 
-def write_entry(entry: Mapping[str, object], begun: datetime) -> Path:
+def write_entry(entry: Mapping[str, object]) -> Path:
     RESULTS_DIR.mkdir(exist_ok=True)
-    path = RESULTS_DIR / f"{begun:%Y-%m-%dT%H-%M-%SZ}.json"
+    path = RESULTS_DIR / "peers.json"
     path.write_text(json.dumps(entry, indent=1, ensure_ascii=False) + "\n")
     return path
 

@@ -94,7 +94,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     print(render(turns, args.tasks))
     if args.json:
         RESULTS_DIR.mkdir(exist_ok=True)
-        path = RESULTS_DIR / f"dashboard-{begun:%Y-%m-%dT%H-%M-%SZ}.json"
+        path = RESULTS_DIR / "dashboard.json"
         entry = {"date": begun.isoformat(timespec="seconds"), "machine": describe_machine()}
         entry |= {"tasks": args.tasks, "turns": [turn._asdict() for turn in turns]}
         path.write_text(json.dumps(entry, indent=1) + "\n")

@@ -80,7 +80,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     print(render(measured, args.tasks))
     if args.json:
         RESULTS_DIR.mkdir(exist_ok=True)
-        path = RESULTS_DIR / f"history-{begun:%Y-%m-%dT%H-%M-%SZ}.json"
+        path = RESULTS_DIR / "history.json"
         path.write_text(json.dumps(entry(measured, args.tasks, begun), indent=1) + "\n")
         print(path)
     reached = ratios(measured).get("sqlite", 1.0)

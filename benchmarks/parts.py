@@ -35,7 +35,7 @@ def measure_parts(
             print(f"   {title:<52} {shown}", flush=True)
     if args.json:
         RESULTS_DIR.mkdir(exist_ok=True)
-        path = RESULTS_DIR / f"{name}-{begun:%Y-%m-%dT%H-%M-%SZ}.json"
+        path = RESULTS_DIR / f"{name}.json"
         entry = {"date": begun.isoformat(timespec="seconds"), "machine": describe_machine()}
         path.write_text(json.dumps({**entry, "figures": figures}, indent=1) + "\n")
         print(path)

@@ -104,7 +104,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         print(args.plot)
     if args.json:
         RESULTS_DIR.mkdir(exist_ok=True)
-        path = RESULTS_DIR / f"soak-{begun:%Y-%m-%dT%H-%M-%SZ}.json"
+        path = RESULTS_DIR / "soak.json"
         path.write_text(json.dumps(entry(soak, begun), indent=1) + "\n")
         print(path)
     return 1 if soak.growing() else 0

@@ -122,7 +122,7 @@ def test_parts_are_measured_as_named_and_written_down(
 
     monkeypatch.setattr(parts, "RESULTS_DIR", tmp_path)
     assert parts.measure_parts("some", {"one": one, "two": one}, ["one", "--json"]) == 0
-    (path,) = tmp_path.glob("some-*.json")
+    path = tmp_path / "some.json"
     entry = json.loads(path.read_text())
     assert entry["figures"] == {"one": {"seconds": 1.234, "skipped": "not here"}}
     assert "cores" in entry["machine"]
