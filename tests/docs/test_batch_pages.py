@@ -17,13 +17,21 @@ from parallelz.launch.registry import engine_launcher
 PAGES = Path(__file__).parents[2] / "docs"
 PROFILE = Path("/home/ada/.ipython/profile_default")
 ENGINES_COUNT = 16  # of each of the two jobs
+HEADINGS = {
+    "slurm": "Slurm",
+    "pbs": "PBS",
+    "sge": "Grid Engine",
+    "lsf": "LSF",
+    "htcondor": "HTCondor",
+}
 
 
-@pytest.mark.parametrize("name", ["slurm", "pbs", "sge", "lsf", "htcondor"])
-def test_a_page_shows_the_head_of_the_script_that_its_example_makes(name: str) -> None:
-    page = (PAGES / f"{name}.md").read_text()
-    example, shown = re.findall(r"^```\w*\n(.*?)^```$", page, re.DOTALL | re.MULTILINE)[:2]
-    found = re.search(r"^options = (\{.*?\})$", example, re.DOTALL | re.MULTILINE)
+@pytest.mark.parametrize("name", HEADINGS)
+def test_a_section_shows_the_head_of_the_script_that_the_example_makes(name: str) -> None:
+    page = (PAGES / "batch.md").read_text()
+    shown = page.partition(f"### {HEADINGS[name]}\n\n```\n")[2].partition("```")[0]
+    found = re.search(r"^options = (\{.*?\})$", page, re.DOTALL | re.MULTILINE)
+    assert shown
     assert found is not None
     launcher = engine_launcher(name)
     script = job_script(
@@ -37,13 +45,7 @@ def test_a_page_shows_the_head_of_the_script_that_its_example_makes(name: str) -
     )
     head = [line for line in script.splitlines() if line in shown.splitlines()]
     assert head == shown.splitlines()
-    assert f"engines={name!r}".replace("'", '"') in example
 
 
 def test_the_page_of_kubernetes_shows_the_manifest() -> None:
     assert f"```yaml\n{TEMPLATE}```\n" in (PAGES / "kubernetes.md").read_text()
-
-
-@pytest.mark.parametrize("name", ["slurm", "pbs", "sge", "lsf", "htcondor"])
-def test_the_common_page_leads_to_it(name: str) -> None:
-    assert f"]({name}.md)" in (PAGES / "batch.md").read_text()

@@ -26,8 +26,7 @@ def test_all_are_tested_and_in_the_readme() -> None:
     here = Path(__file__).parent
     tests = "".join(path.read_text() for path in here.glob("test_*_examples.py"))
     tests += (here / "test_examples.py").read_text() + (here / "test_notebooks.py").read_text()
-    readmes = [folder / "README.md" for folder in (EXAMPLES, EXAMPLES.parent)]
-    for text in (tests, *(readme.read_text() for readme in readmes)):
+    for text in (tests, (EXAMPLES / "README.md").read_text()):
         assert {name for name in names if name not in text} == set()
 
 

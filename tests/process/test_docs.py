@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import doctest
 import os
 import re
@@ -20,6 +19,8 @@ ROOT = Path(__file__).parents[2]
 PAGES = sorted(page for page in ROOT.glob("docs/*.md") if "\n>>> " in page.read_text())
 OPTIONS = doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE
 SCRIPT_TIMEOUT_S = 120
+TUTORIAL = (ROOT / "docs" / "first_steps.md").read_text()
+OVERNIGHT = "## Let it run overnight"  # notebook cells above, scripts below
 
 
 def _python_blocks(text: str) -> list[str]:
@@ -79,61 +80,46 @@ def test_sessions_with_joblib_also_run_as_scripts(tmp_path: Path) -> None:
     assert scripts
     with Cluster(n=1, profile_dir=tmp_path / "profile_default"):
         for script in scripts:
-            run = subprocess.run(
-                [sys.executable, "-c", script],
-                env={**os.environ, "IPYTHONDIR": str(tmp_path)},
-                capture_output=True,
-                text=True,
-                timeout=SCRIPT_TIMEOUT_S,
-                check=False,
-            )
-            assert run.returncode == 0, run.stderr
+            _output_of(script, tmp_path)
 
 
-def _by_comments(block: str) -> list[doctest.Example]:
-    """Return the statements of the block's ``with``; what a comment shows is wanted."""
-    lines = block.splitlines()
-    (cluster,) = (node for node in ast.parse(block).body if isinstance(node, ast.With))
-    examples = []
-    for node in cluster.body:
-        source = ast.unparse(node) + "\n"
-        comment = re.search(r"  # (\d.*|\[.*)$", lines[node.end_lineno - 1])
-        if comment is None and isinstance(node, ast.Expr):
-            source = f"_ = {source}"
-        want = comment[1] + "\n" if comment else ""
-        examples.append(doctest.Example(source, want, lineno=node.lineno - 1))
-    return examples
-
-
-def test_two_minutes_of_the_readme_are_as_its_comments_say(tmp_path: Path) -> None:
-    readme = ROOT / "README.md"
-    two_minutes, failing, *_ = _python_blocks(readme.read_text())
-    examples = _by_comments(two_minutes)
-    assert sum(bool(example.want) for example in examples) >= 5
-    with Cluster(n=4, profile_dir=tmp_path) as rc:
-        names: dict[str, object] = {"rc": rc}
-        _run("two_minutes", readme, examples, names)
-        error = doctest.Example(
-            failing.strip() + "\n", "...ZeroDivisionError: division by zero\n"
-        )
-        _run("error", readme, [error], {"lv": rc.load_balanced_view()})
-
-
-def test_the_first_steps_do_and_print_what_the_page_shows(tmp_path: Path) -> None:
-    page = (ROOT / "docs" / "first_steps.md").read_text()
-    program = "".join(block for block in _python_blocks(page) if "slurm" not in block)
-    (tmp_path / "steps.py").write_text(program)
+def _output_of(script: str, directory: Path) -> str:
+    """Run a script in a new interpreter, with the profiles of ``directory``."""
+    (directory / "script.py").write_text(script)
     run = subprocess.run(
-        [sys.executable, "steps.py"],
-        cwd=tmp_path,
-        env={**os.environ, "IPYTHONDIR": str(tmp_path), "MPLBACKEND": "agg"},
+        [sys.executable, "script.py"],
+        cwd=directory,
+        env={**os.environ, "IPYTHONDIR": str(directory), "MPLBACKEND": "agg"},
         capture_output=True,
         text=True,
         timeout=SCRIPT_TIMEOUT_S,
         check=False,
     )
     assert run.returncode == 0, run.stderr
+    return run.stdout
+
+
+def _assert_page_shows(page: str, output: str) -> None:
     shown = "".join(re.findall(r"^```text\n(.*?)^```", page, re.DOTALL | re.MULTILINE))
-    assert doctest.OutputChecker().check_output(shown, run.stdout, OPTIONS), run.stdout
+    assert shown
+    assert doctest.OutputChecker().check_output(shown, output, OPTIONS), output
+
+
+def test_the_first_example_prints_what_its_comment_says(tmp_path: Path) -> None:
+    (script,) = _python_blocks((ROOT / "README.md").read_text())
+    assert script.strip() in (ROOT / "docs" / "index.md").read_text()
+    assert _output_of(script, tmp_path) == script.rpartition("  # ")[2]
+
+
+def test_the_cells_of_the_tutorial_print_what_the_page_shows(tmp_path: Path) -> None:
+    cells = TUTORIAL.partition(OVERNIGHT)[0]
+    _assert_page_shows(cells, _output_of("".join(_python_blocks(cells)), tmp_path))
     assert (tmp_path / "best.csv").read_text().count("\n") == 4
     assert (tmp_path / "epidemics.png").stat().st_size > 10_000
+
+
+def test_each_script_of_the_tutorial_runs_by_itself(tmp_path: Path) -> None:
+    scripts = TUTORIAL.partition(OVERNIGHT)[2]
+    with Cluster(n=1, profile_dir=tmp_path / "profile_default"):
+        outputs = [_output_of(script, tmp_path) for script in _python_blocks(scripts)]
+    _assert_page_shows(scripts, "".join(outputs))

@@ -1,0 +1,46 @@
+"""Links and messages lead to pages that exist, and every page can be found."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+PAGES = sorted(ROOT.glob("docs/*.md"))
+
+
+def _anchors(page: Path) -> set[str]:
+    headings = re.findall(r"^#+ (.*)$", page.read_text(), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings}
+
+
+def _exists(directory: Path, link: str) -> bool:
+    name, _, anchor = link.partition("#")
+    target = directory / name
+    return target.exists() and (not anchor or anchor in _anchors(target))
+
+
+def test_the_source_names_only_pages_that_exist() -> None:
+    named = {
+        link
+        for source in ROOT.glob("src/**/*.py")
+        for link in re.findall(r"docs/\w+\.md(?:#[\w-]+)?", source.read_text())
+    }
+    assert named
+    assert {link for link in named if not _exists(ROOT, link)} == set()
+
+
+def test_links_outside_the_manual_lead_somewhere() -> None:
+    broken = [
+        (page.name, link)
+        for page in [*ROOT.glob("*.md"), *ROOT.glob("[a-z]*/README.md")]
+        for link in re.findall(r"\]\((\w[^:)]*|\.[^:)]*)\)", page.read_text())
+        if not _exists(page.parent, link)
+    ]
+    assert broken == []
+
+
+def test_the_readme_lists_every_page() -> None:
+    readme = (ROOT / "README.md").read_text()
+    unlisted = {page.stem for page in PAGES if f"(docs/{page.name})" not in readme}
+    assert unlisted == {"index", "architecture", "benchmarks"}  # the latter include other files
