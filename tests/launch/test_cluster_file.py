@@ -9,18 +9,18 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager
 from pathlib import Path
 from types import FrameType
 from typing import Any
 
 import pytest
+from helpers_profiles import changing, ids, kill, temporary_profile
 
 from parallelz import settings
 from parallelz.controller_options import ControllerOptions
 from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file, clusters
-from parallelz.launch.cluster_file import ClusterRunning, NoCluster, ProcessId
+from parallelz.launch.cluster_file import ClusterRunning, NoCluster
 from parallelz.transport.network import NetworkOptions
 
 TraceFunction = Callable[[FrameType, str, Any], Any]
@@ -32,31 +32,7 @@ def listening(**network: Any) -> ControllerOptions:
 
 @pytest.fixture
 def profile_dir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    sockets = tempfile.mkdtemp(prefix="pz-")  # tmp_path is too long for sockets
-    monkeypatch.setattr("tempfile.tempdir", sockets)
-    (tmp_path / "shm").mkdir()
-    monkeypatch.setenv(settings.SHARED_MEMORY_DIR_VARIABLE, str(tmp_path / "shm"))
-    settings.make_profile_dir(tmp_path / "p")
-    yield tmp_path / "p"
-    shutil.rmtree(sockets)
-
-
-def changing(
-    profile_dir: Path, cluster_id: str = ""
-) -> AbstractContextManager[cluster_file.ClusterFacts]:
-    facts = cluster_file.read(settings.cluster_file(profile_dir, cluster_id))
-    assert facts is not None
-    return cluster_file.changing(profile_dir, cluster_id, socket_dir=facts.socket_dir)
-
-
-def kill(profile_dir: Path, cluster_id: str = "") -> None:
-    """Let a cluster look as if all of its processes had been killed."""
-    with changing(profile_dir, cluster_id) as facts:
-        facts.owner = ProcessId(os.getpid(), "long ago")
-
-
-def ids(profile_dir: Path) -> list[str]:
-    return [each.cluster_id for each in clusters.find(profile_dir).clusters]
+    yield from temporary_profile(tmp_path, monkeypatch)
 
 
 def files(profile_dir: Path) -> list[str]:
@@ -161,17 +137,6 @@ def test_cleaning_removes_what_was_killed_and_nothing_else(profile_dir: Path) ->
     assert not Path(killed).exists()
     assert Path(alive).exists()
     assert ids(profile_dir) == ["alive"]
-
-
-def test_of_another_host_nobody_can_tell(profile_dir: Path) -> None:
-    cluster_file.establish(profile_dir, "")
-    kill(profile_dir)
-    with changing(profile_dir) as facts:
-        facts.host = "elsewhere"
-    assert clusters.clean(profile_dir) == ([], [])
-    with pytest.raises(ClusterError, match="runs on elsewhere"):
-        cluster_file.read_running(settings.cluster_file(profile_dir, ""))
-    assert clusters.clean(profile_dir, force=True) == ([""], [])
 
 
 def test_a_foreign_directory_is_never_removed(profile_dir: Path, tmp_path: Path) -> None:

@@ -35,7 +35,7 @@ def timeline(args: argparse.Namespace) -> int:
         file = settings.connection_file(directory, args.cluster_id, "client")
         with Client(str(file), timeout=CONNECT_TIMEOUT_S) as client:
             client.db_query({"msg_id": ""})  # everything is in the file when it answers
-            is_here = facts is not None and facts.store == "sqlite"
+            is_here = facts is not None and facts.shares_history_file
             history = SqliteReader(database) if is_here else AskedHistory(client.connection)
             run = _read(history, args.run)
     else:

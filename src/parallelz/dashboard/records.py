@@ -1,7 +1,7 @@
 """The recorded tasks of a cluster, of the present run and of earlier ones.
 
-They come from the SQLite file if it is on this host. The recorder need not do anything for
-that, and no cluster has to run. Other histories are only reached through the cluster.
+They come from the SQLite file if no cluster is running, or if its recorder is on this host and
+shares the file; then the recorder need not do anything. Otherwise the controller is asked.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Records:
         self._cluster = cluster
         self._watch = watch
         self._lock = threading.Lock()
-        self._streams: dict[int, TaskStream] = {}  # by run
+        self._streams: dict[tuple[int, type], TaskStream] = {}  # by run and source
 
     # -- where they are --------------------------------------------------------------------
 
@@ -69,7 +69,9 @@ class Records:
             facts = cluster_file.read(
                 settings.cluster_file(directory, self._cluster.cluster_id)
             )
-            is_elsewhere = facts is not None and facts.is_running and facts.store != "sqlite"
+            is_elsewhere = (
+                facts is not None and facts.is_running and not facts.shares_history_file
+            )
             path = settings.database_file(directory, self._cluster.cluster_id)
             if path.exists() and not is_elsewhere:
                 return SqliteReader(path)
@@ -103,16 +105,18 @@ class Records:
         """Return the ended tasks of a run, which it reads as they end; 0: the latest run."""
         history = self._history()
         run = _chosen(history.runs(), number)
+        # A stream must stop opening the file when a cluster on another host starts writing it.
+        key = run.number, type(history)
         with self._lock:
-            if run.number not in self._streams:
+            if key not in self._streams:
                 if isinstance(history, SqliteReader):
                     read = EndedTasks(history, run, COLUMNS, TASKS_KEPT_MAX).read
                 else:
                     read = AskedEndedTasks(history, run, COLUMNS, ASKED_COUNT_MAX).read
                 while len(self._streams) > 1:  # each takes some megabytes
                     del self._streams[next(iter(self._streams))]
-                self._streams[run.number] = TaskStream(run.number, read)
-            return self._streams[run.number]
+                self._streams[key] = TaskStream(run.number, read)
+            return self._streams[key]
 
     def hasten(self) -> None:
         """Let the recorder write rows at once, if it has few to write.

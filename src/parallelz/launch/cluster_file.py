@@ -3,7 +3,11 @@
 ``security/cluster[-<id>].json`` exists while the cluster does. A process that starts a cluster
 claims its id by writing the file first. If all processes in a file have ended, a crash has left
 it behind, and it counts as absent. Several processes change the same file. So each change is
-made under a lock on the directory, and starts from the current content.
+made under a lock, and starts from the current content.
+
+Other hosts that share the profile cannot see these processes. So the process that starts a
+cluster and its controller also hold a *life lock* for as long as they exist, even while they
+are suspended. When it is free, any host can take over the id, and with it the history.
 """
 
 from __future__ import annotations
@@ -16,9 +20,7 @@ import os
 import secrets
 import shutil
 import socket
-import sys
 import tempfile
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from pathlib import Path
@@ -29,8 +31,10 @@ import msgspec
 from parallelz import settings
 from parallelz.controller_options import ControllerOptions
 from parallelz.errors import ClusterError
+from parallelz.launch import file_locks
 from parallelz.launch.launcher import LaunchedFacts
 from parallelz.launch.local import is_alive, process_started
+from parallelz.mounts import mount_of
 from parallelz.transport.security import (
     ClusterSecrets,
     new_secrets,
@@ -42,15 +46,18 @@ from parallelz.transport.security import (
     write_secrets,
 )
 from parallelz.transport.shared_memory import make_directory
+from parallelz.transport.sockets import host_id
 
 logger = logging.getLogger(__name__)
 
 SOCKET_DIR_PREFIX = "parallelz-"
 BLOCK_BYTES = 4096
 SPARE_BYTES = 1024
+STALE_READS_MAX = 5
 USUAL_OPTIONS = ControllerOptions()
-LOCK_PATIENCE_S = 5.0
 NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
+
+_life_locks: dict[str, tuple[Path, int]] = {}  # those of this process, by `socket_dir`
 
 
 class ProcessId(msgspec.Struct, frozen=True):
@@ -70,7 +77,7 @@ class ClusterFacts(msgspec.Struct):
 
     cluster_id: str
     profile_dir: str
-    host: str  # where its processes run; other hosts cannot check them
+    host: str  # the name that the host of its processes had at the start
     socket_dir: str  # distinguishes this cluster from earlier and later ones with the same id
     owner: ProcessId | None  # the cluster ends with this process; None: with none
     controller: LaunchedFacts | None = None
@@ -82,21 +89,60 @@ class ClusterFacts(msgspec.Struct):
         False  # if set, a controller that ends is not replaced, and no engine added
     )
     version: int = 1
+    host_id: str = ""  # identifies the host until it reboots, even if its name changes
+    life_lock: str = ""  # names the file of that lock; "": other hosts would not see one
 
     @property
     def is_local(self) -> bool:
-        """Whether its processes run on this host."""
-        return self.host == socket.gethostname()
+        """Whether its processes run on this host, or did so before a reboot."""
+        if self.host_id == host_id():
+            return True
+        # Containers, and hosts that are all called localhost, have equal names.
+        return self.host == socket.gethostname() and not self.is_locked
+
+    @property
+    def is_locked(self) -> bool | None:
+        """Whether a process on any host holds its life lock; None if this host cannot tell."""
+        if not self.life_lock:
+            return None
+        return file_locks.is_held(_life_lock_file(Path(self.profile_dir), self.life_lock))
 
     @property
     def is_running(self) -> bool:
         """Whether any process is alive. True if this host cannot tell."""
-        if not self.is_local:
-            return True
         if self.controller is not None and not self.controller.pid:
             return True  # only its batch system could tell
+        if not self.is_local:
+            return self.is_locked is not False
         processes = [self.owner, self.controller, self.watcher, *self.engine_sets.values()]
         return any(is_alive(each.pid, each.started) for each in processes if each)
+
+    @property
+    def shares_history_file(self) -> bool:
+        """Whether this process may open the SQLite file that the running cluster writes.
+
+        A reader on another host can destroy records. In doubt, ask the controller instead.
+        """
+        return (
+            self.store == "sqlite"
+            and self.controller is not None
+            and self.controller.launcher == "local"
+            and self.host == socket.gethostname()
+            and self.host_id in ("", host_id())
+            and not mount_of(
+                settings.database_file(Path(self.profile_dir), self.cluster_id)
+            ).is_network
+        )
+
+    def how_to_end(self) -> str:
+        """Tell a user on another host how to free the id of this cluster."""
+        advice = f"log in to {self.host} and run `ipclusterz stop`"
+        if self.is_locked:
+            return advice
+        return (
+            f"{advice} or, if it has ended, which this host cannot check, run"
+            " `ipclusterz clean --force` here"
+        )
 
     def is_that_of(self, socket_dir: str, owner_pid: int | None = None) -> bool:
         """Return whether these facts belong to a particular cluster.
@@ -191,9 +237,14 @@ def establish(
 
 def _runs_already(profile_dir: Path, cluster_id: str) -> ClusterRunning:
     which = f" with the id {cluster_id!r}" if cluster_id else ""
+    facts = read(settings.cluster_file(profile_dir, cluster_id))
+    if facts is None or facts.is_local:
+        where, advice = "", "stop it with `ipclusterz stop`"
+    else:
+        where, advice = f" on {facts.host}", facts.how_to_end()
     return ClusterRunning(
-        f"a cluster{which} is already running in {profile_dir}; stop it with `ipclusterz stop`,"
-        " or choose another id with --cluster-id"
+        f"a cluster{which} is already running in {profile_dir}{where}; {advice}, or choose"
+        " another id with --cluster-id"
     )
 
 
@@ -254,17 +305,32 @@ def establish_one(
         Whether to choose another id if a cluster with this id is running. These ids are small
         numbers, so that later clusters reuse their logs and databases.
     """
-    spare_ids = map(str, itertools.count(2)) if may_rename else iter(())
+    spare_ids = map(str, itertools.count(2))
     while True:
-        try:
-            return cluster_id, establish(
-                profile_dir, cluster_id, options, writes_files=writes_files
-            )
-        except ClusterRunning:
-            spare_id = next(spare_ids, None)
-            if spare_id is None:
-                raise
-            cluster_id = spare_id
+        # Look first, because a hundred jobs of an array pass the same ids at the same time.
+        if not (may_rename and _is_taken(profile_dir, cluster_id)):
+            try:
+                return cluster_id, establish(
+                    profile_dir, cluster_id, options, writes_files=writes_files
+                )
+            except ClusterRunning:
+                if not may_rename:
+                    raise
+        cluster_id = next(spare_ids)
+
+
+def _is_taken(profile_dir: Path, cluster_id: str) -> bool:
+    """Return whether a cluster has this id; warn if the default one may only seem to run."""
+    facts = read(settings.cluster_file(profile_dir, cluster_id))
+    if facts is None or not facts.is_running:
+        return False
+    if not cluster_id and not facts.is_local and not facts.is_locked:
+        logger.warning(
+            "This cluster gets another id and another history, because the default cluster was"
+            " started on %s. To use that history, %s",
+            *(facts.host, facts.how_to_end()),
+        )
+    return True
 
 
 def read_running(path: Path) -> ClusterFacts:
@@ -281,7 +347,10 @@ def read_running(path: Path) -> ClusterFacts:
     if facts is None or not facts.is_running:
         raise no_cluster(path)
     if not facts.is_local:
-        raise ClusterError(f"this cluster runs on {facts.host}; log in there to change it")
+        unless = "" if facts.is_locked else ". If it has ended, run `ipclusterz clean --force`"
+        raise ClusterError(
+            f"this cluster runs on {facts.host}; log in there to change it{unless}"
+        )
     return facts
 
 
@@ -313,6 +382,8 @@ def join_launched(
         with changing(profile_dir, cluster_id, socket_dir=socket_dir) as facts:
             if facts.is_stopping or not facts.is_that_of(socket_dir, owner_pid):
                 raise ClusterError("it was stopped or is stopping")
+            if facts.life_lock:
+                _hold_life_lock(profile_dir, facts.life_lock, socket_dir)
             written = facts.controller
             if written is None or not is_alive(written.pid, written.started):
                 me = ProcessId.current()
@@ -336,7 +407,7 @@ def read(path: Path) -> ClusterFacts | None:
         If the file cannot be read or is not a cluster file.
     """
     try:
-        return msgspec.json.decode(path.read_bytes(), type=ClusterFacts)
+        return msgspec.json.decode(_read_shared(path), type=ClusterFacts)
     except FileNotFoundError:
         return None
     except OSError as error:
@@ -350,18 +421,34 @@ def read(path: Path) -> ClusterFacts | None:
         ) from error
 
 
-def write(path: Path, facts: ClusterFacts) -> None:
+def _read_shared(path: Path) -> bytes:
+    """Read a file that another host may replace meanwhile, which NFS reports as ESTALE."""
+    for _ in range(STALE_READS_MAX):
+        try:
+            return path.read_bytes()
+        except OSError as error:
+            if error.errno != errno.ESTALE:
+                raise
+    return path.read_bytes()
+
+
+def write(path: Path, facts: ClusterFacts, *, is_new: bool = False) -> None:
     """Write a cluster file atomically, readable by its owner only.
 
     If the disk is full, overwrite the existing file, which has spare room. So a cluster can
     still be stopped, and its controller restarted.
+
+    Raises
+    ------
+    FileExistsError
+        If the file `is_new`, but exists.
     """
     content = msgspec.json.format(msgspec.json.encode(facts), indent=1)
     room = -(-(len(content) + SPARE_BYTES) // BLOCK_BYTES) * BLOCK_BYTES
     try:
-        write_private(path, content.ljust(room))
+        write_private(path, content.ljust(room), may_replace=not is_new)
     except OSError as error:
-        if error.errno not in NO_ROOM or not _overwrite(path, content):
+        if is_new or error.errno not in NO_ROOM or not _overwrite(path, content):
             raise
 
 
@@ -378,43 +465,37 @@ def _overwrite(path: Path, content: bytes) -> bool:
     return False
 
 
-@contextlib.contextmanager
-def _said_if_long(profile_dir: Path) -> Iterator[None]:
-    """Log what a process waits for that does not get the lock within `LOCK_PATIENCE_S`."""
-    text = "Still waiting: another process is changing the cluster files in %s (%s shows which)"
-    command = f"fuser -v {profile_dir / 'security'}"
-    timer = threading.Timer(
-        LOCK_PATIENCE_S, logger.warning, (text, profile_dir / "security", command)
-    )
-    timer.daemon = True
-    timer.start()
-    try:
-        yield
-    finally:
-        timer.cancel()
+def locked(profile_dir: Path, cluster_id: str = "") -> AbstractContextManager[None]:
+    """Prevent processes on all hosts from changing the files of a cluster in a block."""
+    name = settings.cluster_file(profile_dir, cluster_id).with_suffix(".lock").name
+    (profile_dir / "pid").mkdir(mode=0o700, exist_ok=True)
+    return file_locks.exclusive(profile_dir / "pid" / name)
 
 
-@contextlib.contextmanager
-def locked(profile_dir: Path) -> Iterator[None]:
-    """Prevent other processes from changing the cluster files of a profile."""
-    if sys.platform == "win32":
-        yield
-        return
-    import fcntl
+def _life_lock_file(profile_dir: Path, name: str) -> Path:
+    return profile_dir / "pid" / f"life-{Path(name).name}.lock"
 
-    # A lock on the directory needs no lock file, and ends with the process.
-    descriptor = os.open(profile_dir / "security", os.O_RDONLY)
-    try:
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            with _said_if_long(profile_dir):
-                fcntl.flock(descriptor, fcntl.LOCK_EX)
-        yield
-    finally:
-        # Closing is not enough if another thread has forked a process meanwhile.
-        fcntl.flock(descriptor, fcntl.LOCK_UN)
+
+def _hold_life_lock(profile_dir: Path, name: str, socket_dir: str) -> bool:
+    """Hold a life lock until `release`; return whether other hosts can see it."""
+    path = _life_lock_file(profile_dir, name)
+    if socket_dir in _life_locks and _life_locks[socket_dir][0] == path:
+        return True
+    _drop_life_lock(socket_dir)
+    descriptor = file_locks.hold(path)
+    if descriptor is None:
+        path.unlink(missing_ok=True)
+        return False
+    _life_locks[socket_dir] = path, descriptor
+    return True
+
+
+def _drop_life_lock(socket_dir: str) -> None:
+    """Close and remove this process's life lock of a cluster that has ended."""
+    if (held := _life_locks.pop(socket_dir, None)) is not None:
+        path, descriptor = held
         os.close(descriptor)
+        path.unlink(missing_ok=True)
 
 
 def claim(
@@ -435,7 +516,7 @@ def claim(
         False if a cluster with this id is running. Then nothing is changed.
     """
     path = settings.cluster_file(profile_dir, cluster_id)
-    with locked(profile_dir):
+    with locked(profile_dir, cluster_id):
         existing = read(path)
         if existing is not None:
             if existing.is_running:
@@ -445,8 +526,15 @@ def claim(
         host = socket.gethostname()
         owner = ProcessId.current()
         facts = ClusterFacts(cluster_id, str(profile_dir), host, socket_dir, owner)
-        facts.keeps_files = keeps_files
-        write(path, facts)
+        facts.keeps_files, facts.host_id = keeps_files, host_id()
+        # A new name each time, because NFS may remember which file an old name belonged to.
+        name = secrets.token_hex(8)
+        facts.life_lock = name if _hold_life_lock(profile_dir, name, socket_dir) else ""
+        try:
+            write(path, facts, is_new=True)
+        except FileExistsError:  # NFS remembered the file as missing, or locks are not shared
+            _drop_life_lock(socket_dir)
+            return False
     return True
 
 
@@ -462,7 +550,7 @@ def changing(profile_dir: Path, cluster_id: str, *, socket_dir: str) -> Iterator
         If the changes cannot be written.
     """
     path = settings.cluster_file(profile_dir, cluster_id)
-    with locked(profile_dir):
+    with locked(profile_dir, cluster_id):
         facts = read(path)
         if facts is None or facts.socket_dir != socket_dir:
             raise ClusterError(f"the cluster was stopped by someone else, as {path} shows")
@@ -482,12 +570,13 @@ def release(
     profile_dir, cluster_id, socket_dir, owner_pid
         Which cluster; see `ClusterFacts.is_that_of`.
     """
-    with contextlib.suppress(FileNotFoundError), locked(profile_dir):
+    with contextlib.suppress(FileNotFoundError), locked(profile_dir, cluster_id):
         facts = read(settings.cluster_file(profile_dir, cluster_id))
         if facts is not None and facts.is_that_of(socket_dir, owner_pid):
             remove_files(profile_dir, facts)
         elif facts is not None and facts.socket_dir == socket_dir:
             return
+    _drop_life_lock(socket_dir)
     remove_runtime_dir(Path(socket_dir))
 
 
@@ -513,6 +602,8 @@ def remove_files(profile_dir: Path, facts: ClusterFacts) -> None:
     secrets_of_jobs = settings.job_secrets_dir(profile_dir, facts.cluster_id)
     shutil.rmtree(secrets_of_jobs, ignore_errors=True)
     settings.cluster_file(profile_dir, facts.cluster_id).unlink(missing_ok=True)
+    _drop_life_lock(facts.socket_dir)
+    _life_lock_file(profile_dir, facts.life_lock).unlink(missing_ok=True)
     # Only remove a directory with our prefix, because the file may name any path.
     if facts.is_local and Path(facts.socket_dir).name.startswith(SOCKET_DIR_PREFIX):
         remove_runtime_dir(Path(facts.socket_dir))

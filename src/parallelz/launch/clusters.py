@@ -58,14 +58,25 @@ def clean(profile_dir: Path, *, force: bool = False) -> Cleaned:
     profile_dir
         The profile directory; it need not exist.
     force
-        Also remove files of clusters on other hosts, whose state cannot be checked from here.
+        Also remove the files of clusters on other hosts if this host cannot check their state.
     """
     removed: list[str] = []
-    errors: list[ClusterError] = []
-    with contextlib.suppress(FileNotFoundError), locked(profile_dir):
-        clusters, errors = find(profile_dir)
-        for facts in clusters:
-            if not facts.is_running or (force and not facts.is_local):
-                remove_files(profile_dir, facts)
-                removed.append(facts.cluster_id)
+    clusters, errors = find(profile_dir)
+    for cluster_id in (each.cluster_id for each in clusters):
+        path = settings.cluster_file(profile_dir, cluster_id)
+        with contextlib.suppress(FileNotFoundError), locked(profile_dir, cluster_id):
+            facts = read(path)  # it may have changed meanwhile
+            if facts is None or (facts.is_running and (facts.is_local or not force)):
+                continue
+            if not facts.is_local and facts.is_locked:
+                errors.append(
+                    ClusterError(
+                        f"the cluster of {path} is still running on {facts.host}; stop it"
+                        " there. If that host is down and its locks do not expire, as with"
+                        " NFS 3, remove this file"
+                    )
+                )
+                continue
+            remove_files(profile_dir, facts)
+            removed.append(cluster_id)
     return Cleaned(removed, errors)

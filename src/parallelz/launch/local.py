@@ -558,7 +558,10 @@ def _process_started_elsewhere(pid: int) -> str:
     import psutil
 
     try:
-        return f"{psutil.Process(pid).create_time():.0f}"
+        process = psutil.Process(pid)
+        # `create_time` moves when the clock is set; the time in psutil's own identity does not.
+        _, started_s = getattr(process, "_ident", (pid, None))
+        return f"{started_s or process.create_time():.0f}"
     except psutil.Error:
         return ""
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from parallelz.protocol.connection import ConnectionInfo, Heartbeat
 from parallelz.transport.plain import is_ours, plain_path
-from parallelz.transport.sockets import host_id
+from parallelz.transport.sockets import is_this_host
 
 
 class Endpoint(NamedTuple):
@@ -36,7 +36,7 @@ def endpoint_for(info: ConnectionInfo) -> Endpoint:
     ValueError
         If the controller listens only on its own host, and this is another one.
     """
-    if info.ipc_url and (info.host_id in ("", host_id())):
+    if info.ipc_url and (not info.host_id or is_this_host(info.host_id)):
         path = plain_path(info.ipc_url)
         is_plain = info.has_plain_socket and is_ours(path)
         return Endpoint([info.ipc_url], info.heartbeat, plain_path=path if is_plain else "")

@@ -200,11 +200,13 @@ def write_secrets(cluster: ClusterSecrets, profile_dir: Path) -> list[Path]:
     return paths
 
 
-def write_private(path: Path, content: bytes) -> None:
+def write_private(path: Path, content: bytes, *, may_replace: bool = True) -> None:
     """Write a file atomically with mode 0600.
 
     Raises
     ------
+    FileExistsError
+        If the file exists and `may_replace` is False. This also holds between hosts.
     OSError
         If this fails, for example because the disk is full. The error names the file.
     """
@@ -212,12 +214,27 @@ def write_private(path: Path, content: bytes) -> None:
     try:
         with os.fdopen(descriptor, "wb") as file:  # mkstemp creates it with mode 0600
             file.write(content)
-        Path(name).replace(path)
+        if may_replace or not _link(Path(name), path):
+            Path(name).replace(path)
+        else:
+            Path(name).unlink()
     except BaseException as error:  # even a Ctrl-C must not leave an incomplete file
         Path(name).unlink(missing_ok=True)
         if isinstance(error, OSError):
             raise OSError(error.errno, error.strerror, str(path)) from error
         raise
+
+
+def _link(file: Path, name: Path) -> bool:
+    """Give a file a second, unused name; return False if the file system has no hard links."""
+    try:
+        os.link(file, name)
+    except FileExistsError:
+        if file.stat().st_nlink == 1:  # otherwise NFS has repeated a request that succeeded
+            raise
+    except OSError:
+        return False
+    return True
 
 
 def read_secrets(profile_dir: Path, cluster_id: str) -> ClusterSecrets:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import getpass
 import os
 import platform
@@ -68,12 +69,35 @@ def process_secret() -> str:
 
 
 def host_id() -> str:
-    """Return an id that processes share if they share a kernel and its process ids."""
-    parts = [socket.gethostname()]
+    """Return an id that processes share if they share a kernel and its process ids.
+
+    The host name is the last resort, because that of a laptop changes with its network.
+    """
+    parts = []
     with contextlib.suppress(OSError):  # only Linux has these
         parts.append(Path("/proc/sys/kernel/random/boot_id").read_text().strip())
         parts.append(os.readlink("/proc/self/ns/pid"))
-    return "/".join(parts)
+    return "/".join(parts) or _boot_session_or_name()
+
+
+@functools.cache
+def _boot_session_or_name() -> str:
+    """Return the id that macOS chooses at each boot; on other systems, the host name."""
+    import ctypes  # slow, and Linux does without
+
+    text = ctypes.create_string_buffer(64)
+    size = ctypes.c_size_t(len(text))
+    with contextlib.suppress(AttributeError, OSError, TypeError):  # no such function
+        name, nothing = b"kern.bootsessionuuid", ctypes.c_size_t(0)
+        ctypes.CDLL(None).sysctlbyname(name, text, ctypes.byref(size), None, nothing)
+    return text.value.decode() or socket.gethostname()
+
+
+def is_this_host(other_id: str) -> bool:
+    """Return whether a `host_id` in a file is that of this host."""
+    # In earlier releases, it began with the host name, or was only that.
+    name, _, rest = other_id.partition("/")
+    return other_id == host_id() or (name == socket.gethostname() and rest in ("", host_id()))
 
 
 def peer_info() -> PeerInfo:
