@@ -21,7 +21,7 @@ class NotText(OSError):
     """A file cannot be decoded. As for other errors of reading, `strerror` is the cause."""
 
     def __str__(self) -> str:
-        return f"{self.filename}: {self.strerror}"
+        return f"{self.filename}: {self.strerror}" if self.filename else str(self.strerror)
 
 
 def read_text(path: str | os.PathLike[str]) -> str:
@@ -38,7 +38,7 @@ def read_text(path: str | os.PathLike[str]) -> str:
     return decoded(Path(path).read_bytes(), path)
 
 
-def decoded(content: bytes, path: str | os.PathLike[str]) -> str:
+def decoded(content: bytes, path: str | os.PathLike[str] = "") -> str:
     """Return the text of a file whose bytes were read already; see `read_text`."""
     encoding = _encoding_of(content)
     try:

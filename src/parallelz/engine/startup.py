@@ -15,6 +15,7 @@ from pathlib import Path
 from parallelz.engine import forked
 from parallelz.engine.namespace import Main
 from parallelz.engine_options import EngineOptions
+from parallelz.text_files import read_text
 
 logger = logging.getLogger(__name__)
 
@@ -40,7 +41,7 @@ def run_startup(main: Main, options: EngineOptions) -> None:
     try:
         if options.startup_file:
             path = Path(options.startup_file).expanduser()
-            _run(main, path.read_text(), str(path))
+            _run(main, read_text(path), str(path))
         if options.startup_code:
             _run(main, options.startup_code, CODE_NAME)
     except (Exception, SystemExit) as error:

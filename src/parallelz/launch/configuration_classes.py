@@ -57,7 +57,7 @@ def write_commented_file(profile_dir: Path, command: Command, *, overwrite: bool
     """Write the commented file of a command; return False if there is one already."""
     path = config_file(profile_dir, command)
     try:
-        with path.open("w" if overwrite else "x") as file:
+        with path.open("w" if overwrite else "x", encoding="utf-8") as file:
             file.write(commented_file(command))
     except FileExistsError:
         return False

@@ -15,9 +15,7 @@ from traitlets.config.loader import (
     Config,
     DeferredConfigList,
     DeferredConfigString,
-    JSONFileConfigLoader,
     LazyConfigValue,
-    PyFileConfigLoader,
 )
 
 from parallelz.errors import ClusterError
@@ -35,6 +33,7 @@ from parallelz.launch.launcher_options import to_options
 from parallelz.launch.registry import launcher_sections
 from parallelz.option import options_of
 from parallelz.option_values import nearest
+from parallelz.text_files import read_text
 
 logger = logging.getLogger(__name__)
 
@@ -190,25 +189,35 @@ def _brief(error: Exception, value: object) -> str:
     return f"expected {expected[1]}, not {text!r}{how if expected[1] == 'a dict' else ''}"
 
 
-class _PyLoader(PyFileConfigLoader):
-    """Finds included files beside this file, and raises an error if one is missing."""
+def _run(code: str, file: Path) -> Config:
+    """Run a Python file as traitlets does, but raise an error if an included one is missing."""
 
-    def load_subconfig(self, fname: str, path: str | None = None) -> None:
-        directory = Path(self.full_filename).parent if path is None else Path(path)
-        file = directory / fname
-        file.read_bytes()  # its error is clearer than that of traitlets
-        self.config.merge(type(self)(str(file)).load_config())
+    config = Config()
+
+    def load_subconfig(fname: str, path: str | None = None) -> None:
+        included = Path(path or file.parent, fname)
+        config.merge(_run(read_text(included), included))
+
+    names = {"c": config, "get_config": lambda: config, "load_subconfig": load_subconfig}
+    exec(compile(code, file, "exec", dont_inherit=True), {**names, "__file__": str(file)})
+    return config
+
+
+def _parse_json(text: str) -> Config:
+    sections = json.loads(text)
+    if not isinstance(sections, dict) or sections.pop("version", 1) != 1:
+        raise ValueError('expected sections of version 1, such as {"Cluster": {"n": 4}}')
+    return Config(sections)
 
 
 def _load(path: Path) -> Config:
     path = path.absolute()
     try:
-        path.read_bytes()  # as above
+        text = read_text(path)
     except OSError as error:
         raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
-    loader = (JSONFileConfigLoader if path.suffix == ".json" else _PyLoader)(str(path))
     try:
-        return loader.load_config()
+        return _parse_json(text) if path.suffix == ".json" else _run(text, path)
     except json.JSONDecodeError as error:
         raise ConfigurationError(f"{path}:{error.lineno}: not JSON: {error.msg}") from error
     except (Exception, SystemExit) as error:  # the user's code may raise anything
@@ -237,7 +246,7 @@ def _place(path: Path, section: str, option: str) -> str:
         searched = re.compile(f'"{re.escape(option or section)}"')
     else:
         searched = re.compile(rf"\b{re.escape(section)}\b.*\b{re.escape(option)}\b")
-    lines = path.read_text(errors="replace").splitlines()
+    lines = read_text(path).split("\n")
     numbers = [
         number
         for number, line in enumerate(lines, 1)

@@ -13,6 +13,7 @@ import msgspec
 from parallelz.errors import ConnectionFileError
 from parallelz.option import Option
 from parallelz.option_values import to_period
+from parallelz.text_files import NotText, decoded
 
 CONNECTION_FILE_VERSION = 1
 
@@ -88,10 +89,11 @@ class ConnectionInfo(msgspec.Struct, frozen=True, kw_only=True):
             If it is not a connection file, or one of another version. Names no secret.
         """
         try:
-            version = msgspec.json.decode(data, type=_Versioned).version
+            text = decoded(data)
+            version = msgspec.json.decode(text, type=_Versioned).version
             if version == CONNECTION_FILE_VERSION:
-                return msgspec.json.decode(data, type=cls)
-        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+                return msgspec.json.decode(text, type=cls)
+        except (msgspec.MsgspecError, NotText) as error:
             raise ConnectionFileError(f"this is not a connection file: {error}") from error
         raise ConnectionFileError(
             f"the connection file is of version {version}, this parallelz understands version "

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 import functools
-import tokenize
 from abc import ABC, abstractmethod
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -65,6 +64,7 @@ from parallelz.protocol.imported_names import imports_in
 from parallelz.protocol.messages import TaskOptions
 from parallelz.protocol.payload import Call
 from parallelz.store.tags import TagValue
+from parallelz.text_files import read_text
 
 __tracebackhide__ = is_told_by_its_text
 
@@ -378,8 +378,7 @@ class View(ABC):
     ) -> AsyncResult:
         """Run a Python file of this host in the namespace of the engines."""
         path = Path(filename).expanduser()
-        with tokenize.open(path) as file:  # decoded as the file declares
-            code = file.read() + "\n"
+        code = read_text(path) + "\n"
         view = self._at(targets).marked(label, tags)
         return view._execute(code, str(path), block=block)
 
