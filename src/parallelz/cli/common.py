@@ -149,6 +149,7 @@ def run_command(
 ) -> int:
     """Run a command, print its error if there is one, and return the exit status."""
     try:
+        settings.check_system()
         status = run(args)
         sys.stdout.flush()
         return status

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import socket
 import threading
 import warnings
+from collections.abc import Callable
 from functools import partial
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -77,6 +79,14 @@ class MetricsHandler(BaseHTTPRequestHandler):
         """Log nothing: there is a request every few seconds."""
 
 
+class _Server(ThreadingHTTPServer):
+    def __init__(
+        self, address: tuple[str, int], handler: Callable[..., MetricsHandler]
+    ) -> None:
+        self.address_family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
+        super().__init__(address, handler)
+
+
 def metrics(args: argparse.Namespace) -> int:
     """Serve until Ctrl-C or until the cluster ends."""
     client = watching_client(args)
@@ -85,15 +95,16 @@ def metrics(args: argparse.Namespace) -> int:
     with client:
         handler = partial(MetricsHandler, Scraper(client))
         try:
-            server = ThreadingHTTPServer((args.ip, args.port), handler)
+            server = _Server((args.ip, args.port), handler)
         except OSError as error:
             raise ClusterError(
                 f"cannot listen on {args.ip}:{args.port}: {error.strerror}. Choose another port"
-                " with --port"
+                " with --port, or another address with --ip"
             ) from error
         with server:
             port = server.server_address[1]
-            print(f"The metrics are at http://{args.ip}:{port}{PATH} until Ctrl-C", flush=True)
+            host = f"[{args.ip}]" if ":" in args.ip else args.ip
+            print(f"The metrics are at http://{host}:{port}{PATH} until Ctrl-C", flush=True)
             try:
                 server.serve_forever()
             except KeyboardInterrupt:

@@ -1,0 +1,55 @@
+"""Each argument of `Cluster` is understood, or refused by name before anything is written."""
+
+import inspect
+import os
+
+import pytest
+
+from parallelz import Cluster, ClusterError
+from parallelz.engine_options import EngineOptions
+from parallelz.option import changed
+
+ARGUMENTS = list(inspect.signature(Cluster).parameters)
+
+
+@pytest.mark.parametrize("name", ARGUMENTS)
+@pytest.mark.parametrize("value", [object(), [object()], {1: 2}, b"x", -1.5])
+def test_a_value_of_the_wrong_kind_is_refused_by_name(name, value):
+    with pytest.raises(ClusterError, match=f"^{name}: "):
+        Cluster(**{name: value})
+
+
+@pytest.mark.parametrize(
+    ("given", "meant"), [("no", False), ("False", False), (0, False), ("Yes", True), (1, True)]
+)
+def test_words_for_yes_and_no_are_understood(given, meant):
+    assert changed(EngineOptions(), {"restart": given}).restart is meant
+    assert Cluster(shutdown_atexit=given).shutdown_atexit is meant
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ({"restart": "maybe"}, "restart: must be True or False"),
+        ({"n": True}, "n: must be a whole number"),
+        ({"threads": 10**30}, "threads: cannot be"),
+        ({"gpus_per_engine": 1.5}, "gpus_per_engine: must be a whole number, or a fraction"),
+        ({"n": 100_000}, "the limit is 2,048"),
+        ({"n_max": 100_000}, "the limit is 2,048"),
+        ({"labels": "x" * 257}, "labels: .* the limit is 256"),
+        ({"resources": {f"r{i}": 1 for i in range(257)}}, "resources: .* the limit is 256"),
+        ({"startup_code": "pass\n" * 30_000}, "startup_code: .* limit"),
+        ({"engines": "slurm", "launcher_options": {"cores": "many"}}, "option cores"),
+    ],
+)
+def test_nothing_is_written_for_a_refused_value(tmp_path, arguments, message):
+    with pytest.raises(ClusterError, match=message):
+        Cluster(**arguments, profile_dir=tmp_path / "profile").start_cluster_sync()
+    assert not os.listdir(tmp_path)
+
+
+def test_users_of_windows_hear_of_wsl(monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("sys.platform", "win32")
+        with pytest.raises(ClusterError, match="WSL"):
+            Cluster()
