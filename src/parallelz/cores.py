@@ -110,16 +110,3 @@ def thread_variables(count: int, given: Mapping[str, str]) -> dict[str, str]:
         given = {name: text for name, text in given.items() if text != whole_job}
     text = given.get(THREAD_VARIABLES[0], "").partition(",")[0]  # only OpenMP has lists
     return {name: given.get(name) or text or str(count) for name in THREAD_VARIABLES}
-
-
-def limit_threads(count: int, *, is_asked_for: bool) -> None:
-    """Limit the threads of numerical libraries that are imported later.
-
-    This sets environment variables, so it also applies to programs that this process starts.
-
-    Parameters
-    ----------
-    is_asked_for
-        Whether `count` overrides what the user has set in the environment.
-    """
-    os.environ.update(thread_variables(count, {} if is_asked_for else os.environ))

@@ -35,13 +35,14 @@ class Gpus(NamedTuple):
         """Return the environment variables that hide all other devices."""
         return dict.fromkeys(self.variables, ",".join(devices))
 
-    def shortage(self, engine_count: int, share: float) -> ClusterError:
+    def shortage(self, engine_count: int, share: float, busy_count: int = 0) -> ClusterError:
         """Return the error for more engines than these devices can serve."""
         engines = "1 engine" if engine_count == 1 else f"{engine_count} engines"
+        busy = f", of which other engines use {busy_count}" if busy_count else ""
         return ClusterError(
             f"too few GPUs for {engines} with gpus_per_engine={share:g}:"
-            f" {socket.gethostname()} has {len(self.devices)} ({self.source}). Ask for more"
-            " GPUs, start fewer engines, or let engines share a GPU with a fraction such as 0.5"
+            f" {socket.gethostname()} has {len(self.devices)} ({self.source}){busy}. Ask for"
+            " more GPUs, start fewer engines, or let engines share one, such as with 0.5"
         )
 
 

@@ -1,8 +1,9 @@
 """The engine processes of a supervisor: how to start and end them, and why they ended.
 
 The first engines are forked, which takes milliseconds, before the supervisor has any socket or
-thread. Later a fork would not be safe, so replacements are started as programs, with the hidden
-options of `engine.process`.
+thread. Later a fork would not be safe, and on macOS it never is, because system libraries such
+as Metal crash in the child. Such engines are started as programs, with the hidden options of
+`engine.process`.
 """
 
 from __future__ import annotations
@@ -14,12 +15,15 @@ import os
 import signal
 import subprocess
 import sys
+from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 import psutil
 
+from parallelz.cores import thread_variables, usable_core_count
 from parallelz.engine.engine import Engine
 from parallelz.engine.randomness import draw_other_numbers
 from parallelz.engine.started import Phase, StartedTasks
@@ -31,6 +35,8 @@ from parallelz.joblib_hook import backend_of_engines, introduce_to_joblib
 from parallelz.option import as_arguments, as_variables
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.messages import Usage
+from parallelz.slots import Slot, Slots
+from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.sockets import new_session_id
 
 logger = logging.getLogger(__name__)
@@ -52,6 +58,12 @@ class Plan(NamedTuple):
     # neither other engines nor the supervisor.
     has_groups: bool = True
     log_file: Path | None = None  # takes up the events of all engines, too
+    engine_count: int = 1  # how many engines share the cores, at least
+
+    def slots(self, *, only_looks: bool = False) -> Slots:
+        """Open the slots of the cluster on this host."""
+        runtime_dir = endpoint_for(self.info).runtime_dir
+        return Slots(runtime_dir, self.info.server_key, only_looks=only_looks)
 
 
 class Child:
@@ -77,6 +89,7 @@ class Child:
         self.session_id = session_id
         self.pid = pid
         self.started = started
+        self.slot = Slot()
         self.end_reason = ""
         self.pause_s = 0.0  # before its start, after its predecessor had died
         self.kill_due_s = math.inf
@@ -176,7 +189,7 @@ def cause_of(code: int) -> str:
     return f"killed by signal {-code} ({name}){hint}"
 
 
-def fork(plan: Plan, alive_fd: int, kept_fd: int) -> Child:
+def fork(plan: Plan, slot: Slot, alive_fd: int, kept_fd: int) -> Child:
     """Fork an engine from this process, which must have no socket or thread yet.
 
     Parameters
@@ -196,6 +209,7 @@ def fork(plan: Plan, alive_fd: int, kept_fd: int) -> Child:
         for number in (signal.SIGCHLD, signal.SIGTERM, *PASSED_ON):
             signal.signal(number, signal.SIG_DFL)  # until the engine installs its own
         os.close(kept_fd)
+        os.environ.update(slot.variables)
         draw_other_numbers()  # a site's configuration may import numpy at the start of Python
         if plan.has_groups:
             os.setpgid(0, 0)
@@ -210,7 +224,7 @@ def fork(plan: Plan, alive_fd: int, kept_fd: int) -> Child:
         os._exit(code)  # skip the supervisor's cleanup
 
 
-def spawn(plan: Plan, alive_fd: int) -> Child:
+def spawn(plan: Plan, slot: Slot, alive_fd: int, *, is_replacement: bool = True) -> Child:
     """Start an engine as a program, with this environment and working directory.
 
     Raises
@@ -221,6 +235,7 @@ def spawn(plan: Plan, alive_fd: int) -> Child:
     session_id = new_session_id()
     command = [sys.executable, "-m", "parallelz.engine.process", "--orders"]
     command += ["--session-id", session_id, "--alive-fd", str(alive_fd)]
+    command += ["-n", str(plan.engine_count), *(["--replacement"] if is_replacement else [])]
     started = StartedTasks()
     command += ["--started-fd", str(started.fd), *as_arguments(plan.options)]
     if plan.log_dir is not None:
@@ -232,7 +247,7 @@ def spawn(plan: Plan, alive_fd: int) -> Child:
             command,
             pass_fds=[alive_fd, started.fd],
             stdin=subprocess.PIPE,
-            env=os.environ | as_variables(plan.options),
+            env={**os.environ, **slot.variables, **as_variables(plan.options)},
             process_group=0 if plan.has_groups else None,
         )
     except OSError:
@@ -272,12 +287,39 @@ def run_engine(
         os.dup2(descriptor, 1)
         os.dup2(descriptor, 2)
         os.close(descriptor)
+    share_cores = partial(
+        _share_cores, plan, dict(os.environ), has_supervisor=started is not None
+    )
+    share_cores()
     introduce_to_joblib(backend_of_engines)
     guests.serve(plan.info, alive_fd, plan.options.memory_limit)
     try:
-        return Engine(plan.info, session_id, alive_fd, plan.options, started).run()
+        engine = Engine(plan.info, session_id, alive_fd, plan.options, started)
+        if not (plan.options.startup_file or plan.options.startup_code):
+            # No library has started threads by then, and more engines may have joined.
+            engine.before_first_task.append(share_cores)
+        return engine.run()
     except StartupFailed:
         return EXIT_STARTUP
     except Exception:
         logger.exception("! the engine failed")
         raise
+
+
+def _share_cores(plan: Plan, given: Mapping[str, str], *, has_supervisor: bool) -> None:
+    """Limit the libraries that this engine will import to its share of the cores.
+
+    Parameters
+    ----------
+    given
+        The environment with which it was started.
+    """
+    options = plan.options
+    count = options.threads or options.core_share
+    if not count:
+        core_count, engine_count = usable_core_count(), plan.engine_count
+        if has_supervisor:  # an MPI rank would lose its own locks by closing their file
+            with contextlib.closing(plan.slots(only_looks=True)) as slots:
+                engine_count = max(engine_count, slots.core_sharer_count(core_count))
+        count = max(core_count // engine_count, 1)
+    os.environ.update(thread_variables(count, {} if options.threads else given))

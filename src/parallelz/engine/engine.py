@@ -186,6 +186,7 @@ class Engine:
         self._live_due_s = math.inf
         self._interrupt_s = math.inf  # when to send the signal to a task that must stop
         self._orphaned_s = math.inf  # when the supervisor was found gone
+        self.before_first_task: list[Callable[[], object]] = []
         # Called when the engine ends.
         self.at_end: list[Callable[[], object]] = [self._runner.tracing.close]
         self._between: list[Callable[[], object]] = []  # called between two tasks
@@ -212,7 +213,7 @@ class Engine:
             token=self._info.token,
             incoming=ToEngine,
             labels=self._options.labels,
-            resources=self._options.resources,
+            resources=self._options.offered_resources,
             is_supervised=self._parent is not None,
             leases=self._sharing.leases,
         )
@@ -461,6 +462,8 @@ class Engine:
                     function = self._function(message.digest)
                     batches.append(QueuedBatch.of_batch(message, function))
                 case DefineFunction():
+                    while self.before_first_task:
+                        self.before_first_task.pop()()
                     self._functions.define(
                         message.digest, message.name, message.data, buffers, message.parts
                     )

@@ -13,14 +13,13 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from parallelz import settings, uploaded_files
-from parallelz.cores import limit_threads, usable_core_count
 from parallelz.engine.children import Plan, run_engine
 from parallelz.engine.job_leader import lead_job
 from parallelz.engine.missing import note_replacement
 from parallelz.engine.orders import Orders, from_stdin
 from parallelz.engine.started import StartedTasks
 from parallelz.engine.supervisor import Supervisor
-from parallelz.engine_options import EngineOptions
+from parallelz.engine_options import EngineOptions, check_engine_count
 from parallelz.errors import ConnectionFileError, ParallelzError
 from parallelz.ids import SessionId
 from parallelz.log_copy import LOG_FORMAT, copy_log
@@ -79,8 +78,9 @@ def build_parser() -> argparse.ArgumentParser:
         action="store_true",
         help="leave signals to the engines, which receive them directly",
     )
-    # For a replacement that a supervisor starts: the engine's id, the pipe that breaks when the
+    # For an engine that a supervisor starts as a program: its id, the pipe that breaks when the
     # supervisor ends, and the memory in which it notes what it starts.
+    parser.add_argument("--replacement", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--session-id", help=argparse.SUPPRESS)
     parser.add_argument("--alive-fd", type=int, help=argparse.SUPPRESS)
     parser.add_argument("--started-fd", type=int, help=argparse.SUPPRESS)
@@ -138,23 +138,15 @@ def _run(args: argparse.Namespace, info: ConnectionInfo, orders: Orders | None) 
         copy_log(args.log_file, *OWN_LOGGERS)
     if sys.path[0] != "":
         sys.path.insert(0, "")  # to import modules from the working directory, as at a prompt
-    plan = Plan(info, args.log_dir, options, log_file=args.log_file)
-    if not args.mpi:
-        _share_cores(options, args.n)
-    if args.session_id:
+    plan = Plan(info, args.log_dir, options, log_file=args.log_file, engine_count=args.n)
+    check_engine_count(args.n)
+    if args.replacement:
         note_replacement()
+    if args.session_id:
         started = StartedTasks(args.started_fd)
         return run_engine(plan, SessionId(args.session_id), args.alive_fd, started)
     if args.mpi:
         return _run_rank(plan, args.mpi)
-    if not hasattr(os, "fork"):
-        if args.n != 1 or options.memory_limit:
-            sys.stderr.write(
-                "ipenginez: this system cannot fork; start each engine separately and without"
-                " --memory-limit\n"
-            )
-            return 2
-        return run_engine(plan, new_session_id())
     started_s = time.monotonic()
     is_in_job = args.pass_signals or args.leave_signals
     if is_in_job and options.restart:
@@ -173,14 +165,11 @@ def _run(args: argparse.Namespace, info: ConnectionInfo, orders: Orders | None) 
     return supervisor.run(args.n)
 
 
-def _share_cores(options: EngineOptions, count: int) -> None:
-    """Divide the cores between `count` engines, before any library starts threads."""
-    share = max(usable_core_count() // count, 1)
-    limit_threads(options.threads or share, is_asked_for=bool(options.threads))
-
-
 def _run_rank(plan: Plan, module: str) -> int:
     """Run an engine as one rank of an MPI program."""
+    # First, because an MPI with GPU support may initialize CUDA. The slot lasts until the exit.
+    (slot,) = plan.slots().take(1, plan.options)
+    os.environ.update(slot.variables)
     try:
         mpi = importlib.import_module("mpi4py.MPI" if module == "mpi4py" else module)
     except ImportError as error:
@@ -193,8 +182,9 @@ def _run_rank(plan: Plan, module: str) -> int:
         cores = sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else []
         neighbours = mpi.COMM_WORLD.Split_type(mpi.COMM_TYPE_SHARED)
         count = neighbours.allgather(cores).count(cores)
-    _share_cores(plan.options, count)
-    return run_engine(plan, new_session_id(), log_name=f"rank-{rank}")
+    return run_engine(
+        plan._replace(engine_count=count), new_session_id(), log_name=f"rank-{rank}"
+    )
 
 
 if __name__ == "__main__":

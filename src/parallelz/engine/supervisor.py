@@ -15,6 +15,7 @@ import logging
 import math
 import os
 import signal
+import sys
 import time
 from collections import deque
 from types import FrameType
@@ -29,7 +30,7 @@ from parallelz.engine.orders import Orders
 from parallelz.engine.stack_dump import CHECK_PERIOD_S, StackDump
 from parallelz.engine.started import Phase
 from parallelz.engine.startup import EXIT_STARTUP
-from parallelz.errors import SerializationError
+from parallelz.errors import ClusterError, SerializationError
 from parallelz.ids import SessionId
 from parallelz.option_values import signal_number, size_text
 from parallelz.protocol.messages import (
@@ -52,6 +53,7 @@ from parallelz.protocol.messages import (
 )
 from parallelz.protocol.roles import ToSupervisor
 from parallelz.protocol.shared import Buffer, Gone, SharedBuffer, SharedRef, view_of
+from parallelz.slots import Slot
 from parallelz.transport.peer import PeerLink, PeerPoller, WatchedFd, endpoint_for
 from parallelz.transport.shared_memory import Leases, directory_for
 from parallelz.transport.sockets import Waker, new_session_id, term_context
@@ -71,6 +73,7 @@ class _Successor(NamedTuple):
 
     start_s: float
     pause_s: float
+    slot: Slot
 
 
 class Supervisor:
@@ -108,6 +111,7 @@ class Supervisor:
         leaves_signals: bool = False,
     ) -> None:
         self._plan = plan
+        self._slots = plan.slots()
         self._parent_pid = parent_pid
         self._orders = orders
         self._drain_s = math.inf if drain_after_s is None else time.monotonic() + drain_after_s
@@ -133,7 +137,14 @@ class Supervisor:
         self._waker: Waker | None = None
 
     def run(self, n: int) -> int:
-        """Start `n` engines and wait until the last has ended; return the exit status."""
+        """Start `n` engines and wait until the last has ended; return the exit status.
+
+        Raises
+        ------
+        ClusterError
+            If there are too few GPUs. Then no engine has started.
+        """
+        slots = self._slots.take(n, self._plan.options)
         signal.signal(signal.SIGCHLD, self._on_signal)
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, self._on_stop)
@@ -142,8 +153,12 @@ class Supervisor:
                 signal.signal(
                     number, self._on_passed if self._passes_signals else self._on_signal
                 )
-        for _ in range(n):
-            self._add(fork(self._plan, self._alive_fd, self._kept_fd))
+        for slot in slots:
+            if sys.platform == "darwin":
+                child = spawn(self._plan, slot, self._alive_fd, is_replacement=False)
+            else:
+                child = fork(self._plan, slot, self._alive_fd, self._kept_fd)
+            self._add(child, slot)
         self._waker = Waker()
         link: PeerLink[ToSupervisor] = PeerLink(
             endpoint_for(self._plan.info),
@@ -165,6 +180,7 @@ class Supervisor:
             self._waker.close()
             os.close(self._alive_fd)
             os.close(self._kept_fd)
+            self._slots.close()
             term_context()
         return self._exit_code
 
@@ -286,7 +302,10 @@ class Supervisor:
         # It died before the order arrived.
         elif order.restart and order.session_id in self._gone:
             self._gone.discard(order.session_id)
-            self._replace(link)
+            try:
+                self._replace(link, self._slots.take(1, self._plan.options)[0])
+            except ClusterError as error:  # a later engine has taken its GPUs
+                logger.error("! cannot start a replacement: %s", error)
 
     def _drain_if_due(self, now_s: float, link: PeerLink[ToSupervisor]) -> None:
         if now_s >= self._drain_s and not self._is_draining:
@@ -356,11 +375,13 @@ class Supervisor:
             self._gone.add(child.session_id)
         elif child.session_id in self._to_replace:
             self._to_replace.discard(child.session_id)
-            self._replace(link)
+            self._replace(link, child.slot)
         elif self._has_successor(child, code):
             count = child.started.count
             pause_s = child.pause_s if count <= 1 else 0.0  # otherwise it had done useful work
-            self._plan_successor(pause_s, BUSY_PAUSE_MAX_S if count else PAUSE_MAX_S)
+            self._plan_successor(
+                child.slot, pause_s, BUSY_PAUSE_MAX_S if count else PAUSE_MAX_S
+            )
             link.put(self._described())
         else:
             self._gone.add(child.session_id)
@@ -369,6 +390,8 @@ class Supervisor:
                 self._has_failed = not (self._passes_signals or self._leaves_signals)
             if not child.end_reason:
                 self._exit_code = max(self._exit_code, abs(code))
+        if child.session_id in self._gone:
+            self._slots.give_back(child.slot)
         child.started.close()
 
     def _report(self, child: Child, cause: str, link: PeerLink[ToSupervisor]) -> None:
@@ -422,31 +445,32 @@ class Supervisor:
         can_start = (self._can_start or code == -signal.SIGKILL) and code != EXIT_REFUSED
         return self._plan.options.restart and is_unasked and can_start
 
-    def _plan_successor(self, pause_s: float, pause_max_s: float) -> None:
+    def _plan_successor(self, slot: Slot, pause_s: float, pause_max_s: float) -> None:
         """Plan a replacement; the pause doubles with each engine that dies."""
         pause_s = min(max(2 * pause_s, PAUSE_MIN_S), pause_max_s)
-        self._successors.append(_Successor(time.monotonic() + pause_s, pause_s))
+        self._successors.append(_Successor(time.monotonic() + pause_s, pause_s, slot))
 
     def _start_what_is_due(self, now_s: float, link: PeerLink[ToSupervisor]) -> float:
         """Start replacements whose pause is over; return when the next one is due."""
         for due in [due for due in self._successors if due.start_s <= now_s]:
             self._successors.remove(due)
-            self._replace(link, due.pause_s)
+            self._replace(link, due.slot, due.pause_s)
         return min((due.start_s for due in self._successors), default=math.inf)
 
-    def _replace(self, link: PeerLink[ToSupervisor], pause_s: float = 0.0) -> None:
+    def _replace(self, link: PeerLink[ToSupervisor], slot: Slot, pause_s: float = 0.0) -> None:
         try:
-            child = spawn(self._plan, self._alive_fd)
+            child = spawn(self._plan, slot, self._alive_fd)
         except OSError as error:  # such as too many open files, which may pass
             logger.error("! cannot start a replacement yet; trying again: %s", error)
-            self._plan_successor(pause_s, PAUSE_MAX_S)
+            self._plan_successor(slot, pause_s, PAUSE_MAX_S)
             return
         child.pause_s = pause_s
         logger.info("= started a replacement with pid %d", child.pid)
-        self._add(child)
+        self._add(child, slot)
         link.put(self._described())
 
-    def _add(self, child: Child) -> None:
+    def _add(self, child: Child, slot: Slot) -> None:
+        child.slot = slot
         self._children[child.session_id] = child
 
     # -- signals ---------------------------------------------------------------------------

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import pickle
 from typing import Any
 
-from parallelz.cores import limit_threads, usable_core_count
+from parallelz.cores import thread_variables, usable_core_count
 from parallelz.guests.program import Given, answer, read_given
 
 
@@ -39,7 +40,7 @@ async def serve(given: Given) -> None:
 
 def main() -> None:
     """Serve; report an error of the start."""
-    limit_threads(1, is_asked_for=True)  # dask's own threads use all cores
+    os.environ.update(thread_variables(1, {}))  # dask's own threads use all cores
     try:
         asyncio.run(serve(read_given()))
     except Exception as error:
