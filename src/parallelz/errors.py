@@ -10,6 +10,7 @@
     * `TaskTimeout`: the task did not start in time
         * `DependencyTimeout`: the tasks that it depends on did not end in time
     * `UnmetDependency`: this engine cannot run the task, but another one may
+        * `InitializerFailed`: the engine could not be set up for this client
         * `ImpossibleDependency`: no engine can ever run the task
             * `InvalidDependency`: the dependency makes no sense
             * `DependencyTimeout`
@@ -106,6 +107,10 @@ class UnmetDependency(ParallelzError):
     def __init__(self, *args: object, retry_after_s: float | None = None) -> None:
         super().__init__(*args)
         self.retry_after_s = retry_after_s
+
+
+class InitializerFailed(UnmetDependency):
+    """An initializer of this client has failed on the engine, so it refuses the task."""
 
 
 class ImpossibleDependency(UnmetDependency):

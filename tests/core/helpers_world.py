@@ -23,6 +23,7 @@ from parallelz.core.events import (
     RecallTasks,
     ReleaseEngine,
     StopTask,
+    Warn,
 )
 from parallelz.core.scheduler import Scheduler
 from parallelz.core.task import Stop, TaskState
@@ -32,12 +33,15 @@ from parallelz.protocol.messages import (
     BatchFinished,
     Dependency,
     EngineInfo,
+    ErrorInfo,
     PeerInfo,
     SubmitMap,
     SubmitTask,
     TaskFinished,
     TaskOptions,
 )
+
+NOT_SET_UP = ErrorInfo("InitializerFailed", "the initializer load raised OSError")
 
 
 @dataclass
@@ -87,6 +91,9 @@ class Cluster:
         self.engine_count = 0
         self.starts: dict[tuple[SessionId, int], list[int]] = {}  # of direct tasks
         self.lookups: list[TaskId] = []
+        self.told: list[
+            tuple[SessionId, int]
+        ] = []  # of an initializer that failed on an engine
         self.asked_values: list[tuple[SessionId, TaskId]] = []
         self.journal: list[tuple[Event, SessionId, float, list[Action]]] = []
 
@@ -133,6 +140,8 @@ class Cluster:
                 self.lookups += action.task_ids
             case AskValues():
                 self.asked_values += [(action.session_id, t) for t in action.task_ids]
+            case Warn() if NOT_SET_UP.evalue in action.text:
+                self.told.append((action.session_id, int(action.text.split()[1])))
             case _:
                 pass
 
@@ -276,12 +285,15 @@ class Cluster:
         assert engine.running is not None
         task_id, run = engine.running.task_id, engine.running.run
         engine.running = None
+        error = NOT_SET_UP if status == "not set up" else None
+        status = "unmet" if error else status
         engine.results.append(
             TaskFinished(
                 task_id,
                 status,  # type: ignore[arg-type]
                 10.0,
                 10.0 + duration_s,
+                error=error,
                 retry_after_s=retry_after_s,
                 run=run,
             )
@@ -303,7 +315,14 @@ class Cluster:
         else:
             result = results.pop(0)
             self._note_report(number, result)
+            known = self.known[result.task_id]
+            is_rerouted = known.direct is None and not known.stop_asked
+            is_live = result.task_id not in self.ended
             self.feed(result, engine_session(number))
+            told_count = self.told.count((session_of(result.task_id), number))
+            assert told_count <= 1, "told twice of a failed initializer"
+            if result.error is NOT_SET_UP and is_rerouted and is_live:
+                assert told_count, "an initializer failed without a word"
 
     def _note_report(self, number: int, result: TaskFinished) -> None:
         known = self.known[result.task_id]

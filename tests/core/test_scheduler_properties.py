@@ -273,7 +273,7 @@ class SchedulerMachine(RuleBasedStateMachine):
     @precondition(lambda self: any(e.running for e in self.cluster.engines.values()))
     @rule(
         data=st.data(),
-        status=st.sampled_from(["ok", "ok", "error", "unmet"]),
+        status=st.sampled_from(["ok", "ok", "error", "unmet", "not set up"]),
         duration_s=st.sampled_from([0.0, 0.001, 1.0]),
         retry_after_s=st.sampled_from([0.0, 0.05]),
     )

@@ -23,6 +23,7 @@ from parallelz.client.dashboard import Dashboard, open_dashboard
 from parallelz.client.dask_cluster import DaskCluster
 from parallelz.client.engines import SomeTargets, Targets, is_all
 from parallelz.client.hints import give_hints
+from parallelz.client.initializers import add_initializer
 from parallelz.client.magics.activation import activate_for_first
 from parallelz.client.performance.past_run import Chosen, read_run
 from parallelz.client.performance.profile import Profile, profile_now
@@ -55,6 +56,7 @@ from parallelz.option_values import suggesting
 from parallelz.protocol import own_modules
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.left_behind import stays
+from parallelz.protocol.payload import PLAIN
 from parallelz.protocol.uploads import Upload, upload_of
 from parallelz.protocol.warn_user import warn_user
 from parallelz.store.tags import TagValue
@@ -548,12 +550,13 @@ class Client:
         targets: Targets = "all",
         block: bool | None = None,  # noqa: FBT001 - as users know it
         *,
+        silent: bool = False,
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
     ) -> AsyncResult:
         """Run a string of code on engines; see `DirectView.execute`."""
         return self._direct(targets).execute(
-            code, self._is_blocking(block), label=label, tags=tags
+            code, self._is_blocking(block), silent=silent, label=label, tags=tags
         )
 
     def run(
@@ -640,9 +643,28 @@ class Client:
         targets: Targets = "all",
         block: bool | None = None,  # noqa: FBT001 - as users know it
         track: object = None,
+        *,
+        persist: bool = False,
     ) -> Value:
         """Assign names in the namespaces of engines; see `DirectView.push`."""
-        return self._direct(targets).push(ns, self._is_blocking(block))
+        return self._direct(targets).push(ns, self._is_blocking(block), persist=persist)
+
+    def add_initializer(self, f: UserFunction, /, *args: object, **kwargs: object) -> None:
+        """Call ``f(*args, **kwargs)`` once on every engine, including those that join later.
+
+        This waits until the present engines have run it. A later engine runs it at the start of
+        its first task of this client. Initializers run in the order in which you add them, with
+        their arguments and globals as they are now.
+
+        An engine on which `f` fails runs no tasks of this client until you `clear` it. For a
+        later engine, a warning gives the cause.
+
+        Raises
+        ------
+        RemoteError, CompositeError
+            If `f` fails on a present engine. If it succeeds on none, it is not added.
+        """
+        add_initializer(self.connection, f, (PLAIN, args, kwargs))
 
     def pull(
         self,

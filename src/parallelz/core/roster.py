@@ -23,10 +23,13 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from parallelz.core.batch import Batch, Chain
+from parallelz.core.events import Warn
 from parallelz.core.fairness import FairQueue, Shares
 from parallelz.core.placement import Draw, LeastLoad, Room
+from parallelz.errors import InitializerFailed
 from parallelz.ids import Digest, EngineId, SessionId, TaskId
-from parallelz.protocol.messages import EngineInfo
+from parallelz.protocol.messages import EngineInfo, ErrorInfo
+from parallelz.protocol.texts import clip
 
 PREFETCH_S = 0.005
 PLACED_COUNT_MAX = 2000
@@ -38,6 +41,7 @@ GONE_COUNT_MAX = 10_000
 DURATION_MIN_S = 4e-6  # a task costs its engine at least this, however short its function
 DURATION_MAX_S = 1e9
 DURATION_WEIGHT = 0.2  # weight of the newest measurement in the moving average
+CAUSE_LENGTH_MAX = 1000  # of the error of an initializer
 EMPTY_LANES_MAX = 8  # kept for the next task with the same needs
 
 
@@ -79,6 +83,7 @@ class Engine:
         "adopted_count",
         "direct",
         "ended_count",
+        "failed_for",
         "has_limits",
         "id",
         "info",
@@ -117,6 +122,7 @@ class Engine:
         self.is_late = False  # its task takes too long or must stop: place nothing behind it
         # The last task that it reported as started when asked to return it.
         self.kept_id: TaskId | None = None
+        self.failed_for: set[SessionId] = set()  # clients told that an initializer failed here
         self.has_limits = False  # a task with `max_runtime` was placed
         self.may_be_needed = False  # a task was for it; see `EngineLoad`
         self.since_s = 0.0  # when the first task in `placed` moved to that position
@@ -128,6 +134,21 @@ class Engine:
     def current(self) -> Batch | None:
         """The batch whose first task it is running, as far as the controller knows."""
         return self.placed.first
+
+    def warn_of_refusal(self, client: SessionId, error: ErrorInfo | None) -> list[Warn]:
+        """Return a warning, once per client, if it refused a task for a failed initializer."""
+        if (
+            error is None
+            or error.ename != InitializerFailed.__name__
+            or client in self.failed_for
+        ):
+            return []
+        self.failed_for.add(client)
+        text = (
+            f"engine {self.id} runs no tasks of this client, because"
+            f" {clip(error.evalue, CAUSE_LENGTH_MAX)}. To try again, call rc.clear({self.id})"
+        )
+        return [Warn(client, text)]
 
     def meets(self, needs: Needs) -> bool:
         """Whether it may run tasks with these needs."""

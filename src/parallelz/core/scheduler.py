@@ -314,6 +314,7 @@ class Scheduler:
     def _reroute(self, task: Batch, engine: Engine, event: TaskFinished) -> None:
         """Send a task that refused this engine to another one, or retry it later on any."""
         task.run_count -= 1
+        self.board.actions += engine.warn_of_refusal(task.session_id, event.error)
         if task.stop is Stop.ABORT:
             self.board.end(task, "aborted")
             return

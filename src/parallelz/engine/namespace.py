@@ -13,6 +13,7 @@ from importlib.machinery import ModuleSpec
 from typing import Any, NoReturn, Self
 
 from parallelz.engine.spawning import MainName
+from parallelz.protocol.initializers import forget_steps
 from parallelz.protocol.supplies import current_supplies
 
 Names = dict[str, object]
@@ -146,5 +147,6 @@ class Main:
         for prepare in self.before_clear:
             prepare()
         current_supplies().forget()
+        forget_steps()
         self.names.clear()
         self.names.update(self._initial)

@@ -22,6 +22,7 @@ from parallelz.client.views.view import verb
 from parallelz.errors import AlreadyDisplayedError, RemoteError
 from parallelz.ids import parse_task_id
 from parallelz.option_values import integer_of
+from parallelz.protocol.assigned_names import assigned_by_cell
 
 SHOWN_TARGETS_MAX = 10
 
@@ -119,6 +120,8 @@ class ParallelMagics:
         self._last = (result, view)
         self._assign(options.out, result)
         error_here = self._run_here(code) if options.local else None
+        if options.local:  # both sides have run it, so the program has rebound nothing
+            view._connection.engine_names.note_assigned(assigned_by_cell(code))
         if isinstance(error_here, KeyboardInterrupt):
             result.cancel_soon()
         elif is_blocking:

@@ -14,6 +14,7 @@ import msgspec
 
 from parallelz.client import engines
 from parallelz.client.engines import Targets
+from parallelz.client.initializers import add_step
 from parallelz.client.magics import activation
 from parallelz.client.magics.asking import ask
 from parallelz.client.results.async_result import AsyncResult, Value
@@ -32,10 +33,11 @@ from parallelz.client.views.partition import (
     slices,
 )
 from parallelz.client.views.unsendable import items_named
-from parallelz.client.views.view import View, verb
-from parallelz.client.wire.definitions import Function, UserFunction
+from parallelz.client.views.view import Owner, View, verb
+from parallelz.client.wire.definitions import Fixed, Function, UserFunction
 from parallelz.client.wire.submission import Submission
 from parallelz.ids import EngineId
+from parallelz.protocol.assigned_names import assigned_by_cell
 from parallelz.protocol.functions import Definition, named_definition
 from parallelz.protocol.last_resort import use_cloudpickle, use_dill
 from parallelz.protocol.left_behind import stays
@@ -56,11 +58,23 @@ class DirectView(View):
 
     __iter__ = None  # not a sequence, although it has a length and items
 
+    def __init__(self, client: Owner, targets: int | str | Sequence[int] | None) -> None:
+        super().__init__(client, targets)
+        self._note_left_out()
+
+    def _note_left_out(self) -> None:
+        """Remember the engines that the user has not chosen, as opposed to later ones."""
+        chosen = [self._targets] if isinstance(self._targets, int) else self._targets
+        present = self._connection.ledger.engines.keys()
+        is_all = chosen is None or isinstance(chosen, str)
+        self._left_out = () if is_all else tuple(present - set(chosen or ()))
+
     def _is_balanced(self) -> bool:
         return False
 
     def _aim(self, chosen: int | list[int] | None) -> None:
         self._targets = "all" if chosen is None else chosen
+        self._note_left_out()
 
     def _engine_ids(self) -> list[EngineId]:
         self._connection.check_open()
@@ -76,6 +90,10 @@ class DirectView(View):
         name: str = "",
     ) -> AsyncResult:
         call: Call = (BOUND if bound else PLAIN, args, kwargs)
+        if function is verb("execute"):
+            self._connection.engine_names.note_assigned(assigned_by_cell(str(args[0])))
+        else:
+            self._connection.engine_names.note_call(function)
         submission = self._connection.submit_direct(
             function, call, self._engine_ids(), self._options()
         )
@@ -205,6 +223,7 @@ class DirectView(View):
         track: object = None,
         *,
         targets: Targets = None,
+        persist: bool = False,
     ) -> Value:
         """Assign values to names in the namespaces of the engines.
 
@@ -217,11 +236,34 @@ class DirectView(View):
             Has no effect, because `AsyncResult.wait_for_send` always works.
         targets
             Use these engines instead of those of the view.
+        persist
+            Also assign the values, as they are now, on each engine that joins later, before it
+            runs a task of this client. The client keeps a copy until you push the same names
+            with `persist` again, or `clear` all engines. See `Client.add_initializer`.
         """
         if not isinstance(ns, Mapping):
             raise TypeError(f"Must push a dict by name, not a {type(ns)}")
         values = {_assignable(name): value for name, value in ns.items()}
-        return self._finish(self._at(targets)._verb("push", values), block)
+        view = self._at(targets)
+        self._connection.engine_names.note_push(values, is_persistent=persist)
+        result = view._persisted(values) if persist else view._verb("push", values)
+        return self._finish(result, block)
+
+    def _persisted(self, values: dict[str, object]) -> AsyncResult:
+        connection, is_single = self._connection, isinstance(self._targets, int)
+        is_for_later = self._targets == "all" and not connection.ledger.engines
+        _, submission = add_step(
+            connection,
+            verb("push"),
+            (PLAIN, (None, values), {}),
+            [] if is_for_later else self._engine_ids(),
+            self._options(),
+            names=values,
+            skipped=self._left_out,
+        )
+        submission = submission or self._submit_parts(verb("push"), [], [])
+        self._note(submission)
+        return AsyncResult(connection, submission, "push", is_single=is_single)
 
     def pull(
         self,
@@ -303,6 +345,7 @@ class DirectView(View):
             for part in partition(sequence, len(engine_ids), dist)
         ]
         calls: list[Call] = [(BOUND, ({_assignable(key): part},), {}) for part in parts]
+        self._connection.engine_names.note_push({key: parts})
         numbers = partition(range(len(sequence)), len(engine_ids), dist)
         with items_named(4, lambda call, place: numbers[call][place]):
             submission = self._submit_parts(verb("push"), calls, engine_ids)
@@ -351,6 +394,9 @@ class DirectView(View):
     ) -> AsyncResult | None:
         """Delete all names that users have assigned on the engines.
 
+        The initializers of this client run again before its next task. Clearing all engines
+        also ends ``push(persist=True)``.
+
         Parameters
         ----------
         targets
@@ -360,10 +406,20 @@ class DirectView(View):
             Otherwise clear the engines before their waiting tasks run, and wait until that is
             done.
         """
+        connection, result = self._connection, None
         if block is False:
-            return self._at(targets)._verb("clear")
-        engines.clear(self._connection, self._own(targets))
-        return None
+            # Without the initializers, so that it also works where one has failed.
+            result = self._at(targets)._submit(
+                Fixed(verb("clear")), (), {}, bound=True, name="clear"
+            )
+        cleared = engines.resolve_to_list(connection, self._own(targets))
+        is_everywhere = connection.ledger.engines.keys() <= set(cleared)
+        if block is not False:
+            engines.clear(connection, cleared)
+        connection.initializers.clear(is_everywhere=is_everywhere)
+        if is_everywhere:
+            connection.engine_names.forget()
+        return result
 
     @contextlib.contextmanager
     def sync_imports(

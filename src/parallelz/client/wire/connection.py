@@ -11,12 +11,10 @@ from __future__ import annotations
 import contextlib
 import math
 import sys
-import time
 import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import islice
 from typing import NamedTuple, NoReturn
 
 from parallelz.client.wire import arguments
@@ -31,10 +29,12 @@ from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.copies import Copies
 from parallelz.client.wire.debuggers import Debuggers
 from parallelz.client.wire.definitions import Definitions, Fixed, Function
+from parallelz.client.wire.engine_names import EngineNames
 from parallelz.client.wire.forks import disowned_by_forks
 from parallelz.client.wire.generators import SentGenerators
 from parallelz.client.wire.inbox import Inbox
 from parallelz.client.wire.ledger import Ledger
+from parallelz.client.wire.lending import wait_in_task
 from parallelz.client.wire.limits import OUTSTANDING_MAX, WhenFull
 from parallelz.client.wire.merging import FOLLOWING, Unsent, unsent_of
 from parallelz.client.wire.outgoing import (
@@ -62,7 +62,6 @@ from parallelz.protocol.messages import (
     LinkName,
     Message,
     Reply,
-    RunMeanwhile,
     SubmitMap,
     TaskOptions,
 )
@@ -75,12 +74,9 @@ from parallelz.system_calls import fill_standard_streams
 from parallelz.transport.peer import PeerLink, endpoint_for, new_client_id
 from parallelz.transport.pool import Sharing
 from parallelz.transport.tunnel import Tunnel
-from parallelz.waiting import Lender, lenders
+from parallelz.waiting import lenders
 
 WAITING_COUNT_MAX = 200_000  # unsent submissions; beyond this, submitting waits
-LEND_AFTER_S = 0.02  # how long a task must wait before it lends its engine
-LEND_PERIOD_MAX_S = 0.1
-LENT_COUNT_MAX = 100  # how many awaited tasks, the oldest, may use the engine
 MAP_ITEMS_MAX = 1000  # per message, because the controller forwards tasks after each message
 NO_BUFFERS: Sequence[Buffer] = ()
 
@@ -111,6 +107,12 @@ class Connection:
     ----------
     info, origin
         As above.
+    definitions, generators
+        The functions and the random generators that it has sent.
+    initializers
+        What engines run before the tasks of this client.
+    engine_names
+        The names that this client has set on engines.
     max_outstanding
         No more tasks are submitted while so many are unfinished.
     when_full
@@ -154,9 +156,11 @@ class Connection:
         self._next_request = 0  # changed in the context of `_registration`
         self._sharing = Sharing(info, self.session_id)
         self._copies = Copies()
-        self._definitions = Definitions(self._sharing.place, self.session_id)
-        self._repeated = RepeatedArguments(self._definitions.values)
-        self._generators = SentGenerators()
+        self.definitions = Definitions(self._sharing.place, self.session_id)
+        self.initializers = self.definitions.initializers
+        self.engine_names = EngineNames(self.ledger)
+        self._repeated = RepeatedArguments(self.definitions.values)
+        self.generators = SentGenerators()
         endpoint = endpoint_for(info)
 
         def connect(link: LinkName) -> PeerLink[ToClient]:
@@ -175,10 +179,10 @@ class Connection:
         self._registration = Registration(
             weakref.WeakMethod(self._cancel_unreturned),
             self.ledger,
-            self._definitions,
+            self.definitions,
             waiting,
         )
-        inbox = Inbox(self.ledger, self._definitions, self._registration)
+        inbox = Inbox(self.ledger, self.definitions, self._registration)
         bulk.introduction = inbox.introduce_bulk
         control.introduction = inbox.introduce_control
         control.is_repeated = False  # unanswered requests are repeated instead
@@ -188,6 +192,7 @@ class Connection:
         self.receipts = Receipts(lambda: registration.next_number, self.pump.put)
         self.pump.is_handed_over = self.receipts.covers_all
         inbox.pump, inbox.receipts = self.pump, self.receipts
+        inbox.engine_names = self.engine_names
         inbox.kept_messages = bulk.kept_messages
         self.debuggers = inbox.debuggers = Debuggers(self.pump.put_control, self._registration)
         self.pump.start()
@@ -283,21 +288,23 @@ class Connection:
         ledger = self.ledger
         if len(ledger.awaited) >= self.max_outstanding:
             self._make_room()
+        if self.engine_names.checked is not ledger.engines:
+            self.engine_names.warn_of_new_engines()
         if type(function) is partial:
             function, call = without_partial(function, call)
-        definition = self._definitions.of(function)
+        definition = self.definitions.of(function)
         data, buffers, found = dump_simple_call(call), NO_BUFFERS, None
         if data is None:
             classes: Classes = {}
             payload, found = dump_call(call, ledger, classes)
-            definition = self._definitions.with_classes(definition, classes)
+            definition = self.definitions.with_classes(definition, classes)
             if payload.buffers:
                 definition, payload = self._apart(definition, call, payload, found)
             if found is not None:
                 options = with_inputs(options, found)
             data, buffers = payload
         if copied_generators:
-            self._generators.check(definition.name, [call])
+            self.generators.check(definition.name, [call])
         if API in sys.modules:
             options = with_trace(options)
         submission = Submission(
@@ -321,9 +328,7 @@ class Connection:
 
     def fixed(self, function: Function) -> Fixed:
         """Return a function as it is now, for several calls that count as one."""
-        definition = self._definitions.of(function)
-        with self._registration:
-            return Fixed(self._definitions.keep(definition))
+        return Fixed(self.keep(self.definitions.of(function)))
 
     def submit_batch(
         self,
@@ -371,7 +376,7 @@ class Connection:
         """Pickle a call in its current state, for `submit_batch`."""
         classes: Classes = {}
         payload, found = dump_any_call(call, self.ledger, classes)
-        definition = self._definitions.with_classes(self._definitions.of(function), classes)
+        definition = self.definitions.with_classes(self.definitions.of(function), classes)
         return PreparedTask(*self._apart(definition, call, payload, found), found)
 
     def _apart(
@@ -413,8 +418,8 @@ class Connection:
         except SerializationError as error:
             error.call_index = len(made)
             raise
-        self._generators.check(definition.name, calls)
-        brings = self._definitions.with_classes(definition, classes)
+        self.generators.check(definition.name, calls)
+        brings = self.definitions.with_classes(definition, classes)
         return [(brings if each is definition else each, data) for each, data in made]
 
     def submit_map(
@@ -423,9 +428,9 @@ class Connection:
         """Submit many tasks of one function for any free engines, all or none."""
         self._check_room()
         options = with_trace(options)
-        definition = self._definitions.of(function)
+        definition = self.definitions.of(function)
         if (simple := dump_simple_calls(calls)) is not None:
-            self._generators.check(definition.name, calls)
+            self.generators.check(definition.name, calls)
             return self._submit_items(definition, simple, options)
         made = self._dumped(definition, calls)
         now_s = unix_now_s()
@@ -491,9 +496,9 @@ class Connection:
         """Submit the same call to each of these engines; it is pickled once."""
         self._check_room()
         options = with_trace(options)
-        definition = self._definitions.of(function)
+        definition = self.definitions.of(function)
         payload = self._placed(dump_waiting(call))
-        self._generators.check(definition.name, [call], len(engine_ids))
+        self.generators.check(definition.name, [call], len(engine_ids))
         now_s = unix_now_s()
         with self._registration:
             count = len(engine_ids)
@@ -515,7 +520,7 @@ class Connection:
         """Submit a different call to each of these engines, all or none."""
         self._check_room()
         options = with_trace(options)
-        made = self._dumped(self._definitions.of(function), calls)
+        made = self._dumped(self.definitions.of(function), calls)
         now_s = unix_now_s()
         with self._registration:
             definition = made[0][0]
@@ -535,6 +540,9 @@ class Connection:
     def submit_again(self, tasks: Sequence[Again]) -> list[Submission]:
         """Submit recorded tasks again, each with a new id, all or none."""
         self._check_room()
+        tasks = [
+            each._replace(definition=self.initializers.wrap(each.definition)) for each in tasks
+        ]
         now_s = unix_now_s()
         submissions: list[Submission] = []
         with self._registration:
@@ -547,6 +555,11 @@ class Connection:
                 self.pump.waiting.append(task.outgoing(submission))
         self.pump.wake()
         return submissions
+
+    def keep(self, definition: Definition) -> Definition:
+        """Return a definition as it is sent, which the user cannot change."""
+        with self._registration:
+            return self.definitions.keep(definition)
 
     def _start(
         self,
@@ -569,8 +582,8 @@ class Connection:
 
     def _define(self, definition: Definition, submission: Submission) -> None:
         """Send a definition if the controller lacks it; keep it until the tasks have ended."""
-        self.pump.waiting.extend(self._definitions.needed(definition))
-        kept = self._definitions.kept[definition.digest]
+        self.pump.waiting.extend(self.definitions.needed(definition))
+        kept = self.definitions.kept[definition.digest]
         if not any(each is kept[0] for each in submission.definitions):
             submission.definitions += kept
 
@@ -587,6 +600,8 @@ class Connection:
         self.check_open()
         if len(self.ledger.awaited) >= self.max_outstanding:
             self._make_room()
+        if self.engine_names.checked is not self.ledger.engines:
+            self.engine_names.warn_of_new_engines()
 
     def _make_room(self) -> None:
         """Wait until fewer than `max_outstanding` tasks are unfinished, or raise QueueFull."""
@@ -682,37 +697,12 @@ class Connection:
         self.check_open()
         try:
             if lenders and lenders[0].has_waiting_task:
-                return self._wait_in_task(is_done, timeout_s, lenders[0])
+                return wait_in_task(self.pump, self.ledger, is_done, timeout_s, lenders[0])
             return self.pump.wait(is_done, timeout_s)
         except ClusterError:
             ending.stay()
             self.check_open()  # if another thread has closed the client, say so
             raise
-
-    def _wait_in_task(
-        self, is_done: Callable[[], bool], timeout_s: float | None, engine: Lender
-    ) -> bool:
-        """Wait in a task, and lend its engine to the awaited tasks.
-
-        They use it only if no other engine has room. Such a task may take longer than
-        `timeout_s`.
-        """
-        until_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
-        pause_s = LEND_AFTER_S
-        while True:
-            left_s = until_s - time.monotonic()
-            if self.pump.wait(is_done, max(min(pause_s, left_s), 0.0)):
-                return True
-            if left_s <= pause_s:
-                return False
-            awaited = list(islice(self.ledger.awaited, LENT_COUNT_MAX))
-            ids = [task_id_of(self.session_id, number) for number in awaited]
-            self.pump.control_waiting.append(
-                (RunMeanwhile(EngineId(engine.engine_id), ids), ())
-            )
-            self.pump.wait(is_done, 0)  # sends the message
-            has_run = engine.run_meanwhile(LEND_AFTER_S)
-            pause_s = 0.0 if has_run else min(2 * pause_s + LEND_AFTER_S, LEND_PERIOD_MAX_S)
 
 
 def _close(

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import NamedTuple
 
 import msgspec
 
+from parallelz.client.wire.initializers import Initializers
 from parallelz.ids import Digest
 from parallelz.protocol.conditions import dependent
 from parallelz.protocol.envelope import Buffer, Item
@@ -59,6 +60,8 @@ class Definitions:
     ----------
     values
         Large values that functions read or several tasks have as arguments.
+    initializers
+        What engines run before the tasks of this client.
     kept
         The definitions that the controller has, as they were sent. Each is in a tuple, which
         all its submissions share, because there may be millions.
@@ -70,6 +73,7 @@ class Definitions:
         self, place: Callable[[Sequence[Buffer]], Sequence[Buffer]], owner: str = ""
     ) -> None:
         self.values = LargeValues(self._copy_of)
+        self.initializers = Initializers(owner)
         self._cache = DefinitionCache(self.values.of_global, owner)
         # Reentrant, because pickling runs the user's code, which may submit tasks.
         self._cache_lock = threading.RLock()
@@ -82,9 +86,14 @@ class Definitions:
         self.latest: tuple[Definition] | None = None
 
     def of(self, function: Function) -> Definition:
-        """Return the definition of a function in its current state."""
-        if type(function) is Fixed:
+        """Return the definition of a function in its current state, with the initializers."""
+        if isinstance(function, Fixed):
             return function.definition
+        definition = self._cache.known(function) or self.plain(function)
+        return self.initializers.wrap(definition) if self.initializers.entries else definition
+
+    def plain(self, function: UserFunction | Definition) -> Definition:
+        """Return the definition of a function in its current state, without initializers."""
         if (known := self._cache.known(function)) is not None:
             return known
         if isinstance(function, Definition):
@@ -94,13 +103,17 @@ class Definitions:
             raise TypeError(f"f must be callable, not {type(function)}")
         with self._cache_lock:
             if isinstance(function, dependent):
-                return function.definition(self.of)
+                return function.definition(self.plain)
             started_s = time.monotonic()
             definition = self._cache.definition_of(function)
             duration_s = time.monotonic() - started_s
-        if duration_s > LOOK_S_MAX and definition.digest in self.kept:
+        if duration_s > LOOK_S_MAX and definition.digest in self._seen():
             self._tell_of_looks(definition, duration_s)
         return definition
+
+    def _seen(self) -> Container[Digest]:
+        """Return the digests of the plain definitions that were sent before."""
+        return self.initializers.wrapped if self.initializers.entries else self.kept
 
     def _tell_of_looks(self, definition: Definition, duration_s: float) -> None:
         """Warn if it has taken long to find out again and again that nothing has changed."""

@@ -12,6 +12,7 @@ import msgspec
 from parallelz.client.wire.answer import Answer
 from parallelz.client.wire.debuggers import Debuggers
 from parallelz.client.wire.definitions import Definitions
+from parallelz.client.wire.engine_names import EngineNames
 from parallelz.client.wire.ledger import Ledger
 from parallelz.client.wire.merging import FOLLOWING, SmallTask, Unsent, definitions_out
 from parallelz.client.wire.notebook import WidgetViews
@@ -57,6 +58,7 @@ class Inbox:
         self.pump: Pump
         self.receipts: Receipts
         self.debuggers: Debuggers
+        self.engine_names: EngineNames
         # Yields what was sent on `bulk`, and will be sent again to a new controller.
         self.kept_messages: Callable[[], Iterator[msgspec.Raw]]
         self._loss = ""
@@ -100,6 +102,12 @@ class Inbox:
                     self._provide(task_id)
             case _:
                 self._ledger.handle(message, buffers)
+                self._check_new_engines()
+
+    def _check_new_engines(self) -> None:
+        """Warn if waiting tasks may run on an engine that lacks a name."""
+        if self._ledger.awaited and self.engine_names.checked is not self._ledger.engines:
+            self.pump.notices.extend(self.engine_names.take_warnings())
 
     def _put_control(self, message: Message) -> None:
         self.pump.control_waiting.append((message, ()))
@@ -136,6 +144,7 @@ class Inbox:
 
     def _take_welcome(self, welcome: Welcome, *, is_control: bool) -> None:
         self._ledger.welcome(welcome, is_control=is_control)
+        self._check_new_engines()
         self.pump.is_abandoned = False
         self.pump.expected_end = ""
         if self.pump.obstacle == self._loss:
