@@ -308,3 +308,15 @@ def test_names_of_the_engines_are_completed(
         with provisionalcompleter():
             found = [each.text for each in shell.Completer.completions(text, len(text))]
         assert [each for each in found if each.endswith(completed)], (text, found)
+
+
+def test_an_engine_formats_no_traceback_for_the_history_of_ipython(rc: Client) -> None:
+    engine = rc[0]
+    spy = "get_ipython().InteractiveTB.structured_traceback = lambda *a, **k: calls.append(a)"
+    engine.execute(f"calls = []; {spy}", block=True)
+    try:
+        with pytest.raises(ZeroDivisionError):
+            engine.execute("1 / 0", block=True)
+        assert engine["len(calls)"] == 0
+    finally:
+        engine.execute("del get_ipython().InteractiveTB.structured_traceback", block=True)

@@ -13,6 +13,7 @@ from types import FrameType
 from parallelz.after_import import call_after_import
 from parallelz.engine import verbs
 from parallelz.engine.attached_memory import leave_to_owners
+from parallelz.engine.figures import watch_figures
 from parallelz.engine.randomness import keep_numbers_at_imports
 from parallelz.protocol.module_files import is_own_file
 
@@ -25,6 +26,7 @@ def watch_imports() -> None:
     keep_numbers_at_imports()
     call_after_import("IPython", verbs.shell)
     call_after_import("matplotlib", _draw_inline)
+    call_after_import("matplotlib.figure", watch_figures)
     call_after_import("comm", _connect_widgets)
     call_after_import("multiprocessing.shared_memory", leave_to_owners)
 

@@ -19,6 +19,7 @@ from IPython.core.interactiveshell import InteractiveShell
 from IPython.core.profiledir import ProfileDir
 from traitlets.config import Config
 
+from parallelz.engine.figures import close_returned
 from parallelz.engine.namespace import Main
 from parallelz.engine.output import output
 
@@ -142,6 +143,7 @@ class EngineShell(InteractiveShell):
 
     def end_task(self) -> None:
         """Do what IPython does after a cell, such as displaying open figures."""
+        close_returned()
         self.events.trigger("post_execute")
         self.print_errors(None)
 
@@ -153,6 +155,10 @@ class EngineShell(InteractiveShell):
     ) -> None:
         """Keep the error, because it may be the one that ends the cell."""
         self._errors.append(sys.exc_info()[1] if exc_tuple is None else exc_tuple[1])
+
+    def _format_exception_for_storage(self, *args: Any, **kwargs: Any) -> dict[str, Any]:  # noqa: ANN401 - IPython's signature
+        """Format nothing: it would parse the source of each frame, only to be forgotten."""
+        return {}
 
     def print_errors(self, raised: BaseException | None) -> None:
         """Print errors that did not end the cell, such as those of ``%run``."""
