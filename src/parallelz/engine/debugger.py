@@ -132,6 +132,7 @@ class TaskDebugger(Pdb):
         )
         fragment, texts = completer.complete(line_buffer=line, cursor_pos=len(line))
         if line.isidentifier():
+            fragment = line  # IPython reports none if it has found nothing
             names = (name[3:] for name in self.get_names() if name.startswith("do_"))
             texts = [*sorted(name for name in names if name.startswith(line)), *texts]
         return str(fragment), list(dict.fromkeys(map(str, texts)))

@@ -56,10 +56,12 @@ def load(shell: Shell, find_clients: FindClients) -> None:
 
 def register(shell: Shell, find_view: Callable[[], View], suffix: str) -> None:
     """Register magics for the view that `find_view` returns at the time of each call."""
+    from parallelz.client.magics.completion import complete_keys
     from parallelz.client.magics.error_display import show_users_lines
     from parallelz.client.magics.parallel_magics import ParallelMagics
 
     ParallelMagics(shell, find_view, suffix).register()
+    complete_keys(shell)
     show_users_lines(shell)
 
 

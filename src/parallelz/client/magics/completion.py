@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import ast
 import re
 from collections.abc import Callable
+from typing import Any
 
 from IPython.core.completer import (
     CompletionContext,
@@ -16,6 +18,9 @@ from IPython.core.interactiveshell import InteractiveShell
 
 from parallelz.client.magics.asking import ask
 from parallelz.client.views.direct import DirectView
+from parallelz.errors import ParallelzError
+
+_KEY_OF_ENGINES = re.compile(r"""(?<![\w.])(\w+)\[([^"']+?)\]\[["'](\w*)$""")
 
 
 def complete_on_engines(
@@ -56,6 +61,42 @@ def complete_on_engines(
             result["matched_fragment"] = fragment
         return result
 
+    _set_matcher(shell, identifier, match)
+
+
+def complete_keys(shell: InteractiveShell) -> None:
+    """Complete the names of engines after ``rc[:]["``, which IPython refuses to evaluate."""
+    identifier = "parallelz.keys"
+
+    @context_matcher(identifier=identifier)  # type: ignore[untyped-decorator]
+    def match(context: CompletionContext) -> SimpleMatcherResult:
+        found = _KEY_OF_ENGINES.search(context.text_until_cursor)
+        view = _view_of(shell.user_ns.get(found[1]), found[2]) if found else None
+        if found is None or view is None:
+            return SimpleMatcherResult(completions=[], suppress=False)
+        names = [name for name in ask(view, "names") or () if name.startswith(found[3])]
+        return SimpleMatcherResult(
+            completions=[SimpleCompletion(text=name) for name in names],
+            suppress=bool(names),
+            matched_fragment=found[3],
+        )
+
+    _set_matcher(shell, identifier, match)
+
+
+def _view_of(client: Any, index: str) -> DirectView | None:  # noqa: ANN401 - any variable
+    """Return ``client[index]`` for a client and a literal index, without running code."""
+    if not hasattr(type(client), "load_balanced_view"):
+        return None
+    try:
+        parts = [ast.literal_eval(part.strip() or "None") for part in index.split(":")]
+        view = client[slice(*parts) if len(parts) > 1 else parts[0]]
+    except (SyntaxError, ValueError, TypeError, IndexError, ParallelzError):
+        return None
+    return view if isinstance(view, DirectView) else None
+
+
+def _set_matcher(shell: InteractiveShell, identifier: str, match: object) -> None:
     matchers = shell.Completer.custom_matchers
     matchers[:] = [m for m in matchers if getattr(m, "matcher_identifier", "") != identifier]
     matchers.append(match)
