@@ -10,6 +10,7 @@ from typing import Never, SupportsIndex, TypeVar
 
 from msgspec.structs import force_setattr
 
+from parallelz.client.guesses import OF_BALANCED_VIEWS, explaining
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.joined_results import AsyncJoinedResult
 from parallelz.client.results.map_results import AsyncMapResult
@@ -52,6 +53,7 @@ from parallelz.store.tags import TagValue
 N = TypeVar("N", bound=Hashable)
 
 
+@explaining(OF_BALANCED_VIEWS)
 @stays
 class LoadBalancedView(View):
     """A view that runs each call on any free engine.

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from parallelz.client.views.task_option import DECLARED_NAMES
+
 _REASONS = {
     ("map_sync", "block"): "it always waits; map takes block=False",
     ("map_async", "block"): "it never waits; map takes block=True",
@@ -25,6 +27,12 @@ def refuse(method: str, keywords: Iterable[str]) -> None:
     """Raise TypeError for the first of these unsupported keywords."""
     for name in keywords:
         reason = _REASONS.get((method, name))
+        if reason is None and name in DECLARED_NAMES:
+            raise TypeError(
+                f"{method} takes no {name}: it is an option of load-balanced views, as in"
+                f" lv.with_flags({name}=...).{method}(...). If it is for your function, pass"
+                f" functools.partial(f, {name}=...)"
+            )
         if reason is None:
             raise TypeError(
                 f"{method}() got an unexpected keyword argument {name!r}. If it is for your"

@@ -17,6 +17,9 @@ from parallelz.protocol.messages import TaskOptions
 
 T = TypeVar("T")
 
+DECLARED_NAMES: set[str] = set()
+"""The names of the options of all kinds of views."""
+
 
 def _as_it_is(value: object) -> object:
     return value
@@ -59,6 +62,7 @@ class TaskOption(Generic[T]):
 
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
+        DECLARED_NAMES.add(name)
 
     @overload
     def __get__(self, view: None, owner: type) -> Self: ...

@@ -42,6 +42,12 @@ def connect(
         If the controller does not answer or refuses this client, or the tunnel cannot be
         opened.
     """
+    if not isinstance(connection_info, ConnectionInfo | str | os.PathLike | None):
+        raise TypeError(
+            f"Client needs the path of a connection file, not {connection_info!r:.80}."
+            " To connect to a Cluster object, call cluster.connect_client_sync(); to start four"
+            " engines, call Cluster(n=4).start_and_connect_sync()"
+        )
     check_threads()
     until_s = time.monotonic() + timeout_s
     server = None if sshserver is None else SSHServer.of(sshserver, sshkey)

@@ -1,0 +1,81 @@
+"""Names that users of other libraries try first, and the calls that do what they mean."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import NoReturn, TypeVar
+
+T = TypeVar("T")
+
+_ON_A_VIEW = {
+    "submit": "{view}.apply_async(f, *args), or {view}.executor.submit for a Future",
+    "starmap": "{view}.map_sync(f, *zip(*pairs))",
+    "starmap_async": "{view}.map_async(f, *zip(*pairs))",
+    "imap_unordered": "{view}.imap(f, items, ordered=False)",
+}
+
+OF_VIEWS = {name: call.format(view="view") for name, call in _ON_A_VIEW.items()}
+
+OF_BALANCED_VIEWS = OF_VIEWS | {
+    name: f"a direct view, which chooses the engines: rc[:].{name}"
+    for name in ("push", "pull", "scatter", "gather", "clear", "sync_imports")
+}
+
+OF_CLIENTS = {
+    **{name: call.format(view="lv") for name, call in _ON_A_VIEW.items()},
+    **{name: f"lv.{name}" for name in ("apply_async", "apply_sync", "map_async", "map_sync")},
+}
+OF_CLIENTS = {
+    name: f"a view: lv = rc.load_balanced_view(), then {call}"
+    for name, call in OF_CLIENTS.items()
+} | {"sync_imports": "rc[:].sync_imports()", "upload_file": "rc.upload(path)"}
+
+_CONNECT = "a client: rc = cluster.connect_client_sync(), or start_and_connect_sync() at first"
+
+OF_CLUSTERS = {
+    **dict.fromkeys(("connect", "client", "get_client"), _CONNECT),
+    **dict.fromkeys(
+        ("submit", "apply_async", "apply_sync", "map_async", "map_sync"),
+        f"{_CONNECT}; then rc.load_balanced_view() has apply_async and map_sync",
+    ),
+    **{
+        name: f"{_CONNECT}; then rc.{name}"
+        for name in ("load_balanced_view", "direct_view", "executor", "apply", "map", "ids")
+    },
+    **dict.fromkeys(("close", "shutdown", "stop"), "cluster.stop_cluster_sync()"),
+    "start": "cluster.start_and_connect_sync(), which returns a client",
+    "scale": "cluster.start_engines_sync(n), which adds engines",
+    "adapt": "Cluster(n=minimum, n_max=maximum)",
+}
+
+
+class _Missing:
+    """An attribute that does not exist, and whose error says what to use instead."""
+
+    def __init__(self, name: str, advice: str) -> None:
+        self._name = name
+        self._advice = advice
+
+    def __get__(self, instance: object, owner: type) -> NoReturn:
+        raise AttributeError(f"{owner.__name__} has no {self._name!r}. Use {self._advice}")
+
+
+def explaining(advice: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
+    """Return a class decorator that gives advice on these missing attributes.
+
+    It does not use `__getattr__`, which would slow down every attribute of the class.
+    """
+
+    def decorate(cls: type[T]) -> type[T]:
+        for name, text in advice.items():
+            setattr(cls, name, _Missing(name, text))
+        cls.__dir__ = _real_names  # type: ignore[method-assign]
+        return cls
+
+    return decorate
+
+
+def _real_names(self: object) -> list[str]:
+    """Return the attributes without the missing ones, so that Tab does not offer those."""
+    declared = {k: v for base in type(self).__mro__[::-1] for k, v in vars(base).items()}
+    return [name for name in object.__dir__(self) if type(declared.get(name)) is not _Missing]
