@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -212,7 +213,7 @@ def test_a_cluster_shows_its_state(cluster: Cluster, profile_dir: Path) -> None:
     assert repr(cluster) == f"<Cluster(cluster_id='', profile_dir={str(profile_dir)!r})>"
     cluster.start_cluster_sync()
     assert repr(cluster).endswith("controller=<running>, engine_sets=['1'])>")
-    shown = cluster._repr_html_()
+    shown = re.sub(' style="[^"]*"', "", cluster._repr_html_())
     assert "<td>engine set 1</td><td>running</td><td>1</td><td>local</td>" in shown
     other = Cluster.from_file(profile_dir=profile_dir)
     controller = other.controller
@@ -222,7 +223,7 @@ def test_a_cluster_shows_its_state(cluster: Cluster, profile_dir: Path) -> None:
     broken = settings.cluster_file(profile_dir, "")
     broken.write_text("not a cluster file")
     assert "controller=<after>" in repr(other)
-    assert "<td>controller</td><td>ended</td>" in other._repr_html_()
+    assert re.search("controller</td><td[^>]*>ended</td>", other._repr_html_())
     broken.unlink()
 
 

@@ -13,7 +13,7 @@ from parallelz.client.results.html_table import ROWS_COUNT_MAX, html_table
 def cells(shown: str) -> list[list[str]]:
     """Return the rows of the table, the headings first."""
     rows = re.findall("<tr>(.*?)</tr>", shown)
-    return [re.findall("<t[hd]>(.*?)</t[hd]>", row) for row in rows]
+    return [re.findall("<t[hd] [^>]*>(.*?)</t[hd]>", row) for row in rows]
 
 
 def test_texts_of_users_are_escaped_and_empty_columns_left_out() -> None:
@@ -71,6 +71,29 @@ def test_a_result_shows_each_error_once(cluster: ThreadCluster, rc: Client) -> N
     assert row[:2] == ["2", "0, 1"]
     assert row[2].startswith("ValueError: invalid literal")
     assert "&lt;x&gt;" in row[2]
+
+
+def test_the_table_of_a_map_groups_failed_items_by_cause(rc: Client) -> None:
+    view = rc.load_balanced_view()
+    good = view.map_async(int, "12")
+    bad = view.map_async(lambda x: 1 / x if x < 2 else [][x] if x == 2 else {}[x], range(6))
+    rc.wait([good, bad], TIMEOUT_S)
+    assert "accent-color" not in good._repr_html_()
+    assert "accent-color" in bad._repr_html_()
+    assert [(row[1], row[3]) for row in cells(bad._repr_html_())] == [
+        ("items", "error"),
+        ("3 to 5", "KeyError: 3 (and similar)"),
+        ("0", "ZeroDivisionError: division by zero"),
+        ("2", "IndexError: list index out of range"),
+    ]
+
+
+def test_aborted_tasks_are_not_shown_as_failures(cluster: ThreadCluster, rc: Client) -> None:
+    result = rc.load_balanced_view(labels=["nowhere"]).map_async(abs, [1, 2])
+    result.abort()
+    result.wait(TIMEOUT_S)
+    assert repr(result) == "<AsyncMapResult(abs): finished, 2 aborted>"
+    assert "accent-color" not in result._repr_html_()
 
 
 def test_nothing_that_is_shown_needs_the_cluster(cluster: ThreadCluster, rc: Client) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -276,3 +277,71 @@ def test_breakpoints_do_not_stop_a_notebook_that_runs_without_its_user(
     )
     assert reply["content"]["status"] == "ok"
     assert "nobody answered its debugger" in "".join(shown)
+
+
+def pictures(notebook: Notebook, cell: str) -> int:
+    _, reply = notebook.run(cell)
+    assert reply["status"] == "ok", reply
+    return sum("image/png" in display for display in notebook.displays)
+
+
+def test_each_figure_of_a_task_appears_once(notebook: Notebook) -> None:
+    notebook.run(
+        "%matplotlib inline\nimport matplotlib.pyplot as plt\n"
+        "def draw(then):\n"
+        "    import pickle\n"
+        "    figure, axes = plt.subplots(figsize=(1, 1))\n"
+        "    return eval(then)"
+    )
+    returned = ["figure", "{'in': [axes]}", "(plt.show(), figure)"]
+    kept = ["None", "len(pickle.dumps(figure))"]
+    for then in returned + kept:
+        assert pictures(notebook, f"value = rc[0].apply_sync(draw, {then!r})") == 1, then
+
+
+def test_a_failed_map_shows_items_and_the_users_line_once(notebook: Notebook) -> None:
+    notebook.run("import json\ndef parse(text):\n    return json.loads(text)")
+    _, reply = notebook.run("rc.load_balanced_view().map_sync(parse, ['1', 'x', '2', 'y'])")
+    coloured = "\n".join(reply["traceback"])
+    shown = re.sub(r"\x1b\[[\d;]*m", "", coloured)
+    assert shown != coloured
+    assert "parse failed for items 1, 3 on engine" in shown
+    assert shown.count("return json.loads(text)") == shown.count("Expecting value") == 1
+    assert shown.count('File "Cell In[') == 2
+    assert "decoder.py" not in shown
+
+
+def test_the_bar_of_a_map_with_failures_ends_red(notebook: Notebook) -> None:
+    for items, style in (("12", "success"), ("1x", "danger")):
+        notebook.widgets.clear()
+        notebook.run(f"rc.load_balanced_view().map_async(int, {items!r}).wait_interactive()")
+        assert {state.get("bar_style") for state in notebook.widgets.values()} == {None, style}
+
+
+def test_tab_completes_the_names_of_engines_after_an_index(
+    notebook: Notebook, rc: Client
+) -> None:
+    def matches(code: str) -> list[str]:
+        return notebook.client.complete(code, reply=True, timeout=TIMEOUT_S)["content"][
+            "matches"
+        ]
+
+    notebook.run("parallelz.client.magics.asking.ANSWER_TIMEOUT_S = 60")
+    rc[:]["long_name"] = 1
+    rc[1]["long_other"] = 1
+    assert matches('rc[:]["long_') == matches("x = rc[::2]['long_n") == ["long_name"]
+    assert matches('rc[-1]["long_o') == matches('rc[1, 0]["long_o') == ["long_other"]
+    assert "long_name" not in matches('rc[7]["long_') + matches('rc[exit()]["long_')
+
+
+def test_stacks_name_cells_as_tracebacks_do(notebook: Notebook) -> None:
+    cell = """import time
+def wait():
+    parallelz.publish_data({"begun": True}); time.sleep(60)
+ar = rc[0].apply_async(wait)
+while not ar.data:
+    ar.wait(0.01)
+print(rc.stacks(0))
+ar.cancel(); ar.wait();"""
+    (shown,), _ = notebook.run(cell)
+    assert re.search(r'File "Cell In\[\d+\]", line 3, in wait', shown), shown

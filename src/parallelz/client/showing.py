@@ -6,12 +6,17 @@ cluster that is stuck or gone can still be looked at.
 
 from __future__ import annotations
 
+import os
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from html import escape
+from urllib.parse import quote
 
+from parallelz.client.results.display import show_bundle
 from parallelz.client.results.html_table import html_table
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.ledger import Ledger
+from parallelz.client.wire.notebook import is_notebook
 from parallelz.ids import EngineId
 from parallelz.protocol.texts import brief_repr
 
@@ -32,11 +37,22 @@ def client_text(connection: Connection) -> str:
     return f"{engines}, {counted(unfinished, 'unfinished task')}{_functions(ledger)}"
 
 
-def client_html(connection: Connection) -> str:
-    """Return the same as a heading, and a table of the engines."""
+def client_html(connection: Connection, dashboard_html: str = "") -> str:
+    """Return the same as a heading, a table of the engines, and the way to the dashboard."""
     engine_ids = [] if connection.is_closed else list(connection.ledger.engines)
     rows = _engine_rows(connection.ledger, engine_ids)
-    return html_table("Client", client_text(connection), rows)
+    table = html_table("Client", client_text(connection), rows)
+    if connection.is_closed:
+        return table
+    return f"{table}<div>{dashboard_html or 'Dashboard: <code>rc.dashboard()</code>'}</div>"
+
+
+def show_link(title: str, path: str | os.PathLike[str]) -> None:
+    """Display a link to a file that was written. Only notebooks do so."""
+    if is_notebook():
+        name = os.path.relpath(os.path.expanduser(path))
+        link = f'<a href="{quote(name)}" target="_blank">{escape(name)}</a>'
+        show_bundle({"text/plain": f"{title}: {name}", "text/html": f"{title}: {link}"}, "")
 
 
 def view_html(

@@ -1,17 +1,30 @@
 """Show errors in IPython with the lines of the user, and none of parallelz.
 
-Most errors of parallelz say themselves how IPython should show them. It does not ask groups of
-errors, nor those of Python, which a call raises when it takes too long or is interrupted.
+Most errors of parallelz say themselves how IPython should show them. This module handles those
+from engines, and those of Python that a call raises when it takes too long or is interrupted.
 """
 
 from __future__ import annotations
 
+import traceback
+from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from parallelz.errors import CompositeError, has_our_frames, rendered_traceback
+import IPython
 
-KINDS = (CompositeError, TimeoutError, KeyboardInterrupt)
+from parallelz.cell_names import with_names_of_cells
+from parallelz.client.magics.failure_report import coloured
+from parallelz.client.magics.remote_traceback import remote_traceback
+from parallelz.errors import (
+    AlreadyDisplayedError,
+    RemoteError,
+    has_our_frames,
+    rendered_traceback,
+)
+from parallelz.protocol.failures import OWN_FILES
+
+KINDS = (RemoteError, TimeoutError, KeyboardInterrupt)
 
 
 def show_users_lines(shell: Any) -> None:  # noqa: ANN401 - the shell of IPython
@@ -27,9 +40,22 @@ def _show(
     trace: TracebackType | None,
     tb_offset: int | None = None,
 ) -> None:
-    if hasattr(error, "_render_traceback_"):
+    if isinstance(error, RemoteError) and not isinstance(error, AlreadyDisplayedError):
+        text = with_names_of_cells(_text_of(error))
+        has_colours = shell.colors.lower() != "nocolor"
+        shell._showtraceback(kind, error, [coloured(text) if has_colours else text])
+    elif hasattr(error, "_render_traceback_"):
         shell._showtraceback(kind, error, error._render_traceback_())
     elif has_our_frames(trace):
         shell._showtraceback(kind, error, rendered_traceback(error))
     else:
         shell.showtraceback((kind, error, trace), tb_offset=tb_offset)
+
+
+def _text_of(error: RemoteError) -> str:
+    behind = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
+    if behind is not None and behind.__traceback__ is not None:
+        return "\n".join(rendered_traceback(error))  # an error of this process led to it
+    skipped = (OWN_FILES, str(Path(IPython.__file__).parent))
+    frames = traceback.extract_tb(error.__traceback__)
+    return remote_traceback(error, [f for f in frames if not f.filename.startswith(skipped)])

@@ -42,22 +42,23 @@ class FailureReport:
                     sys.stderr.write(f"{heading} {summaries[text]}\n")
                 else:
                     self._shown.add(frames)
-                    sys.stderr.write(f"{heading}\n{self._coloured(text)}\n")
+                    shown = coloured(text) if self._has_colours else text
+                    sys.stderr.write(f"{heading}\n{shown}\n")
         sys.stderr.flush()
 
-    def _coloured(self, text: str) -> str:
-        if not self._has_colours:
-            return text
-        from pygments import highlight
-        from pygments.formatters import TerminalFormatter
-        from pygments.formatters.terminal import TERMINAL_COLORS
-        from pygments.lexers import PythonTracebackLexer
-        from pygments.token import Generic
 
-        # Notebooks show errors on a red ground, on which a red name can hardly be read.
-        colours = {**TERMINAL_COLORS, Generic.Error: ("**", "**")}  # bold
-        formatter = TerminalFormatter(colorscheme=colours)
-        return str(highlight(text, PythonTracebackLexer(), formatter)).rstrip("\n")
+def coloured(text: str) -> str:
+    """Return a traceback with the escape codes of terminals and notebooks."""
+    from pygments import highlight
+    from pygments.formatters import TerminalFormatter
+    from pygments.formatters.terminal import TERMINAL_COLORS
+    from pygments.lexers import PythonTracebackLexer
+    from pygments.token import Generic
+
+    # Notebooks show errors on a red ground, on which a red name can hardly be read.
+    colours = {**TERMINAL_COLORS, Generic.Error: ("**", "**")}  # bold
+    formatter = TerminalFormatter(colorscheme=colours)
+    return str(highlight(text, PythonTracebackLexer(), formatter)).rstrip("\n")
 
 
 def _text_of(error: Exception) -> str:

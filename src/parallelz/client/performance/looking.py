@@ -6,7 +6,9 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 
 import msgspec
+from msgspec.structs import replace
 
+from parallelz.cell_names import name_of_cell
 from parallelz.client.wire.connection import Connection
 from parallelz.ids import EngineId
 from parallelz.protocol.answers import Stacks, content_of
@@ -64,11 +66,17 @@ def _taken(connection: Connection, asked: Mapping[EngineId, int]) -> dict[Engine
         if connection.has_reply(request_id):
             reply, buffers = connection.take_reply(request_id)
             found[engine_id] = (
-                msgspec.msgpack.decode(content_of(reply, buffers), type=Stacks)
+                _with_cells(msgspec.msgpack.decode(content_of(reply, buffers), type=Stacks))
                 if reply.error is None
                 else Stacks([], [], remark=reply.error.evalue)
             )
     return found
+
+
+def _with_cells(stacks: Stacks) -> Stacks:
+    """Name the cells of a notebook as tracebacks do, and not by their temporary files."""
+    frames = [replace(frame, file=name_of_cell(frame.file)) for frame in stacks.frames]
+    return replace(stacks, frames=frames)
 
 
 def _give_up(connection: Connection, asked: Mapping[EngineId, int]) -> None:

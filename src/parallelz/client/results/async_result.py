@@ -22,6 +22,7 @@ from parallelz.client.results.detached import DetachedResult, Shape
 from parallelz.client.results.display import GroupBy, show_outputs
 from parallelz.client.results.echo import echo_outputs
 from parallelz.client.results.estimate import Estimate
+from parallelz.client.results.failure_table import FailedTask, failure_rows
 from parallelz.client.results.html_table import html_table
 from parallelz.client.results.live_bars import live_bars
 from parallelz.client.results.outcomes import (
@@ -42,7 +43,6 @@ from parallelz.client.results.task_group import (
     Place,
     cancel_soon,
     check_index,
-    failure_rows,
     failures_text,
     has_failed,
     have_arrived,
@@ -75,6 +75,7 @@ from parallelz.former_names import advice_on
 from parallelz.ids import TaskId
 from parallelz.protocol.inputs import How
 from parallelz.protocol.messages import AbortTasks, CancelTasks
+from parallelz.protocol.states import is_failure
 
 __tracebackhide__ = is_told_by_its_text
 
@@ -135,22 +136,41 @@ class AsyncResult(Future[Any]):
 
     def _repr_html_(self) -> str:
         """Return what notebooks show: the state, a progress bar, and the errors."""
-        bar = f' <progress value="{self._done_count()}" max="{max(len(self), 1)}"></progress>'
+        rows = failure_rows(self._failed_tasks())
+        amounts = f'value="{self._done_count()}" max="{max(len(self), 1)}"'
+        colour = ' style="accent-color:#d32f2f"' if rows else ""
+        bar = f" <progress {amounts}{colour}></progress>"
         text = f"{self._name}: {self._state_text()}, {self._elapsed_s():.1f} s"
-        return html_table(type(self).__name__, text, failure_rows(self._places), extra=bar)
+        return html_table(type(self).__name__, text, rows, extra=bar)
+
+    def _failed_tasks(self) -> Iterator[FailedTask]:
+        """Yield the tasks that have failed so far. An aborted task is no failure."""
+        for number, (submission, index) in enumerate(self._places):
+            answer = submission.answers[index]
+            if answer is not None and is_failure(answer.status):
+                yield FailedTask(submission.name, answer, self._failed_items(number))
+
+    def _unsuccessful(self) -> tuple[int, list[str]]:
+        """Return how many tasks have failed, and phrases for these and the aborted ones."""
+        places = list(filter(has_failed, self._places))
+        aborted_count = sum(map(was_aborted, places))
+        failed_count = len(places) - aborted_count
+        texts = [failures_text(failed_count)] if failed_count else []
+        return failed_count, texts + ([f"{aborted_count} aborted"] if aborted_count else [])
 
     def _state_text(self) -> str:
         """Return how far the tasks are, as far as this client knows without asking."""
-        failed_count = self._count_failures()
+        failed_count, counts = self._unsuccessful()
         if self._is_done():
-            parts = ["failed" if failed_count else "finished"]
+            is_aborted = counts and len(self) == 1
+            parts = ["failed" if failed_count else "aborted" if is_aborted else "finished"]
         else:
             waiting = "ready() looks for it" if self._looks_for_tasks else "pending"
             parts = [self._connection.end or waiting]
             if len(self) > 1:
                 parts.append(f"{self._done_count()} of {len(self)} done")
-        if failed_count and len(self) > 1:
-            parts.append(failures_text(failed_count))
+        if len(self) > 1:
+            parts += counts
         return ", ".join(parts)
 
     @property
@@ -306,8 +326,10 @@ class AsyncResult(Future[Any]):
             is_done = False
             while not is_done:
                 is_done = self.wait(interval)
-                if failed_count := self._count_failures():
-                    bar.set_postfix_str(failures_text(failed_count), refresh=False)
+                failed_count, counts = self._unsuccessful()
+                bar.set_postfix_str(", ".join(counts), refresh=False)
+                if failed_count:
+                    bar.turn_red()
                 bar.left_s = estimate.left_s()
                 bar.update(self.progress - bar.n)
                 if until_s is not None and time.monotonic() >= until_s:
@@ -949,6 +971,10 @@ class AsyncResult(Future[Any]):
     def _failure_text(self, failures: Sequence[Failed], count: int) -> str:
         """Return how many of `count` calls failed, as a sentence."""
         return failure_count(len(failures), count, self._names())
+
+    def _failed_items(self, number: int) -> range | None:
+        """Return the items of a map that the failure of a task concerns; None: it is no map."""
+        return None
 
     def _locate(self, failure: Failed, number: int) -> None:
         """Note on the failure of a task what the task was about."""

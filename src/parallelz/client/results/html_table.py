@@ -37,4 +37,5 @@ def html_table(
 
 
 def _line(tag: str, cells: Sequence[object]) -> str:
-    return f"<tr>{''.join(f'<{tag}>{html.escape(str(cell))}</{tag}>' for cell in cells)}</tr>"
+    start = f'<{tag} style="text-align:left">'  # Jupyter aligns all cells to the right
+    return f"<tr>{''.join(f'{start}{html.escape(str(cell))}</{tag}>' for cell in cells)}</tr>"

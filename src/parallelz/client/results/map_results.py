@@ -9,6 +9,7 @@ from functools import partial
 
 from parallelz.client.results.async_result import AsyncResult, ReturnWhen, Value
 from parallelz.client.results.detached import DetachedResult
+from parallelz.client.results.failure_table import note_on, numbers_text
 from parallelz.client.results.outcomes import Failed, is_told_by_its_text
 from parallelz.client.results.task_group import (
     Arrival,
@@ -23,8 +24,6 @@ from parallelz.errors import failure_count
 from parallelz.protocol.inputs import How
 
 __tracebackhide__ = is_told_by_its_text
-
-NUMBERS_SHOWN_MAX = 10  # of failed items, in the text of an error
 
 
 class AsyncMapResult(AsyncResult):
@@ -161,6 +160,10 @@ class AsyncMapResult(AsyncResult):
 
     def _locate(self, failure: Failed, index: int) -> None:
         """Note which items of the input it was about."""
+        failure.items = self._failed_items(index)
+        failure.error.add_note(note_on(failure.items))
+
+    def _failed_items(self, index: int) -> range:
         submission, place = self._places[index]
         answer = submission.answers[place]
         number, count = index, 1
@@ -170,9 +173,7 @@ class AsyncMapResult(AsyncResult):
             if info is not None and info.item >= 0:
                 number, count = number + info.item, 1
         number += self._first_item
-        failure.items = range(number, number + count)
-        which = f"item{'s' if count > 1 else ''} {numbers_text([failure.items])}"
-        failure.error.add_note(f"It was {which} of the map; the first item is number 0.")
+        return range(number, number + count)
 
     def _first_items(self) -> list[int]:
         """Return the number of the first item of each chunk, and the number of all items."""
@@ -282,18 +283,3 @@ class AsyncMapResult(AsyncResult):
                 if number not in seen:
                     seen.add(number)
                     yield number
-
-
-def numbers_text(numbers: Iterable[range]) -> str:
-    """Return numbers as text, such as ``"3, 5 to 9"``; of many only the first few."""
-    merged: list[range] = []
-    for each in numbers:
-        if merged and merged[-1].stop == each.start:
-            merged[-1] = range(merged[-1].start, each.stop)
-        else:
-            merged.append(each)
-    parts = [
-        f"{each[0]} to {each[-1]}" if len(each) > 1 else f"{each[0]}"
-        for each in merged[:NUMBERS_SHOWN_MAX]
-    ]
-    return ", ".join(parts) + ", ..." * (len(merged) > NUMBERS_SHOWN_MAX)

@@ -31,6 +31,10 @@ class Bar(Protocol):
         """Show a text after the rate."""
         ...
 
+    def turn_red(self) -> None:
+        """Show that something has failed, from now on."""
+        ...
+
     def close(self) -> object:
         """End the bar, which stays visible if `leave` is True."""
         ...
@@ -79,6 +83,15 @@ def progress_bar(
         monitor_interval = 0  # no thread that refreshes bars: ours are updated all the time
         left_s: float | None = None
         container: Any  # the widget, in notebooks
+        is_red = False
+
+        def turn_red(self) -> None:
+            """Show that something has failed, from now on."""
+            self.is_red = True
+            if handle is not None:
+                self.container.children[1].bar_style = "danger"
+            elif is_notebook() or streams.is_terminal():
+                self.colour = "red"
 
         @property
         def format_dict(self) -> dict[str, Any]:
@@ -92,6 +105,8 @@ def progress_bar(
             is_open = not self.disable  # and False when it is closed again at its deletion
             super().close()
             if is_open and handle is not None and self.leave:
+                if self.is_red:
+                    self.turn_red()  # tqdm has made a full bar green
                 handle.update(self.container)
 
     start: dict[str, Any] = {

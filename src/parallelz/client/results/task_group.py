@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import partial
@@ -20,13 +20,9 @@ from parallelz.client.wire.registration import CANCELLED_NOTE
 from parallelz.client.wire.submission import Submission
 from parallelz.ids import TaskId
 from parallelz.protocol.messages import CancelTasks
-from parallelz.protocol.texts import clip
 
 CANCEL_GRACE_S = 2.0
 """From the interrupt of a task that is cancelled to the end of its engine."""
-
-ERROR_LENGTH_MAX = 300
-"""Characters of an error in a table."""
 
 CONTINUING_NOTE = (
     "The tasks continue as long as their cluster does; cancel() of their result ends them."
@@ -76,25 +72,6 @@ def have_arrived(connection: Connection, submissions: Iterable[Submission]) -> b
         for submission in submissions
         if submission.session_id == connection.session_id
     )
-
-
-def failure_rows(places: Iterable[Place]) -> list[dict[str, object]]:
-    """Return a row of a table for each different error, with the engines that raised it."""
-    engines: dict[str, dict[object, None]] = {}
-    counts: Counter[str] = Counter()
-    for submission, index in places:
-        answer = submission.answers[index]
-        if answer is None or answer.status == "ok":
-            continue
-        error, engine_id = answer.error, answer.engine_id
-        text = f"{error.ename}: {error.evalue}" if error else str(answer.status)
-        text = clip(text.partition("\n")[0], ERROR_LENGTH_MAX)
-        counts[text] += 1
-        engines.setdefault(text, {}).update({engine_id: None} if engine_id >= 0 else {})
-    return [
-        {"failures": count, "engines": ", ".join(map(str, engines[text])), "error": text}
-        for text, count in counts.most_common()
-    ]
 
 
 def check_index(key: int | slice, count: int) -> None:
