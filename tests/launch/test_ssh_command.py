@@ -33,8 +33,8 @@ def script(socket_path: str = "", **options: Any) -> str:
     *before, text = shlex.split(command)
     assert before == ["exec", "sh", "-c"]
     greeting = f"echo '{LOGGED_IN}'; "
-    assert text.startswith(greeting)
-    return text.removeprefix(greeting)
+    assert greeting in text
+    return text.partition(greeting)[2]
 
 
 def test_hosts_are_filled_in_their_order() -> None:
@@ -49,7 +49,7 @@ def test_hosts_are_filled_in_their_order() -> None:
 def test_all_that_is_needed_is_in_the_command() -> None:
     assert script() == "python3 -m parallelz.engine.process --orders -n 2"
     assert script(directory="/my data", setup="module load x") == (
-        "module load x && cd '/my data' && python3 -m parallelz.engine.process --orders -n 2"
+        "module load x && cd -- '/my data' && python3 -m parallelz.engine.process --orders -n 2"
     )
     assert script("/tmp/x.sock").endswith("-n 2; code=$?; rm -f /tmp/x.sock; exit $code")
 
@@ -98,6 +98,25 @@ def test_a_host_may_name_user_and_port() -> None:
     assert command[-4:] == ["-p", "22", "-N", "you@a"]
 
 
+@pytest.mark.parametrize("user", ["LAB\\ada", "ada@lab.org", "a.b-c_d", "Ada Lovelace"])
+def test_usual_names_of_users_and_hosts_are_accepted(user: str) -> None:
+    for host in ("node-1.lab.org", "fe80::1%eth0", "gate+node"):
+        options = to_ssh_options({"hosts": {host: 1}, "user": user})
+        assert server_of(options, host).host == f"{user}@{host}"
+
+
+@pytest.mark.parametrize(("version", "count"), [("7.4p1", 0), ("8.0p1", 1), ("10.0p2", 4)])
+def test_an_old_ssh_gets_only_options_that_it_knows(
+    version: str, count: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "ssh").write_text(f"#!/bin/sh\necho 'OpenSSH_{version}, OpenSSL 3.0' >&2\n")
+    (tmp_path / "ssh").chmod(0o700)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    command = " ".join(server_of(to_ssh_options({"hosts": HOSTS}), "a").command())
+    newer = ("RemoteCommand", "SessionType", "StdinNull", "ForkAfterAuthentication")
+    assert [name for name in newer if name in command] == list(newer[:count])
+
+
 def test_as_many_as_there_is_room_for_are_the_default() -> None:
     assert SSHEngines.default_count({"hosts": HOSTS}) == 5
 
@@ -114,10 +133,20 @@ def test_the_controller_need_not_listen_if_there_are_tunnels() -> None:
         ({"hosts": {"a": 0}}, "cannot start 0 engines on 'a'"),
         ({"hosts": {"a": "many"}}, "cannot use its option hosts"),
         ({"hosts": {"-oProxyCommand=rm": 1}}, "is not a server to log in to"),
+        ({"hosts": {"me@-oProxyCommand=x": 1}}, "is not a server to log in to"),
+        ({"hosts": {"a`id`": 1}}, "is not a server to log in to"),
+        ({"hosts": {"$(id)@a": 1}}, "is not a server to log in to"),
+        ({"hosts": {"a:70000": 1}}, "is not a server to log in to"),
+        ({"hosts": HOSTS, "user": "-oProxyCommand=x"}, "option user=.* is not the name"),
+        ({"hosts": HOSTS, "user": "me;id"}, "option user=.* is not the name"),
+        ({"hosts": HOSTS, "user": "me\n"}, "option user=.* is not the name"),
+        ({"hosts": HOSTS, "port": -1}, "option port=-1"),
+        ({"hosts": HOSTS, "environment": {"V=1; id; W": "x"}}, "not the name of a variable"),
+        ({"hosts": HOSTS, "environment": {"MY-VAR": "x"}}, "not the name of a variable"),
         ({"hosts": HOSTS, "key": "/no/such/key"}, "there is no private key /no/such/key"),
         ({"host": {"a": 1}}, "did you mean hosts"),
         ({"hosts": {"a": [1, ["--label=a b"]]}}, "engines on a: .*'a b' is not a label"),
-        ({"hosts": {"a": [1, ["--gpu=1"]]}}, "engines on a: unrecognized arguments: --gpu=1"),
+        ({"hosts": {"a": [1, ["--hue=1"]]}}, "engines on a: unrecognized arguments: --hue=1"),
     ],
 )
 def test_what_makes_no_sense_is_said_before_anything_starts(

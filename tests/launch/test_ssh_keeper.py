@@ -33,7 +33,9 @@ def start(tmp_path: Path) -> Iterator[Start]:
 
         def start(script: str) -> subprocess.Popen[bytes]:
             ssh = tmp_path / "ssh"
-            ssh.write_text(f"#!/bin/sh\ncd {tmp_path}\necho '{LOGGED_IN}'\n{script}\n")
+            ssh.write_text(
+                f"#!/bin/sh\n[ $1 = -V ] && exit\ncd {tmp_path}\necho '{LOGGED_IN}'\n{script}\n"
+            )
             ssh.chmod(0o700)
             command = [sys.executable, "-m", "parallelz.launch.ssh_keeper", "--file", str(file)]
             keeper = subprocess.Popen(

@@ -16,7 +16,10 @@ TIMEOUT_S = 30
 SSH = """\
 #!/bin/sh
 for each; do
-    case $each in /*:*) touch "${each%%:*}" ;; esac
+    case $each in
+        -V | -O) exit 255 ;;
+        -L*) each=${each#-L}; touch "${each%%:*}" ;;
+    esac
 done
 cd "$(dirname "$0")"
 echo up > told

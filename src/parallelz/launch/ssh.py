@@ -24,6 +24,7 @@ import msgspec
 from parallelz import settings
 from parallelz.engine_options import NO_OPTIONS, EngineOptions
 from parallelz.errors import ClusterError
+from parallelz.launch.job_environment import check_variables
 from parallelz.launch.launcher import Place, describe_code
 from parallelz.launch.launcher_options import to_options
 from parallelz.launch.local import (
@@ -34,10 +35,11 @@ from parallelz.launch.local import (
 )
 from parallelz.option import Option, as_arguments, as_variables, changed
 from parallelz.option_flags import add_flags
-from parallelz.transport.tunnel import SSHServer
+from parallelz.transport.tunnel import PORT_MAX, SSHServer, is_user
 
 FAILED = " ! "  # in the keeper's log, before what it says of a host
 LOGGED_IN = "= logged in"  # the first line that a host prints
+NOT_FORWARDED = "remote port forwarding failed; use the option tunnel=False for this host"
 SSH_FAILED = 255  # ssh's exit code if not the command failed, but ssh itself
 PASSED_ON = (
     signal.SIGINT,
@@ -165,7 +167,12 @@ def chosen_hosts(options: SSHOptions, n: int) -> list[HostEngines]:
 
 
 def server_of(options: LoginOptions, host: str) -> SSHServer:
-    """Return how to log in to a host."""
+    """Return how to log in to a host; raise ClusterError if an option is invalid."""
+    if not is_user(options.user):
+        raise ClusterError(f"the option user={options.user!r} is not the name of a user")
+    if not 0 <= options.port <= PORT_MAX:
+        raise ClusterError(f"the option port={options.port} is not between 1 and {PORT_MAX}")
+    check_variables(options.environment)
     server = SSHServer.of(host, options.key or None, options.args)
     if options.user and "@" not in server.host:
         server = server._replace(host=f"{options.user}@{server.host}")
@@ -182,15 +189,19 @@ def remote_command(
     Parameters
     ----------
     socket_path
-        What to remove afterwards: the other end of the tunnel, which sshd leaves there.
+        The other end of the tunnel. The command checks that sshd has created it, and removes
+        it afterwards.
     """
     arguments = ["-m", "parallelz.engine.process", "--orders", "-n", str(host.n)]
     engine = _options_there(engine, host)
     arguments += as_arguments(engine)
     script, first = python_script(options, arguments, as_variables(engine))
+    script = f"echo '{LOGGED_IN}'; {script}"
     if socket_path:
-        script = f"{script}; code=$?; rm -f {socket_path}; exit $code"
-    return in_any_shell(f"echo '{LOGGED_IN}'; {script}"), first
+        failure = f"echo '{NOT_FORWARDED}'; exit {SSH_FAILED}"
+        script = f"test -S {socket_path} || {{ {failure}; }}; {script}"
+        script += f"; code=$?; rm -f {socket_path}; exit $code"
+    return in_any_shell(script), first
 
 
 def _options_there(engine: EngineOptions, host: HostEngines) -> EngineOptions:
@@ -228,7 +239,7 @@ def python_script(
     if options.setup:
         steps.append(options.setup)
     if options.directory:
-        steps.append(shlex.join(["cd", options.directory]))
+        steps.append(shlex.join(["cd", "--", options.directory]))
     if exported:
         steps.append('eval "$parallelz_exports"')
     steps.append(shlex.join([options.python or sys.executable, *arguments]))

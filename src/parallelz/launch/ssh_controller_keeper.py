@@ -49,6 +49,7 @@ from parallelz.transport.security import (
     write_secrets,
 )
 from parallelz.transport.sockets import host_id
+from parallelz.transport.tunnel import local_forwarding
 
 logger = logging.getLogger(__name__)
 
@@ -59,7 +60,6 @@ STEADY_S = 10.0  # a login that lasted this long did not fail at its start
 END_GRACE_S = 0.9 * settings.STOP_GRACE_S  # then the login itself is ended
 
 SSH_OPTIONS = (
-    *("-o", "ControlPath=none"),  # otherwise another process would own the forwarding
     *("-o", "LogLevel=ERROR"),  # no message for each attempt to reach a restarting controller
 )
 GUARD = ("-P", "-m", "parallelz.controller.guard")
@@ -162,7 +162,9 @@ class ControllerKeeper:
     def _log_in(self) -> subprocess.Popen[bytes]:
         server = server_of(self._options, self._options.host)
         there = Path(self._order.runtime_dir) / "controller.sock"
-        command = server.command(*SSH_OPTIONS, f"-L{self._socket_path}:{there}")
+        command = server.command(
+            *SSH_OPTIONS, local_forwarding(Path(self._socket_path), str(there))
+        )
         remote_command, first = guard_command(self._options)
         process = subprocess.Popen(
             [*command, remote_command],

@@ -3,12 +3,20 @@
 It uses the system's own ``ssh``, and with it the user's configuration, agents and jump hosts,
 and starts it again whenever it ends. A shell around ``ssh`` ends it when this process has
 ended, in whatever way, because that closes the shell's standard input.
+
+If the user has a master connection to the host (``ControlMaster``), all logins use it, so that
+they need no second factor. They never become a master, which would outlive them or take the
+user's other logins along when they end.
 """
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import logging
 import os
+import re
+import secrets
 import shutil
 import subprocess
 import tempfile
@@ -28,17 +36,30 @@ logger = logging.getLogger(__name__)
 
 READY_CHECK_PERIOD_S = 0.02  # some systems cannot wait for a file
 PAUSE_FIRST_S, PAUSE_MAX_S = 0.5, 30.0  # before ssh is restarted
+PORT_MAX = 65535
 STEADY_S = 10.0  # a tunnel that lasted this long did not fail at its start
 ENDED_TIMEOUT_S = 5.0
+QUESTION_TIMEOUT_S = 5.0  # for calls of ssh that need no network
 
 SSH_OPTIONS = (
     "-T",
     *("-o", "BatchMode=yes"),  # nobody could answer a prompt
-    *("-o", "ExitOnForwardFailure=yes"),
+    *("-o", "ControlMaster=no"),
+    # The user's own forwardings may fail, because another login has their ports.
+    *("-o", "ExitOnForwardFailure=no"),
     *("-o", "ServerAliveInterval=15"),
     *("-o", "ServerAliveCountMax=3"),
-    *("-o", "StreamLocalBindUnlink=yes"),
 )
+NEWER_OPTIONS = {
+    "RemoteCommand=none": (7, 6),
+    "StdinNull=no": (8, 7),
+    "ForkAfterAuthentication=no": (8, 7),
+}
+"""Options that undo settings for the user's own logins, and since when OpenSSH has them."""
+
+# ssh would read these as options, or pass them to a shell in a `ProxyCommand`.
+_NOT_A_USER = re.compile(r"^-|\s-|\\$|[\x00-\x1f'\"`;&<>|(){}]")
+_HOST = re.compile(r"(?!-)[^\s\x00-\x1f'\"`$\\;&<>|(){}]+")
 
 UNTIL_EOF = """\
 exec 3<&0
@@ -87,7 +108,9 @@ class SSHServer(NamedTuple):
             If `server` has another form, or the file does not exist.
         """
         host, _, port = server.rpartition(":") if server.count(":") == 1 else (server, "", "")
-        if not host or host.startswith("-") or (port and not port.isdecimal()):
+        user, _, name = host.rpartition("@")
+        is_port = not port or (port.isdecimal() and int(port) <= PORT_MAX)
+        if not (_HOST.fullmatch(name) and is_user(user) and is_port):
             raise ClusterError(
                 f"{server!r} is not a server to log in to: give [user@]host[:port]"
             )
@@ -98,12 +121,59 @@ class SSHServer(NamedTuple):
 
     def command(self, *options: str) -> list[str]:
         """Return the start of an ssh command line, up to the host."""
+        version = _version_of(shutil.which("ssh"))
+        newer = dict(NEWER_OPTIONS)
+        if "-N" not in options:
+            newer["SessionType=default"] = (8, 7)
         chosen = [*self.arguments, *SSH_OPTIONS]  # ssh uses the first of two equal options
+        chosen += [f"-o{option}" for option, since in newer.items() if version >= since]
         if self.port:
             chosen += ["-p", str(self.port)]
         if self.key:
             chosen += ["-i", self.key]
         return ["ssh", *chosen, *options, self.host]
+
+    def has_master(self) -> bool:
+        """Return whether the user has a master connection to this server."""
+        return _answer_of(self.command("-O", "check")).startswith("Master running")
+
+
+def is_user(name: str) -> bool:
+    """Return whether ssh takes this for the name of a user, and for nothing else."""
+    return not _NOT_A_USER.search(name)
+
+
+@functools.cache
+def _version_of(program: str | None) -> tuple[int, int]:
+    """Return the version of OpenSSH; 7.6 if the program does not say."""
+    said = _answer_of([program, "-V"]) if program else ""
+    found = re.search(r"OpenSSH\D*(\d+)\.(\d+)", said)
+    return (int(found[1]), int(found[2])) if found else (7, 6)
+
+
+def _answer_of(command: Sequence[str]) -> str:
+    """Return the last line that a short call of ssh prints; "" if it cannot run or hangs."""
+    try:
+        done = subprocess.run(
+            command, input=b"", capture_output=True, timeout=QUESTION_TIMEOUT_S, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired):
+        return ""
+    return done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+
+
+def local_forwarding(path: Path, target: str) -> str:
+    """Return the option of ssh that forwards the socket file `path` to `target`.
+
+    `path` becomes a link to a new name each time. A master connection keeps the forwardings of
+    logins that have ended, and neither replaces nor removes their files.
+    """
+    with contextlib.suppress(OSError):  # no login has used it yet
+        path.with_name(path.readlink().name).unlink()
+    path.unlink(missing_ok=True)
+    unused = path.with_name(f"{secrets.token_hex(4)}.sock")
+    path.symlink_to(unused.name)
+    return f"-L{unused}:{target}"
 
 
 def target_of(info: ConnectionInfo) -> str:
@@ -187,10 +257,15 @@ class Tunnel:
             self._end()
 
     def _start(self) -> subprocess.Popen[bytes]:
-        command = self._server.command("-N", "-L", f"{self._path}:{self._target}")
+        forwarding = local_forwarding(self._path, self._target)
+        if self._server.has_master():
+            # With -N, ssh would exit as soon as the master forwards. cat exits with its input.
+            command = [*self._server.command(forwarding), "cat"]
+        else:  # no command, because some gateways allow none
+            command = ["sh", "-c", UNTIL_EOF, "sh", *self._server.command("-N", forwarding)]
         with self._log.open("wb") as log:
             return subprocess.Popen(
-                ["sh", "-c", UNTIL_EOF, "sh", *command],
+                command,
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,
