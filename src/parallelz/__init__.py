@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import importlib
 
+from parallelz import moved_modules
 from parallelz.errors import (
     AlreadyDisplayedError,
     ClientClosed,
@@ -174,3 +175,4 @@ def _joblib_backend(**kwargs: object) -> object:
 
 
 introduce_to_joblib(_joblib_backend)
+moved_modules.install()
