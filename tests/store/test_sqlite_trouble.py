@@ -14,7 +14,7 @@ import pytest
 from helpers_store import RUN, end, submission, tid
 
 from parallelz.protocol.messages import StoreRecords, StoreTrouble
-from parallelz.store import sqlite
+from parallelz.store import sqlite_file
 from parallelz.store.interface import DamageError, StoreError
 from parallelz.store.record import Record, encode
 from parallelz.store.recorder import RETRY_PERIOD_S, Recorder
@@ -23,7 +23,7 @@ from parallelz.store.sqlite import SqliteStore
 
 @pytest.fixture
 def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.setattr(sqlite, "BUSY_TIMEOUT_S", 0.0)
+    monkeypatch.setattr(sqlite_file, "BUSY_TIMEOUT_S", 0.0)
     return tmp_path / "db"
 
 
@@ -173,7 +173,9 @@ def test_damage_that_shows_when_it_is_read_moves_the_file_aside(path: Path) -> N
         store.begin_run(RUN, 0.0)
         for number in range(100):
             store.apply([submission(number), end(number)])
-    wreck(path, path.stat().st_size // 8192 * 4096)
+    with closing(sqlite3.connect(path)) as db:
+        (last_root,) = db.execute("SELECT max(rootpage) FROM sqlite_schema").fetchone()
+    wreck(path, (last_root + 1) * 4096)  # pages of tasks, which opening does not read
     with closing(SqliteStore(path)) as store:
         with pytest.raises(DamageError, match="new one"):
             store.history()

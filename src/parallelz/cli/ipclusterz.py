@@ -10,6 +10,7 @@ from parallelz.cli import common, configured
 from parallelz.launch.names import ClusterOptions
 from parallelz.option_flags import add_flags, refusing
 from parallelz.option_values import to_count, to_port, to_seconds
+from parallelz.store.choice import to_store
 
 DESCRIPTION = """\
 Start, watch and stop clusters. A cluster is a controller and engines, which run your tasks.
@@ -163,6 +164,18 @@ example: make a profile, and start a cluster in it
 
 exit status: 0 success, 1 failure, 2 wrong option
 """
+ADOPT = """\
+Sign your tasks that an earlier release recorded in PostgreSQL. Until then, their results do not
+open, because anybody who can write to the database could have stored code there. Adopt them
+only if you trust all those people.
+"""
+ADOPT_EPILOG = """\
+example: adopt the tasks of the default profile's cluster on this host, and list other clusters
+
+  $ ipclusterz adopt --store postgresql://db.example.org/lab
+
+exit status: 0 success, even if there was nothing to sign, 1 failure, 2 wrong option
+"""
 DEMO = "Show what a cluster can do, by analysing Python's own library."
 DEMO_EPILOG = """\
 example: use two engines
@@ -243,6 +256,7 @@ def build_parser() -> common.Parser:
 
     _add(commands, "create", CREATE, CREATE_EPILOG)
 
+    _add_adopt(commands)
     _add_demo(commands)
     return parser
 
@@ -261,6 +275,10 @@ def run(args: argparse.Namespace) -> int:
         from parallelz.cli import metrics
 
         return metrics.metrics(args)
+    if args.command == "adopt":
+        from parallelz.cli import adopt
+
+        return adopt.adopt(args)
     if args.command == "timeline":
         from parallelz.cli import timeline
 
@@ -307,6 +325,23 @@ def _add(
     if name != "demo":
         common.add_cluster_options(command)
     return command
+
+
+def _add_adopt(commands: argparse._SubParsersAction[common.Parser]) -> None:
+    command = _add(commands, "adopt", ADOPT, ADOPT_EPILOG)
+    command.add_argument(
+        "--store",
+        type=refusing(to_store),
+        metavar="URL",
+        help="the database (default: History.store of the profile)",
+    )
+    command.add_argument(
+        "--recorded-by",
+        action="append",
+        metavar="CLUSTER",
+        help="whose tasks to sign, as HOST:PROFILE_DIR:ID; may be repeated (default: the"
+        " cluster of this profile on this host)",
+    )
 
 
 def _add_output(command: argparse.ArgumentParser, more_help: str = "") -> None:

@@ -90,7 +90,7 @@ def _serve(
     recording = Recording(
         starter,
         limits=options.limits,
-        bytes_max=options.history.max_bytes,
+        bytes_max=options.history.bytes_max,
         argument_files=_argument_files(args, options.history),
     )
     # Number runs by the time, so that those after a restart differ from earlier ones.

@@ -135,7 +135,10 @@ def _store_opener(kind: str, path: Path) -> Callable[[], Store]:
         from parallelz.store.postgres import PostgresStore
         from parallelz.store.postgres_signing import Signer
 
-        return lambda: PostgresStore(conninfo_of(kind), Signer(history_keys(path.parent)))
+        flags = [f"--store={kind}", f"--profile-dir={path.parent}"]
+        return lambda: PostgresStore(
+            conninfo_of(kind), Signer(history_keys(path.parent), flags)
+        )
     return MemoryStore if kind == "memory" else lambda: SqliteStore(path)
 
 

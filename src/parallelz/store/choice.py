@@ -8,7 +8,7 @@ come from the environment or from files, which only their owner can read.
 from __future__ import annotations
 
 import os
-from typing import Annotated
+from typing import Annotated, Literal
 from urllib.parse import parse_qsl, urlsplit
 
 import msgspec
@@ -21,8 +21,14 @@ STORES = ("sqlite", "memory", "none", "postgresql")
 POSTGRESQL = "postgresql"
 DATABASE_VARIABLE = "PARALLELZ_DATABASE_URL"
 
+DEFAULT_BYTES_MAX = 10**9
+
 _SCHEMES = ("postgresql://", "postgres://")
 _SECRETS = frozenset({"password", "sslpassword"})
+
+
+def _to_limit(size: int | str) -> int | str:
+    return "auto" if size == "auto" else to_size(size)
 
 
 class HistoryOptions(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -60,16 +66,32 @@ class HistoryOptions(msgspec.Struct, frozen=True, omit_defaults=True):
         ),
     ] = None
     max_bytes: Annotated[
-        int | None,
+        int | Literal["auto"] | None,
         Option(
             "remove the oldest arguments and results from the history when it takes more room"
             " than this, such as 500MB or 2GiB. For no limit, set None in a configuration file",
-            to_size,
+            _to_limit,
+            default_means="1GB, unless the history had a larger limit or none the last time",
             accepts=int | str | None,
             keyword="history_max_bytes",
             metavar="SIZE",
         ),
-    ] = 10**9
+    ] = "auto"
+
+    @property
+    def bytes_max(self) -> int | None:
+        """The size limit in bytes, for a history that has had no other; None: no limit."""
+        return DEFAULT_BYTES_MAX if self.max_bytes == "auto" else self.max_bytes
+
+    def following(self, earlier_bytes_max: int | None) -> HistoryOptions:
+        """Return the options for a history that had this size limit; None: no limit.
+
+        Only a user lowers the limit of a history, so that a default never deletes results.
+        """
+        if self.max_bytes != "auto":
+            return self
+        limit = None if earlier_bytes_max is None else max(earlier_bytes_max, DEFAULT_BYTES_MAX)
+        return msgspec.structs.replace(self, max_bytes=limit)
 
     @property
     def has_limits(self) -> bool:

@@ -107,6 +107,18 @@ class Store(ABC):
             How many pending tasks of earlier runs of this cluster were marked as lost.
         """
 
+    def settle_limits(self, wanted: HistoryOptions) -> HistoryOptions:
+        """Return the limits of this run, and remember its size limit for later runs.
+
+        See `HistoryOptions.following`. Databases have the limit in `runs.max_bytes`, where 0
+        means that there was none, and NULL that it is unknown.
+        """
+        return wanted
+
+    def pickle_version(self) -> int:
+        """Return the highest `moved_modules.PICKLE_VERSION` of any run; 0 if none is known."""
+        return 0
+
     @abstractmethod
     def end_run(self, now_s: float) -> int:
         """Mark the pending tasks of this run as lost; return their number."""

@@ -230,7 +230,7 @@ class MemoryStore(Store):
         """See `Store.cull`."""
         cutoff_s = -math.inf if limits.max_age_s is None else now_s - limits.max_age_s
         count_max = math.inf if limits.max_count is None else limits.max_count
-        bytes_max = math.inf if limits.max_bytes is None else limits.max_bytes
+        bytes_max = math.inf if limits.bytes_max is None else limits.bytes_max
         ended, _ = self._oldest()
         surplus = len(self._tasks) - count_max
         doomed = [
@@ -242,7 +242,7 @@ class MemoryStore(Store):
             self._drop(task_id)
         if doomed or self._bytes <= bytes_max:
             return len(doomed)
-        doomed, forget = self._oldest(limits.max_bytes)
+        doomed, forget = self._oldest(limits.bytes_max)
         if forget == self._drop and len(self._tasks) <= rows_max(int(bytes_max)):
             bytes_max += sum(_size_of(self._tasks[task_id]) for task_id in self._pending)
         count = 0

@@ -23,6 +23,7 @@ import psycopg
 
 from parallelz.ids import Digest, digest_of
 from parallelz.protocol.messages import EngineInfo
+from parallelz.store import shared_values
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import (
     CLUSTER_ENDED,
@@ -46,11 +47,13 @@ from parallelz.store.postgres_runs import (
     oldest,
     pending_bytes,
     pending_tasks,
+    put_limit,
     put_run,
     runs_of,
     starts_of,
     usage,
 )
+from parallelz.store.postgres_shared import delete_unused_values, put_values, resolve
 from parallelz.store.postgres_signing import SIGNATURE_COLUMNS, Signer, columns_to_check
 from parallelz.store.postgres_sql import compare, keys_of, widened
 from parallelz.store.query import KEYS, Condition, Kind, column, predicate, to_sql
@@ -214,10 +217,22 @@ class PostgresStore(Store):
         with self._transaction(READ_TIMEOUT_S) as cursor:
             number, is_new = put_run(cursor, run, now_s)
             forget_absent(cursor)
+            delete_unused_values(cursor)
             earlier = [other for other in runs_of(cursor, run.cluster) if other != number]
             count = end_lost(cursor, earlier, CLUSTER_ENDED, now_s) if is_new else 0
         self._run, self._run_number, self._begun_s = run, number, now_s
         return count
+
+    def settle_limits(self, wanted: HistoryOptions) -> HistoryOptions:
+        """See `Store.settle_limits`. Each cluster has its own limits."""
+        with self._transaction(WRITE_TIMEOUT_S) as cursor:
+            return put_limit(cursor, self._run, wanted)
+
+    def pickle_version(self) -> int:
+        """See `Store.pickle_version`."""
+        with self._transaction(READ_TIMEOUT_S) as cursor:
+            latest = cursor.execute(b"SELECT max(pickle_version) FROM runs").fetchall()
+            return int(latest[0][0] or 0)
 
     def end_run(self, now_s: float) -> int:
         """See `Store.end_run`."""
@@ -226,11 +241,11 @@ class PostgresStore(Store):
 
     def pending(self, after: int, bytes_max: int) -> tuple[list[dict[str, object]], int]:
         """See `Store.pending`. Tasks that this user has not signed are omitted."""
-        with self._transaction(READ_TIMEOUT_S):
+        with self._transaction(READ_TIMEOUT_S) as cursor:
             assert self._connection is not None
             run = self._run_number
             found, next_place = pending_tasks(self._connection, run, after, bytes_max)
-        tasks = [task for task in found if self._signer.fits_task(task)]
+            tasks = resolve(cursor, [task for task in found if self._signer.fits_task(task)])
         if len(tasks) < len(found):
             logger.error(
                 "! %d tasks will not run, because somebody else has written or changed them in"
@@ -263,19 +278,26 @@ class PostgresStore(Store):
     def apply(self, records: Sequence[Record]) -> None:
         """See `Store.apply`. Characters that PostgreSQL cannot store are replaced."""
         batch = Batch(records)
+        shared = shared_values.take_out(batch.tasks)
         rows = [row + (None,) * (len(COLUMNS) - len(row)) for row in _task_rows(batch)]
         engines: list[Row] = list(batch.engines.values())
         functions: list[Row] = list(batch.functions.values())
         absent: list[Row] = [(client,) for client in batch.absent]
         try:
-            self._put(rows, engines, functions, absent)
+            self._put(shared, rows, engines, functions, absent)
         except RecordError:
-            self._put(*map(_mended, (rows, engines, functions, absent)))
+            self._put(shared, *map(_mended, (rows, engines, functions, absent)))
 
     def _put(
-        self, rows: list[Row], engines: list[Row], functions: list[Row], absent: list[Row]
+        self,
+        shared: list[Row],
+        rows: list[Row],
+        engines: list[Row],
+        functions: list[Row],
+        absent: list[Row],
     ) -> None:
         with self._transaction(WRITE_TIMEOUT_S) as cursor:
+            put_values(cursor, shared)
             rows = list(map(self._signer.signed, rows))
             run = self._run_number  # may have changed with the connection
             if len(rows) < COPY_ROWS_MIN:
@@ -311,9 +333,10 @@ class PostgresStore(Store):
                 f" WHERE {where} ORDER BY {_ordering(order)} LIMIT %b".encode(),
                 [*values, limit],
             )
-            records = (dict(zip(names, row, strict=True)) for row in cursor)
+            records = [dict(zip(names, row, strict=True)) for row in cursor]
             if more:
-                records = (self._signer.checked(record, keys) for record in records)
+                records = [self._signer.checked(record, keys) for record in records]
+            resolve(cursor, records)
             return [legible(record) for record in records]
 
     def _where(
@@ -354,7 +377,9 @@ class PostgresStore(Store):
         self._usage = None
         with self._transaction(READ_TIMEOUT_S) as cursor:
             where, values = self._where(condition)
-            return cursor.execute(f"DELETE FROM tasks WHERE {where}".encode(), values).rowcount
+            count = cursor.execute(f"DELETE FROM tasks WHERE {where}".encode(), values).rowcount
+            delete_unused_values(cursor)
+            return count
 
     def cull(self, limits: HistoryOptions, now_s: float) -> int:
         """See `Store.cull`. Each cluster deletes only its own tasks."""
@@ -370,8 +395,8 @@ class PostgresStore(Store):
                 if place < count or (task.completed_s or 0.0) < cutoff_s
             ]
             keeps_rows = False
-            if not doomed and limits.max_bytes is not None and size > 0:
-                doomed, keeps_rows = self._surplus(cursor, runs, size, limits.max_bytes)
+            if not doomed and limits.bytes_max is not None and size > 0:
+                doomed, keeps_rows = self._surplus(cursor, runs, size, limits.bytes_max)
             forgotten_count = forget(cursor, doomed, keeps_rows=keeps_rows)
         count -= len(doomed)
         size -= sum(task.size_bytes for task in doomed)
@@ -408,15 +433,15 @@ class PostgresStore(Store):
         This is slow, so it is repeated only when the number of tasks has grown by a 20th. Until
         then, the history may exceed its limits by that much.
         """
-        if limits.max_count is None and limits.max_bytes is None:
+        if limits.max_count is None and limits.bytes_max is None:
             return Usage(0, 0)
         used = self._usage
         if used is None or self._put_count > used.task_count // UNSEEN_PART:
-            used = self._usage = usage(cursor, runs, with_size=limits.max_bytes is not None)
+            used = self._usage = usage(cursor, runs, with_size=limits.bytes_max is not None)
             self._put_count = 0
         return Usage(
             0 if limits.max_count is None else used.task_count - limits.max_count,
-            0 if limits.max_bytes is None else used.size_bytes - limits.max_bytes,
+            0 if limits.bytes_max is None else used.size_bytes - limits.bytes_max,
         )
 
 

@@ -10,11 +10,13 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 import psycopg
 
+from parallelz.moved_modules import PICKLE_VERSION
 from parallelz.protocol.messages import EngineInfo
+from parallelz.store.choice import DEFAULT_BYTES_MAX, HistoryOptions
 from parallelz.store.interface import RESTORED_KEYS, Run
 from parallelz.store.postgres_connection import Connection
 from parallelz.store.postgres_signing import SIGNATURE_COLUMNS
-from parallelz.store.rows import DATA_COLUMNS, PENDING
+from parallelz.store.rows import DATA_COLUMNS, INT_MAX, PENDING
 
 Cursor = psycopg.Cursor[tuple[Any, ...]]
 Which = Literal["any", "with data", "received"]
@@ -24,10 +26,10 @@ FETCH_COUNT = 32  # few, because their payloads may already fill a page
 TASK_BYTES = 500  # approximate size of a task without its payloads and texts
 
 # The update changes nothing, but makes PostgreSQL return the number of a known run.
-_PUT_RUN = b"""
-INSERT INTO runs (key, cluster, started) VALUES (%b, %b, %b)
+_PUT_RUN = f"""
+INSERT INTO runs (key, cluster, started, pickle_version) VALUES (%b, %b, %b, {PICKLE_VERSION})
 ON CONFLICT (key) DO UPDATE SET key = excluded.key RETURNING run, xmax = 0
-"""
+""".encode()
 _END_LOST = f"""
 UPDATE tasks SET status = 'lost', ename = 'ClusterError', evalue = %b, traceback = '',
     completed = %b, received = %b, retries = 0
@@ -35,6 +37,11 @@ WHERE status = '{PENDING}' AND run = ANY(%b::bigint[])
 """.encode()
 _RUNS = b"SELECT run FROM runs WHERE cluster = %b ORDER BY run"
 _STARTS = b"SELECT run, started FROM runs WHERE cluster = %b ORDER BY run DESC"
+_LAST_LIMIT = b"""
+SELECT max_bytes FROM runs WHERE cluster = %b AND max_bytes IS NOT NULL
+ORDER BY run DESC LIMIT 1
+"""
+_PUT_LIMIT = b"UPDATE runs SET max_bytes = %b WHERE key = %b"
 _PENDING_COLUMNS = (*RESTORED_KEYS, "task_signature")
 _PENDING = f"""
 SELECT seq, {", ".join(_PENDING_COLUMNS)}
@@ -113,6 +120,14 @@ def put_run(cursor: Cursor, run: Run, started_s: float) -> tuple[int, bool]:
     row = cursor.execute(_PUT_RUN, [run.key, run.cluster, started_s]).fetchone()
     assert row is not None
     return row[0], row[1]
+
+
+def put_limit(cursor: Cursor, run: Run, wanted: HistoryOptions) -> HistoryOptions:
+    """Store the size limit of a run, and return its limits; see `Store.settle_limits`."""
+    (earlier,) = cursor.execute(_LAST_LIMIT, [run.cluster]).fetchone() or (DEFAULT_BYTES_MAX,)
+    limits = wanted.following(earlier or None)
+    cursor.execute(_PUT_LIMIT, [min(limits.bytes_max or 0, INT_MAX), run.key])
+    return limits
 
 
 def runs_of(cursor: Cursor, cluster: str) -> list[int]:

@@ -86,11 +86,19 @@ CREATE TABLE functions (
 _SECOND = "ALTER TABLE tasks ADD COLUMN tags bytea"
 _THIRD = "ALTER TABLE tasks ADD COLUMN task_signature bytea, ADD COLUMN result_signature bytea"
 _FOURTH = 'CREATE TABLE absent_clients (client_uuid text COLLATE "C" PRIMARY KEY)'
+# Before version 4, histories had no size limit by default.
+_FIFTH = """
+ALTER TABLE runs ADD COLUMN IF NOT EXISTS pickle_version integer,
+    ADD COLUMN IF NOT EXISTS max_bytes bigint;
+UPDATE runs SET max_bytes = 0 WHERE (SELECT version FROM version) < 4;
+CREATE TABLE IF NOT EXISTS shared_values (key bytea PRIMARY KEY, data bytea NOT NULL);
+"""
 _MIGRATIONS = (
     _FIRST.encode(),
     _SECOND.encode(),
     _THIRD.encode(),
     _FOURTH.encode(),
+    _FIFTH.encode(),
 )  # item n migrates from version n to n + 1; version 0 has no tables
 VERSION = len(_MIGRATIONS)
 

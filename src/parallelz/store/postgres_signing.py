@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import shlex
 from collections.abc import Sequence
 from operator import itemgetter
 from typing import NamedTuple
@@ -61,6 +62,14 @@ _RESULT = _Part(
 _PARTS = (_TASK, _RESULT)
 _VALUES = {part: itemgetter(*map(COLUMNS.index, part.columns)) for part in _PARTS}
 
+IS_UNSIGNED = "({})".format(
+    " OR ".join(
+        f"({part.signature} IS NULL AND ''::bytea < ANY(ARRAY[{', '.join(part.withheld)}]))"
+        for part in _PARTS
+    )
+)
+"""SQL: whether a task has data without a signature."""
+
 
 def columns_to_check(keys: Sequence[str]) -> dict[str, str]:
     """Return the SQL of further columns, by name, that are needed to check these keys."""
@@ -79,9 +88,12 @@ class Signer:
     ----------
     keys
         Keys of this user. The first one signs, and signatures of all of them are accepted.
+    adopt_flags
+        The flags of ``ipclusterz adopt`` for this database and these keys, for errors.
     """
 
-    def __init__(self, keys: Sequence[bytes]) -> None:
+    def __init__(self, keys: Sequence[bytes], adopt_flags: Sequence[str] = ()) -> None:
+        self._adopt_flags = adopt_flags
         self._hashes = {part: [_keyed(key, part) for key in keys] for part in _PARTS}
         # Copying a hash costs half as much as creating one.
         self._signing = [
@@ -128,7 +140,9 @@ class Signer:
         for part in _PARTS:
             if part.signature in record and not self._fits(part, record):
                 record |= dict.fromkeys(part.withheld)
-                record[REFUSAL] = _refusal(record[part.signature], record["cluster"])
+                record[REFUSAL] = _refusal(
+                    record[part.signature], str(record["cluster"]), self._adopt_flags
+                )
         return {key: record[key] for key in (*keys, REFUSAL) if key in record}
 
 
@@ -137,14 +151,18 @@ def _keyed(key: bytes, part: _Part) -> hashlib.blake2b:
     return hashlib.blake2b(key=key, digest_size=_SIGNATURE_SIZE, person=person)
 
 
-def _refusal(signature: object, cluster: object) -> str:
-    if signature is None:
-        return (
-            "the database has no signature for it, so anybody who can write there may have put"
-            " it there: submit the task again"
-        )
+def _refusal(signature: object, cluster: str, adopt_flags: Sequence[str]) -> str:
     # Somebody else may have written this name: it may be long, or contain control characters.
-    name = repr(str(cluster).rstrip(":")[:CLUSTER_LENGTH_MAX])
+    name = repr(cluster.rstrip(":")[:CLUSTER_LENGTH_MAX])
+    if signature is None:
+        is_plain = cluster.isprintable() and len(cluster) <= CLUSTER_LENGTH_MAX
+        named = [f"--recorded-by={cluster}"] if is_plain else []
+        return (
+            "the database has no signature for it. An earlier release of parallelz recorded it,"
+            " or somebody else put it there, and then unpickling it could run their code. If"
+            f" the cluster {name} is yours and you trust everybody who can write to the"
+            f" database, run: {shlex.join(['ipclusterz', 'adopt', *adopt_flags, *named])}"
+        )
     return (
         "none of your keys has signed it, so unpickling it could run somebody else's code. The"
         f" database says that the cluster {name} recorded it. If that cluster is yours, copy"

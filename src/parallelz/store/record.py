@@ -29,6 +29,13 @@ from parallelz.protocol.messages import (
 from parallelz.protocol.shared import Buffer, Frame, size_of, view_of
 from parallelz.settings import PAYLOAD_BYTES_MAX, UNCLAIMED_BYTES_MAX
 
+VERSION = 2
+"""The version of records in a journal, including the messages in them.
+
+When the first change after a release breaks that release's records, increase this, and describe
+those records in `sqlite_old_journal`. The stored files in tests/releases notice such a change.
+"""
+
 RECORD_BYTES_MAX = 16 * 1024 * 1024
 
 

@@ -53,6 +53,7 @@ from typing import Any, cast
 import msgspec
 
 from parallelz.ids import Digest, SessionId, TaskId
+from parallelz.moved_modules import PICKLE_VERSION
 from parallelz.protocol.envelope import DECODE_ERRORS
 from parallelz.protocol.messages import (
     AskHistory,
@@ -290,18 +291,12 @@ class Recorder:
 
     def _fold(self, store: Store) -> bool:
         """Turn the first entries of the journal into rows; return whether there were any."""
-        journaled = store.journaled(FOLDED_COUNT_MAX, FOLDED_BYTES_MAX)
-        if journaled is None:
+        bad: list[Exception] = []
+        entry_count = _fold_first(store, bad)
+        if not entry_count:
             self._folding.clear()
             return False
-        bad: list[Exception] = []
-        records = _decoded(journaled.records, bad)
-        try:
-            store.fold(journaled, records)
-        except RecordError:
-            _apply(partial(store.fold, journaled._replace(last=0)), records, bad)
-            store.fold(journaled, [])
-        self._folding.folded(journaled.entry_count)
+        self._folding.folded(entry_count)
         self._lose(bad)
         return True
 
@@ -312,9 +307,18 @@ class Recorder:
             while self._fold(store):  # entries of an earlier recorder
                 pass
             count = store.begin_run(self._run, self._wall_clock())
+            limits = store.settle_limits(self._limits)
+            if store.pickle_version() > PICKLE_VERSION:
+                logger.warning(
+                    "! a newer parallelz has recorded tasks in this history; update parallelz"
+                    " if you cannot open their results"
+                )
         except StoreError:
             store.close()
             raise
+        if limits.bytes_max is None and self._limits.bytes_max is not None:
+            logger.info("= the history keeps having no size limit; history_max_bytes sets one")
+        self._limits = limits
         if count:
             logger.warning("! marked %d unfinished tasks of earlier runs as lost", count)
         return store
@@ -421,6 +425,26 @@ class Recorder:
                 return store.ends(wanted.task_ids, wanted.bytes_max)
             case "restore":
                 return _restored(store, msgspec.msgpack.decode(data, type=RestoreTasks))
+
+
+def fold_journal(store: Store) -> None:
+    """Turn the whole journal of a store into rows, without invalid records."""
+    while _fold_first(store, []):
+        pass
+
+
+def _fold_first(store: Store, bad: list[Exception]) -> int:
+    """Fold some entries and return their number; add errors of invalid records to `bad`."""
+    journaled = store.journaled(FOLDED_COUNT_MAX, FOLDED_BYTES_MAX)
+    if journaled is None:
+        return 0
+    records = _decoded(journaled.records, bad)
+    try:
+        store.fold(journaled, records)
+    except RecordError:
+        _apply(partial(store.fold, journaled._replace(last=0)), records, bad)
+        store.fold(journaled, [])
+    return journaled.entry_count
 
 
 def _purge(store: Store, asked: PurgeTasks) -> Purged:

@@ -25,10 +25,17 @@ from pathlib import Path
 import msgspec
 
 from parallelz.ids import Digest
+from parallelz.moved_modules import PICKLE_VERSION
 from parallelz.protocol.envelope import DECODE_ERRORS
 from parallelz.protocol.messages import EngineInfo
-from parallelz.store import sqlite_schema, sqlite_select
-from parallelz.store.choice import HistoryOptions
+from parallelz.store import (
+    record,
+    shared_values,
+    sqlite_old_journal,
+    sqlite_schema,
+    sqlite_select,
+)
+from parallelz.store.choice import DEFAULT_BYTES_MAX, HistoryOptions
 from parallelz.store.interface import (
     CLUSTER_ENDED,
     CLUSTER_STOPPED,
@@ -46,6 +53,7 @@ from parallelz.store.rows import (
     COLUMNS,
     DATA_COLUMNS,
     END_COLUMNS,
+    INT_MAX,
     PENDING,
     TASK_BYTES,
     Batch,
@@ -53,10 +61,16 @@ from parallelz.store.rows import (
     Row,
     orphan_row,
 )
-from parallelz.store.sqlite_limits import Culling, bytes_used, delete_unused_functions
+from parallelz.store.sqlite_file import open_for_writing
+from parallelz.store.sqlite_limits import (
+    SHARED_BYTES_MIN,
+    Culling,
+    bytes_used,
+    delete_unused_functions,
+    delete_unused_values,
+)
 from parallelz.store.sqlite_put import PUT_END, PUT_ENDED, PUT_PENDING
 
-BUSY_TIMEOUT_S = 2.0  # how long a call waits for another process that keeps the file locked
 CACHE_SIZE_KIB = 32 * 1024
 CHECKPOINT_PAGES = 4000
 ROW_PAYLOAD_BYTES_MAX = 8 * 1024  # larger payloads are in a separate table
@@ -102,8 +116,10 @@ _PUT_RESULT = (
     "INSERT OR IGNORE INTO payloads SELECT msg_id, 1, ?, ? FROM tasks"
     " WHERE msg_id = ? AND data IS NULL AND data_bytes = ?"
 )
-_APPEND = "INSERT INTO journal (run, count, data) VALUES (?, ?, ?)"
-_JOURNAL = "SELECT number, run, count, data FROM journal ORDER BY number"
+_APPEND = f"INSERT INTO journal (run, count, data, version) VALUES (?, ?, ?, {record.VERSION})"
+_JOURNAL = "SELECT number, run, count, data, version FROM journal ORDER BY number"
+_PUT_SHARED = "INSERT OR IGNORE INTO shared_values VALUES (?, ?)"
+_LAST_LIMIT = "SELECT max_bytes FROM runs WHERE max_bytes IS NOT NULL ORDER BY run DESC"
 _PUT_ABSENT = "INSERT OR IGNORE INTO absent_clients VALUES (?)"
 _FORGET_ABSENT = """
 DELETE FROM absent_clients WHERE NOT EXISTS (SELECT 1 FROM tasks
@@ -157,7 +173,7 @@ class SqliteStore(Store):
             self._check_place()
             return self._db
         self._check_owner()
-        db = sqlite3.connect(self._path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
+        db = open_for_writing(self._path)
         try:
             db.execute(f"PRAGMA cache_size = -{CACHE_SIZE_KIB}")
             sqlite_select.add_functions(db)
@@ -167,6 +183,7 @@ class SqliteStore(Store):
             db.execute("PRAGMA journal_mode = WAL")
             db.execute("PRAGMA synchronous = NORMAL")
             db.execute(f"PRAGMA wal_autocheckpoint = {CHECKPOINT_PAGES}")
+            sqlite_old_journal.fold(db)
             if self._run is not None:
                 self._run_number = _register(db, *self._run)
             db.execute("SELECT 1 FROM tasks LIMIT 1")  # creates the write-ahead log
@@ -287,6 +304,21 @@ class SqliteStore(Store):
         self._run_number = number
         return count
 
+    def settle_limits(self, wanted: HistoryOptions) -> HistoryOptions:
+        """See `Store.settle_limits`."""
+        with self._transaction() as db:
+            (earlier,) = db.execute(_LAST_LIMIT).fetchone() or (DEFAULT_BYTES_MAX,)
+            limits = wanted.following(earlier or None)
+            values = [min(limits.bytes_max or 0, INT_MAX), self._run_number]
+            db.execute("UPDATE runs SET max_bytes = ? WHERE run = ?", values)
+        return limits
+
+    def pickle_version(self) -> int:
+        """See `Store.pickle_version`."""
+        with self._failures():
+            latest = self._connected().execute("SELECT max(pickle_version) FROM runs")
+            return int(latest.fetchone()[0] or 0)
+
     def end_run(self, now_s: float) -> int:
         """See `Store.end_run`."""
         values = [CLUSTER_STOPPED, now_s, now_s, self._run_number]
@@ -313,7 +345,12 @@ class SqliteStore(Store):
         records: list[msgspec.Raw] = []
         entry_count = run = last = nbytes = 0
         with self._failures(), contextlib.closing(self._connected().cursor()) as cursor:
-            for number, of_run, count, data in cursor.execute(_JOURNAL):
+            for number, of_run, count, data, version in cursor.execute(_JOURNAL):
+                if version != record.VERSION:
+                    raise StoreError(
+                        f"the journal in {self._path} has version {version}, which this"
+                        " parallelz cannot read; update parallelz, or move the file away"
+                    )
                 nbytes += len(data)
                 is_full = len(records) + count > count_max or nbytes > bytes_max
                 if entry_count and (of_run != run or is_full):
@@ -399,6 +436,7 @@ class SqliteStore(Store):
         with self._transaction() as db:
             statement = f"DELETE FROM tasks WHERE rowid IN ({matching})"
             count = db.execute(statement, values).rowcount
+            delete_unused_values(db)
         with self._failures():
             _give_back(self._connected())
         return count
@@ -406,11 +444,12 @@ class SqliteStore(Store):
     def cull(self, limits: HistoryOptions, now_s: float) -> int:
         """See `Store.cull`. The file shrinks, unless version 1 of the tables created it."""
         with self._failures():
-            bytes_max = math.inf if limits.max_bytes is None else limits.max_bytes
+            bytes_max = math.inf if limits.bytes_max is None else limits.bytes_max
             is_full = bytes_used(self._connected()) > bytes_max
         if is_full:
             with self._transaction() as db:
                 delete_unused_functions(db)
+                delete_unused_values(db, SHARED_BYTES_MIN)
         with self._failures():
             rowids, keeps_rows = self._culling.doomed(self._connected(), limits, now_s)
         if rowids:
@@ -461,7 +500,9 @@ def _unused(path: Path, stamp: str) -> Path:
 def _register(db: sqlite3.Connection, run: Run, now_s: float) -> int:
     """Return the number of a run, and add the run if it is new."""
     db.execute(
-        "INSERT OR IGNORE INTO runs (key, cluster, started) VALUES (?, ?, ?)", [*run, now_s]
+        "INSERT OR IGNORE INTO runs (key, cluster, started, pickle_version)"
+        " VALUES (?, ?, ?, ?)",
+        [*run, now_s, PICKLE_VERSION],
     )
     (number,) = db.execute("SELECT run FROM runs WHERE key = ?", [run.key]).fetchone()
     return int(number)
@@ -482,6 +523,8 @@ def _put(
     run: int,
 ) -> None:
     """Write the rows of a batch, with large payloads in their own table."""
+    if shared := shared_values.take_out(batch.tasks):
+        db.executemany(_PUT_SHARED, shared)
     for length, rows in groupby(batch.tasks.values(), len):
         put = PUT_ENDED if length == len(COLUMNS) else PUT_PENDING
         put.execute(db, rows, run)

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from parallelz.settings import PAYLOAD_BYTES_MAX
+from parallelz.store import shared_values
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import (
     CULL_COUNT_MAX,
@@ -22,6 +23,7 @@ from parallelz.store.rows import PENDING
 
 CULL_BYTES_MAX = 32 * 1024 * 1024  # deleted at once, apart from the last task
 FUNCTIONS_BYTES_MIN = 16 * 1024 * 1024  # less is not worth a search through all tasks
+SHARED_BYTES_MIN = 16 * 1024 * 1024  # the same for `shared_values`
 
 _SIZE = f"{ROW_BYTES} + coalesce(payload_bytes, 0) + coalesce(data_bytes, 0)"
 _TOO_OLD = (
@@ -91,9 +93,9 @@ class Culling:
             rowids = self._oldest(db, count, CULL_BYTES_MAX)
             if rowids:
                 return Doomed(rowids)
-        if limits.max_bytes is None:
+        if limits.bytes_max is None:
             return Doomed([])
-        return self._to_make_room(db, limits.max_bytes)
+        return self._to_make_room(db, limits.bytes_max)
 
     def _to_make_room(self, db: sqlite3.Connection, bytes_max: int) -> Doomed:
         surplus = bytes_used(db) - bytes_max
@@ -168,6 +170,13 @@ def delete_unused_functions(db: sqlite3.Connection) -> None:
             older_bytes += size
     if older_bytes >= FUNCTIONS_BYTES_MIN:
         db.execute(_UNUSED, [last])
+
+
+def delete_unused_values(db: sqlite3.Connection, bytes_min: int = 1) -> None:
+    """Delete the shared values that no task has, if the table takes at least `bytes_min`."""
+    (size,) = db.execute("SELECT total(length(data)) FROM shared_values").fetchone()
+    if size >= bytes_min:
+        db.execute(shared_values.DELETE_UNUSED)
 
 
 def _function_bytes_per_task(db: sqlite3.Connection) -> int:

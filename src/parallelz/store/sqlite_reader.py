@@ -18,8 +18,8 @@ from parallelz.store.interface import USUAL_ORDER, StoreError
 from parallelz.store.query import check_keys, parse
 from parallelz.store.recorded_run import RecordedRun, recorded_runs
 from parallelz.store.rows import PENDING, Row
+from parallelz.store.sqlite_file import open_for_reading
 
-BUSY_TIMEOUT_S = 2.0
 PROGRESS_STEPS = 100_000  # instructions of SQLite's virtual machine, about 1 ms
 
 
@@ -51,12 +51,7 @@ class SqliteReader:
             raise StoreError(f"there is no history yet: {self.path} does not exist")
         until_s = time.monotonic() + self._patience_s
         try:
-            # Not mode=ro, which leaves the files of the write-ahead log behind.
-            address = f"{self.path.absolute().as_uri()}?mode=rw"
-            db = sqlite3.connect(
-                address, uri=True, timeout=BUSY_TIMEOUT_S, isolation_level=None
-            )
-            with contextlib.closing(db):
+            with contextlib.closing(open_for_reading(self.path)) as db:
                 db.execute("PRAGMA query_only = 1")
                 sqlite_select.add_functions(db)
                 db.set_progress_handler(lambda: time.monotonic() > until_s, PROGRESS_STEPS)

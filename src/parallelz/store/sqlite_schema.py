@@ -1,7 +1,8 @@
 """The tables in SQLite, and how to migrate those of older versions.
 
 The view `records` shows tasks with their large payloads, which are in a separate table so that
-most queries need not read them. `journal` contains the latest records as they arrived.
+most queries need not read them, and with their `shared_values`. `journal` contains the latest
+records as they arrived. Never change the statements of a version; add a new version instead.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import sqlite3
 
 from parallelz.store.interface import StoreError
 
-VERSION = 5
+VERSION = 6
 
 # Large columns come last, because SQLite reads a row only up to the needed column.
 _FIRST = """
@@ -118,17 +119,47 @@ CREATE VIEW records AS SELECT
 _FIFTH = """
 CREATE TABLE absent_clients (client_uuid TEXT PRIMARY KEY);
 """
+# Up to version 4, histories had no size limit by default. One of version 5 that is well above
+# the default limit had none either, or a larger one.
+_SIXTH = """
+ALTER TABLE journal ADD COLUMN version INTEGER NOT NULL DEFAULT 1;
+ALTER TABLE runs ADD COLUMN pickle_version INTEGER;
+ALTER TABLE runs ADD COLUMN max_bytes INTEGER;
+UPDATE runs SET max_bytes = 0 WHERE (SELECT * FROM pragma_user_version) < 5
+    OR (SELECT (page_count - freelist_count) * page_size
+        FROM pragma_page_count, pragma_freelist_count, pragma_page_size) > 1.05e9;
+CREATE TABLE shared_values (key BLOB PRIMARY KEY, data BLOB NOT NULL);
+DROP VIEW records;
+CREATE VIEW records AS SELECT
+    tasks.rowid AS number, run, msg_id, client_uuid, queue, name, digest, submitted, arrived,
+    label, tags, engine_id, status, engine_uuid, started, completed, received, retries,
+    payload_bytes, data_bytes, ename, evalue,
+    coalesce((SELECT s.data FROM shared_values AS s WHERE s.key = after), after) AS after,
+    coalesce((SELECT s.data FROM shared_values AS s WHERE s.key = follow), follow) AS follow,
+    coalesce((SELECT s.data FROM shared_values AS s WHERE s.key = options), options) AS options,
+    traceback, stdout, stderr, outputs, execute_result,
+    coalesce(payload, (SELECT p.data FROM payloads AS p
+        WHERE p.msg_id = tasks.msg_id AND p.part = 0)) AS payload,
+    coalesce(payload_frames, (SELECT p.frames FROM payloads AS p
+        WHERE p.msg_id = tasks.msg_id AND p.part = 0)) AS payload_frames,
+    coalesce(data, (SELECT p.data FROM payloads AS p
+        WHERE p.msg_id = tasks.msg_id AND p.part = 1)) AS data,
+    coalesce(frames, (SELECT p.frames FROM payloads AS p
+        WHERE p.msg_id = tasks.msg_id AND p.part = 1)) AS frames
+    FROM tasks;
+"""
 _MIGRATIONS = (
     _FIRST,
     _SECOND,
     _THIRD,
     _FOURTH,
     _FIFTH,
+    _SIXTH,
 )  # item n migrates from version n to n + 1; version 0 has no tables
 
 
-def prepare(db: sqlite3.Connection, path: object) -> None:
-    """Create the tables, or migrate older ones.
+def version_of(db: sqlite3.Connection, path: object) -> int:
+    """Return the version of the tables.
 
     Raises
     ------
@@ -141,6 +172,12 @@ def prepare(db: sqlite3.Connection, path: object) -> None:
             f"a newer parallelz has written {path} (its tables have version {version}, and this"
             f" one supports up to {VERSION}); update parallelz, or move the file away"
         )
+    return int(version)
+
+
+def prepare(db: sqlite3.Connection, path: object) -> None:
+    """Create the tables, or migrate older ones; raise StoreError for newer ones."""
+    version = version_of(db, path)
     if version == 0:
         db.execute("PRAGMA auto_vacuum = INCREMENTAL")  # so that it can shrink again
     if version < VERSION:

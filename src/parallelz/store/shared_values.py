@@ -1,0 +1,58 @@
+"""Stores long values once, however many tasks have them.
+
+Each task of a map that waits for another map names all tasks of that one, which would take
+quadratic room. So long dependencies and options are in the table `shared_values`, and the rows
+of tasks contain their keys. A key is the digest of its value, after a byte that no msgpack
+starts with.
+"""
+
+from __future__ import annotations
+
+from typing import TypeGuard
+
+from parallelz.ids import digest_of
+from parallelz.store.rows import COLUMNS, Row
+
+SHARED_COLUMNS = ("after", "follow", "options")
+INLINE_BYTES_MAX = 256
+KEY_BYTES = 17
+
+_KEY_PREFIX = b"\xc1"
+_PLACES = [COLUMNS.index(name) for name in SHARED_COLUMNS]
+_OPTIONS = COLUMNS.index("options")  # they include the dependencies, so they are the longest
+
+_EXCEPT_USED = " ".join(
+    f'EXCEPT SELECT "{name}" FROM tasks WHERE length("{name}") = {KEY_BYTES}'
+    for name in SHARED_COLUMNS
+)
+DELETE_UNUSED = (
+    f"DELETE FROM shared_values WHERE key IN (SELECT key FROM shared_values {_EXCEPT_USED})"
+)
+"""Valid in SQLite and PostgreSQL. It reads all tasks."""
+
+
+def key_of(value: bytes) -> bytes:
+    """Return the key of a value."""
+    return _KEY_PREFIX + digest_of([value])
+
+
+def is_key(value: object) -> TypeGuard[bytes]:
+    """Return whether the content of a shared column is a key."""
+    return isinstance(value, bytes) and value.startswith(_KEY_PREFIX)
+
+
+def take_out(tasks: dict[str, Row]) -> list[Row]:
+    """Replace long values in these rows with their keys; return the rows of `shared_values`."""
+    keys: dict[bytes, bytes] = {}
+    for task_id, row in tasks.items():
+        if row[_OPTIONS] is None or len(row[_OPTIONS]) <= INLINE_BYTES_MAX:
+            continue
+        values = list(row)
+        for place in _PLACES:
+            value = values[place]
+            if value is not None and len(value) > INLINE_BYTES_MAX:
+                if value not in keys:
+                    keys[value] = key_of(value)
+                values[place] = keys[value]
+        tasks[task_id] = tuple(values)
+    return sorted((key, value) for value, key in keys.items())

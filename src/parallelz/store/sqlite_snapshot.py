@@ -1,0 +1,46 @@
+"""Makes the history of a stopped cluster readable without changing its file."""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+from parallelz.store import sqlite_schema
+from parallelz.store.interface import StoreError
+from parallelz.store.recorder import fold_journal
+from parallelz.store.sqlite import SqliteStore
+from parallelz.store.sqlite_file import open_for_reading
+
+
+@contextlib.contextmanager
+def up_to_date(path: Path) -> Iterator[Path]:
+    """Yield a file with all tasks of this history in today's tables.
+
+    It is a temporary copy if an earlier release wrote the history, which that release can then
+    still use, or if a killed cluster has left records in the journal.
+
+    Raises
+    ------
+    StoreError
+        If the file cannot be read or copied, or a newer parallelz has written it.
+    """
+    with tempfile.TemporaryDirectory(prefix="parallelz-history-") as directory:
+        copy = Path(directory, path.name)
+        try:
+            with contextlib.closing(open_for_reading(path)) as db:
+                is_old = sqlite_schema.version_of(db, path) < sqlite_schema.VERSION
+                needs_copy = is_old or bool(db.execute("SELECT 1 FROM journal").fetchone())
+                if needs_copy:
+                    copy.touch(0o600)
+                    with contextlib.closing(sqlite3.connect(copy)) as target:
+                        db.backup(target)
+        except sqlite3.Error as error:
+            step = f" (while copying it to {directory})" if copy.exists() else ""
+            raise StoreError(f"{path}: {error}{step}") from error
+        if needs_copy:
+            with contextlib.closing(SqliteStore(copy)) as store:
+                fold_journal(store)
+        yield copy if needs_copy else path
