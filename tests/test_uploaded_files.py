@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from parallelz import uploaded_files
+from parallelz.mounts import Mount
 
 
 def test_the_last_process_that_needs_files_removes_them(
@@ -28,6 +29,19 @@ def test_the_last_process_that_needs_files_removes_them(
     os.close(other)
     uploaded_files.release()
     assert not list(tmp_path.iterdir())
+
+
+def test_hosts_that_share_temporary_files_keep_their_uploads_apart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    monkeypatch.setattr(uploaded_files, "mount_of", lambda _: Mount("nfs4"))
+    monkeypatch.setattr("socket.gethostname", lambda: "node1")
+    directory = uploaded_files.hold("one", lambda _: None)
+    monkeypatch.setattr("socket.gethostname", lambda: "node2")
+    uploaded_files.hold("two", lambda _: None)
+    uploaded_files.release()  # sees no lock of node1
+    assert list(tmp_path.glob("*/*")) == [directory]
 
 
 def test_a_directory_of_others_is_not_used(

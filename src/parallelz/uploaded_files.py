@@ -13,10 +13,13 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
+import socket
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
+
+from parallelz.mounts import mount_of
 
 if sys.platform != "win32":
     import fcntl
@@ -76,7 +79,10 @@ def release() -> None:
 def _root() -> Path:
     if _cluster_dir is not None:
         return _cluster_dir / "files"
-    return Path(tempfile.gettempdir(), f"parallelz-files-{os.getuid()}")
+    root = Path(tempfile.gettempdir(), f"parallelz-files-{os.getuid()}")
+    if mount_of(root).is_network:  # other hosts would not see the locks on directories
+        return root.with_name(f"{root.name}-{socket.gethostname()}")
+    return root
 
 
 @contextlib.contextmanager

@@ -89,12 +89,12 @@ Remove the files of clusters that were killed. The files of running clusters sta
 files that cannot be read.
 """
 CLEAN_EPILOG = """\
-example: also remove the files of clusters on other hosts, which may still be running
+example: also remove the files of clusters on other hosts if this host cannot check them
 
   $ ipclusterz clean --force
 
-exit status: 0 success, even if there was nothing to remove, 1 a cluster file cannot be read, 2
-wrong option
+exit status: 0 success, even if there was nothing to remove, 1 a cluster file cannot be read or
+--force found a running cluster, 2 wrong option
 """
 LOGS = "Show the last log lines of each process of a cluster."
 LOGS_EPILOG = """\
@@ -238,7 +238,7 @@ def build_parser() -> common.Parser:
 
     command = _add(commands, "clean", CLEAN, CLEAN_EPILOG)
     command.add_argument(
-        "-f", "--force", action="store_true", help="also for clusters on other hosts"
+        "-f", "--force", action="store_true", help="also if their state is unknown"
     )
 
     command = _add(commands, "logs", LOGS, LOGS_EPILOG)
