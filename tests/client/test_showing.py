@@ -89,9 +89,12 @@ def test_the_table_of_a_map_groups_failed_items_by_cause(rc: Client) -> None:
 
 
 def test_aborted_tasks_are_not_shown_as_failures(cluster: ThreadCluster, rc: Client) -> None:
-    result = rc.load_balanced_view(labels=["nowhere"]).map_async(abs, [1, 2])
+    cluster.engines[0].hold()
+    held = rc[0].apply_async(abs, 1)
+    result = rc.load_balanced_view(after=held).map_async(abs, [1, 2])
     result.abort()
     result.wait(TIMEOUT_S)
+    cluster.engines[0].go_on()
     assert repr(result) == "<AsyncMapResult(abs): finished, 2 aborted>"
     assert "accent-color" not in result._repr_html_()
 
