@@ -14,6 +14,7 @@ import msgspec
 
 from parallelz.client import engines
 from parallelz.client.engines import Targets
+from parallelz.client.guesses import OF_VIEWS, explaining
 from parallelz.client.initializers import add_step
 from parallelz.client.magics import activation
 from parallelz.client.magics.asking import ask
@@ -48,6 +49,7 @@ from parallelz.store.tags import TagValue
 __tracebackhide__ = is_told_by_its_text
 
 
+@explaining(OF_VIEWS)
 @stays
 class DirectView(View):
     """Chosen engines, which all run each call. It also works like a dict of their names.
