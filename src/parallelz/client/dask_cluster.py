@@ -99,8 +99,11 @@ class DaskCluster:
         client = None if is_all(targets) else self._connected()
         if client is not None:
             names = [int(each) for each in engines.resolve_to_list(self._connection, targets)]
-            client.retire_workers(names=names, close_workers=True)
-            if client.scheduler_info()["workers"]:
+            # dask lists only a few workers by default, in some versions. It also refuses to
+            # retire the last ones if they hold data.
+            workers = client.scheduler_info(n_workers=-1)["workers"].values()
+            if any(worker["name"] not in names for worker in workers):
+                client.retire_workers(names=names, close_workers=True)
                 return
         if self._guests is not None:
             self._guests.close()

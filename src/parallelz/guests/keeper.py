@@ -33,6 +33,7 @@ OWNER_WAIT_S = 60.0  # how long the head waits for its client
 GREETING_TIMEOUT_S = 2.0
 LINK_TIMEOUT_S = 10.0
 END_GRACE_S = 3.0  # for a guest, before it is killed
+SOCKET_DIRECTORY_BYTES_MAX = 30  # macOS allows 103, and Ray adds about 70
 OWNER, FOLLOWER = b"o", b"f"
 
 # After ten minutes without a sign of the other host, the connection breaks.
@@ -154,12 +155,14 @@ class Keeper:
 @contextlib.contextmanager
 def running(order: Order, ip: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run a guest; at the end, end it and all processes that it has left behind."""
-    directory = tempfile.mkdtemp(prefix="parallelz-")
+    directory = socket_directory = tempfile.mkdtemp(prefix="parallelz-")
+    if len(os.fsencode(directory)) > SOCKET_DIRECTORY_BYTES_MAX:  # as on every Mac
+        socket_directory = tempfile.mkdtemp(prefix="parallelz-", dir="/tmp")
     guest = subprocess.Popen(
         [sys.executable, "-m", order.module], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
     assert guest.stdin is not None
-    given = Given(order.options, ip, order.memory_limit, directory)
+    given = Given(order.options, ip, order.memory_limit, directory, socket_directory)
     try:
         with contextlib.suppress(BrokenPipeError):
             guest.stdin.write(pickle.dumps(given))
@@ -175,7 +178,8 @@ def running(order: Order, ip: str) -> Iterator[subprocess.Popen[bytes]]:
                 if os.getsid(pid) == os.getpid() != pid:
                     os.kill(pid, signal.SIGKILL)
         guest.wait()
-        shutil.rmtree(directory, ignore_errors=True)
+        for each in {directory, socket_directory}:
+            shutil.rmtree(each, ignore_errors=True)
 
 
 def _answer(answer: Answer) -> None:

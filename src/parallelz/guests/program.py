@@ -21,12 +21,15 @@ class Given(NamedTuple):
         That of the engines, in bytes.
     directory
         For temporary files. The keeper removes it.
+    socket_directory
+        The same, or another one if its path is too long for Unix sockets below it.
     """
 
     options: bytes
     ip: str
     memory_limit: int | None
     directory: str
+    socket_directory: str
 
 
 _answers: list[int] = []  # the pipe to the keeper

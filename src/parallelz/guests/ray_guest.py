@@ -38,14 +38,17 @@ def serve(given: Given, node: RayNode) -> None:
     core_count = round(usable_core_count() * node.core_share)
     if node.core_share:
         core_count = max(core_count, 1)
+    # /tmp may be too small for objects that do not fit into memory.
+    os.environ.setdefault("RAY_object_spilling_directory", given.directory)
     if node.head:
+        os.environ.setdefault("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", "1")  # or a Mac cannot join
         from ray.scripts.scripts import cli
 
         options = {
             "address": node.head,
             "node-ip-address": given.ip,
             "num-cpus": core_count,
-            "temp-dir": given.directory,
+            "temp-dir": given.socket_directory,
         }
         arguments = [f"--{name}={value}" for name, value in options.items()]
         cli(["start", *arguments], standalone_mode=False)
@@ -63,7 +66,7 @@ def serve(given: Given, node: RayNode) -> None:
             num_cpus=core_count,
             log_to_driver=False,
             _node_ip_address=given.ip,
-            _temp_dir=given.directory,
+            _temp_dir=given.socket_directory,
         )
         answer(context.address_info["gcs_address"])
         sys.stdin.buffer.read()  # until it must end
