@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 import signal
 import time
 from collections.abc import Callable
@@ -15,7 +14,7 @@ import pytest
 from helpers_processes import words_of
 
 from parallelz import Client, Cluster, CompositeError, EngineError
-from parallelz.system_calls import open_pidfd
+from parallelz.launch.local import process_started
 
 TIMEOUT_S = 60
 N = 2
@@ -112,12 +111,13 @@ class LauncherSuite:
             other = Cluster.from_file(profile_dir=profile_dir)
             with other.connect_client_sync() as rc:
                 other.wait_for_engines_sync(rc, N)
-                ends = [open_pidfd(pid) for pid in rc[:].apply_sync(os.getpid)]
+                pids = rc[:].apply_sync(os.getpid)
                 assert [each.n for each in other.engine_sets.values()] == [N]
             other.stop_cluster_sync()
-            for end in ends:
-                assert select.select([end], [], [], TIMEOUT_S)[0]
-                os.close(end)
+            deadline_s = time.monotonic() + TIMEOUT_S
+            while any(map(process_started, pids)):
+                assert time.monotonic() < deadline_s
+                time.sleep(0.01)
         finally:
             cluster.stop_cluster_sync()
 

@@ -245,6 +245,23 @@ def test_map_refuses_nonsense(executor: ViewExecutor, option: str, value: int) -
         executor.map(abs, [1], **{option: value})
 
 
+def test_map_refuses_a_buffersize_of_another_type(executor):
+    with pytest.raises(TypeError, match="buffersize"):
+        executor.map(abs, [1], buffersize=2.0)
+
+
+def test_terminate_workers_ends_the_tasks_and_keeps_the_engines(rc, tmp_path):
+    pids = rc[:].apply_sync(os.getpid)
+    executor = rc.executor()
+    futures = [executor.submit(make_hold(), str(tmp_path), i) for i in range(8)]
+    executor.terminate_workers()
+    assert not wait(futures, TIMEOUT_S).not_done
+    assert all(future.cancelled() or future.exception() for future in futures)
+    with pytest.raises(RuntimeError, match="after shutdown"):
+        executor.submit(abs, 1)
+    assert rc[:].apply_sync(os.getpid) == pids
+
+
 # -- giving up ----------------------------------------------------------------------------
 
 

@@ -6,6 +6,7 @@ import contextlib
 import decimal
 import multiprocessing
 import os
+import stat
 import subprocess
 import sys
 import threading
@@ -40,6 +41,18 @@ def test_jobs_run_on_engines_and_come_back_in_order(rc: Client) -> None:
     found = joblib.Parallel()(joblib.delayed(lambda x: (x, os.getpid()))(x) for x in range(100))
     assert [x for x, _ in found] == list(range(100))
     assert {pid for _, pid in found} <= set(pids)
+
+
+def test_inner_max_num_threads_limits_the_threads_of_jobs():
+    threadpoolctl = pytest.importorskip("threadpoolctl")
+
+    def threads(array):
+        return {pool["num_threads"] for pool in threadpoolctl.threadpool_info()}
+
+    for count in (2, 1):
+        with joblib.parallel_config(backend="parallelz", inner_max_num_threads=count):
+            found = joblib.Parallel()(joblib.delayed(threads)(np.ones(1)) for _ in range(2))
+        assert found == [{count}] * 2
 
 
 def test_all_engines_are_the_usual_number_of_jobs() -> None:
@@ -109,8 +122,13 @@ def found(
 
 
 def open_sockets() -> set[str]:
-    links = (os.readlink(f.path) for f in os.scandir("/proc/self/fd") if os.path.islink(f))
-    return {link for link in links if link.startswith("socket:")}
+    found = set()
+    for name in os.listdir("/dev/fd"):
+        with contextlib.suppress(OSError):  # it was closed meanwhile
+            status = os.fstat(int(name))
+            if stat.S_ISSOCK(status.st_mode):
+                found.add(f"{name}:{status.st_ino}")
+    return found
 
 
 @contextlib.contextmanager

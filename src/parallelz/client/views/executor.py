@@ -337,7 +337,9 @@ class ViewExecutor(Executor, Generic[V]):
             iterator abort the tasks that have not started.
         """
         size = None if buffersize is None else integer_of(buffersize)
-        if buffersize is not None and (size is None or size < 1):
+        if buffersize is not None and size is None:
+            raise TypeError(f"buffersize must be an integer or None, not {buffersize!r}")
+        if size is not None and size < 1:
             raise ValueError(f"buffersize must be None or 1 or more, not {buffersize!r}")
         check_iterable(iterables)
         until_s = None if timeout is None else time.monotonic() + timeout
@@ -401,6 +403,17 @@ class ViewExecutor(Executor, Generic[V]):
         if wait:
             self.wait_for(list(self._pending.values()), None)
             self.unread.show()
+
+    def terminate_workers(self) -> None:
+        """Shut down without waiting, and cancel all tasks, including those that are running.
+
+        Unlike the workers of a `ProcessPoolExecutor`, the engines stay, because they belong to
+        the cluster. Running tasks are interrupted. `kill_workers` does the same.
+        """
+        self.is_shut_down = True
+        self.cancel_soon(list(self._pending.values()))
+
+    kill_workers = terminate_workers
 
     def give_up(self, futures: list[TaskFuture[Any]]) -> None:
         """Abort those of the tasks that have not started."""

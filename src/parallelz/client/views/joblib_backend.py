@@ -47,6 +47,7 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
 
     supports_retrieve_callback = True
     supports_timeout = True
+    supports_inner_max_num_threads = True
     default_n_jobs = -1  # all engines
 
     def __init__(
@@ -92,7 +93,11 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         assert self._find is not None
         view, close = self._find()
         return ParallelzBackend(
-            view, find=self._find, close=close, nesting_level=self.nesting_level
+            view,
+            find=self._find,
+            close=close,
+            nesting_level=self.nesting_level,
+            inner_max_num_threads=self.inner_max_num_threads,
         )
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
@@ -129,7 +134,7 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         make, parts = (
             func.__reduce__()[:2] if isinstance(func, BatchedCalls) else (_same, [func])
         )
-        future = self._executor.submit(_call, make, *parts)
+        future = self._executor.submit(_call, self.inner_max_num_threads, make, *parts)
         self._futures[future] = None
         if self._is_aborted:  # by another thread, since joblib has checked that
             self._executor.cancel_soon([future])
@@ -183,8 +188,20 @@ def register(name: str, *, make_default: bool, **engines: object) -> None:
     register_parallel_backend(name, make, make_default=make_default)
 
 
-def _call(make: Callable[..., Callable[[], object]], *parts: object) -> object:
-    return make(*parts)()
+def _call(
+    thread_count: int | None, make: Callable[..., Callable[[], object]], *parts: object
+) -> object:
+    if thread_count is None:
+        return make(*parts)()
+    try:
+        from threadpoolctl import threadpool_limits
+    except ImportError:
+        raise ImportError(
+            "inner_max_num_threads needs the package threadpoolctl on the engines. Install it,"
+            f" or start the cluster with threads={thread_count} instead"
+        ) from None
+    with threadpool_limits(thread_count):  # the engine is running, so variables come too late
+        return make(*parts)()
 
 
 def _same(func: Callable[[], object]) -> Callable[[], object]:
