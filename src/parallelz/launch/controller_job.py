@@ -17,6 +17,8 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from parallelz import settings
 from parallelz.controller_options import ControllerOptions
 from parallelz.errors import ClusterError, ParallelzError
@@ -160,7 +162,7 @@ def serve(
                 place.cluster_id, runtime_dir=runtime_dir, network=network, heartbeat=heartbeat
             )
         else:
-            secrets = renewed(given, network=network, heartbeat=heartbeat)
+            secrets = renewed(_for_this_pod(given), network=network, heartbeat=heartbeat)
         cluster_file.write_files(secrets, place.profile_dir, str(runtime_dir))
         controller = JobController(place, options, log, runtime_dir)
         try:
@@ -177,6 +179,14 @@ def serve(
         return code if code >= 0 else 128 - code
     finally:
         remove_runtime_dir(runtime_dir)
+
+
+def _for_this_pod(given: ClusterSecrets) -> ClusterSecrets:
+    """Listen on IPv6, too, if this pod uses it. The launcher could not know that."""
+    if ":" not in os.environ.get("KUBERNETES_SERVICE_HOST", ""):
+        return given
+    urls = [url.replace("tcp://0.0.0.0:", "tcp://[::]:") for url in given.bind_urls]
+    return replace(given, bind_urls=urls)
 
 
 def _clear_up_after(place: Place) -> None:
