@@ -62,12 +62,12 @@ def start(args: argparse.Namespace) -> int:
             _leave(cluster, leave)
         return _stay(cluster)
     except ClusterRunning as error:
-        print(f"ipclusterz: {error}", file=sys.stderr)
+        common.say(f"ipclusterz: {error}", file=sys.stderr)
         return common.ALREADY_STARTED
     except KeyboardInterrupt:
         if not started:
             raise
-        print("Stopping", flush=True)
+        common.say("Stopping")
         return common.DONE
     finally:
         common.ignore_signals()
@@ -83,7 +83,7 @@ def _leave(cluster: Cluster, leave: Callable[[Path], None]) -> None:
 
 
 def _tell_started(cluster: Cluster, engine_count: int, args: argparse.Namespace) -> None:
-    print(f"Started {_title(cluster.cluster_id)} with {counted(engine_count, 'engine')}")
+    common.say(f"Started {_title(cluster.cluster_id)} with {counted(engine_count, 'engine')}")
     arguments = [
         f"{name}={value!r}"
         for name, value in (
@@ -93,10 +93,10 @@ def _tell_started(cluster: Cluster, engine_count: int, args: argparse.Namespace)
         )
         if value
     ]
-    print(f"Use it from Python with: parallelz.Client({', '.join(arguments)})")
-    print(f"Logs are in {settings.log_dir(cluster.profile_dir)}")
+    common.say(f"Use it from Python with: parallelz.Client({', '.join(arguments)})")
+    common.say(f"Logs are in {settings.log_dir(cluster.profile_dir)}")
     end = f"ipclusterz stop{common.same_cluster(args)}" if args.daemonize else "Ctrl-C"
-    print(f"Stop it with: {end}", flush=True)
+    common.say(f"Stop it with: {end}")
 
 
 def _stay(cluster: Cluster) -> int:
@@ -108,7 +108,7 @@ def _stay(cluster: Cluster) -> int:
     _await_end(controller)
     if controller.has_failed:  # the error is in the log
         return common.FAILED
-    print("The cluster was stopped")
+    common.say("The cluster was stopped")
     return common.DONE
 
 
@@ -121,7 +121,7 @@ def _await_end(launched: Launcher) -> None:
 
 def _tell_ended(engines: EngineSet) -> None:
     if engines.poll() != 0 and not engines.is_stopping:
-        print(f"ipclusterz: {engines.explain_end()}", file=sys.stderr)
+        common.say(f"ipclusterz: {engines.explain_end()}", file=sys.stderr)
 
 
 def engines(args: argparse.Namespace) -> int:
@@ -146,10 +146,10 @@ def engines(args: argparse.Namespace) -> int:
             set_id = cluster.start_engines_sync(**common.arguments(args))
             added = cluster.engine_sets[set_id].n
             cluster.wait_for_engines_sync(client, ready_count + added)
-        print(f"Added {added} engines as set {set_id}", flush=True)
+        common.say(f"Added {added} engines as set {set_id}")
         left = bool(args.daemonize)
         if not left:
-            print("Ctrl-C stops them", flush=True)
+            common.say("Ctrl-C stops them")
             _await_end(cluster.engine_sets[set_id])
         return common.DONE
     finally:
@@ -176,15 +176,15 @@ def stop(args: argparse.Namespace) -> int:
             )
             cluster.stop_cluster_sync()
         except NoCluster as error:
-            print(f"ipclusterz: {error}", file=sys.stderr)
+            common.say(f"ipclusterz: {error}", file=sys.stderr)
             status = common.ALREADY_STOPPED
             continue
         except (ParallelzError, TimeoutError, OSError) as error:
             errors.append(error)  # continue with the others
             continue
-        print(f"Stopped {_title(cluster_id)} in {directory}")
+        common.say(f"Stopped {_title(cluster_id)} in {directory}")
     if not cluster_ids:
-        print(f"ipclusterz: no cluster is running in {directory}", file=sys.stderr)
+        common.say(f"ipclusterz: no cluster is running in {directory}", file=sys.stderr)
     return _tell(errors) or status
 
 
@@ -194,7 +194,7 @@ def status(args: argparse.Namespace) -> int:
     try:
         facts = cluster_file.read_running(settings.cluster_file(directory, args.cluster_id))
     except NoCluster as error:
-        print(f"ipclusterz: {error}", file=sys.stderr)
+        common.say(f"ipclusterz: {error}", file=sys.stderr)
         return common.ALREADY_STOPPED
     processes = _processes(facts)
     states = {name: _state_of(facts, each) for name, each in processes.items()}
@@ -215,18 +215,18 @@ def status(args: argparse.Namespace) -> int:
     if args.output == "json":
         shown = {"states": states, "engine_ids": answering, "away_ids": away_ids}
         shown["recorder"] = dict(recorder)
-        print(json.dumps({**_as_dict(facts), **shown}, indent=1))
+        common.say(json.dumps({**_as_dict(facts), **shown}, indent=1))
     else:
-        print(f"{_title(facts.cluster_id).capitalize()} in {facts.profile_dir}")
+        common.say(f"{_title(facts.cluster_id).capitalize()} in {facts.profile_dir}")
         for name, launched in processes.items():
             more = f"{_identity(launched)} {launched.log}" if launched else ""
-            print(f"  {name:<12} {states[name]:<8} {more}")
+            common.say(f"  {name:<12} {states[name]:<8} {more}")
         if asks:
             verb = "answers" if len(answering) == 1 else "answer"
-            print(f"  {counted(len(answering), 'engine')} {verb}: {answering}")
+            common.say(f"  {counted(len(answering), 'engine')} {verb}: {answering}")
             if away_ids:
-                print(f"  {len(away_ids)} out of reach: {away_ids}")
-            print(f"  {'history':<12} {history_line(recorder, facts)}")
+                common.say(f"  {len(away_ids)} out of reach: {away_ids}")
+            common.say(f"  {'history':<12} {history_line(recorder, facts)}")
     in_order = in_order and asks and not recorder["trouble"]
     return common.DONE if in_order else common.FAILED
 
@@ -294,12 +294,12 @@ def list_clusters(args: argparse.Namespace) -> int:
         found += there
         errors += unreadable
     if args.output == "json":
-        print(json.dumps([_as_dict(each) for each in found], indent=1))
+        common.say(json.dumps([_as_dict(each) for each in found], indent=1))
         return _tell(errors)
     row = "{:<16} {:<20} {:<8} {:>7}  {}"
-    print(row.format("PROFILE", "CLUSTER ID", "STATE", "ENGINES", "DIRECTORY"))
+    common.say(row.format("PROFILE", "CLUSTER ID", "STATE", "ENGINES", "DIRECTORY"))
     for each in found:
-        print(
+        common.say(
             row.format(
                 Path(each.profile_dir).name.removeprefix("profile_"),
                 each.cluster_id or "''",
@@ -322,17 +322,16 @@ def clean(args: argparse.Namespace) -> int:
     for directory in directories:
         cleaned = clusters.clean(directory, force=args.force)
         for cluster_id in cleaned.cluster_ids:
-            print(f"Removed the files of {_title(cluster_id)} in {directory}")
+            common.say(f"Removed the files of {_title(cluster_id)} in {directory}")
         errors += cleaned.errors
     return _tell(errors)
 
 
 def _tell(errors: Iterable[Exception]) -> int:
     """Print errors after the other output; return the exit status."""
-    sys.stdout.flush()
     status = common.DONE
     for error in errors:
-        print(f"ipclusterz: {error}", file=sys.stderr)
+        common.say(f"ipclusterz: {error}", file=sys.stderr)
         status = common.FAILED
     return status
 
@@ -343,7 +342,7 @@ def create(args: argparse.Namespace) -> int:
     chosen = common.chosen_profile_dir(args)
     existed = chosen.exists()
     directory = settings.writable_profile_dir(chosen)
-    print(f"{'There was already' if existed else 'Made'} {directory}")
+    common.say(f"{'There was already' if existed else 'Made'} {directory}")
     configured.write_files(directory, COMMANDS)
     return common.DONE
 
@@ -357,11 +356,11 @@ def logs(args: argparse.Namespace) -> int:
             files[path] = stack.enter_context(path.open("rb"))
             last_ones = deque(files[path], args.lines)  # a log may be larger than the memory
             lines = b"".join(last_ones).decode(errors="replace").splitlines()
-            print(f"==> {path} <==")
-            print("\n".join(lines[-args.lines :]), flush=True)
+            common.say(f"==> {path} <==")
+            common.say("\n".join(lines[-args.lines :]))
         if not files and not args.follow:
             directory = settings.log_dir(profile_dir)
-            print(f"ipclusterz: there are no logs in {directory}", file=sys.stderr)
+            common.say(f"ipclusterz: there are no logs in {directory}", file=sys.stderr)
             return common.FAILED
         last = None
         while args.follow and streams.has_reader():
@@ -387,8 +386,8 @@ def _show_more(path: Path, file: BinaryIO, last: Path | None) -> Path | None:
     if not more:
         return last
     if path != last:
-        print(f"==> {path} <==")
-    print(more.decode(errors="replace"), end="", flush=True)
+        common.say(f"==> {path} <==")
+    common.say(more.decode(errors="replace").replace("\r\n", "\n"), end="")
     return path
 
 

@@ -8,7 +8,7 @@ import signal
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TextIO
 
 from parallelz import controller_options, settings
 from parallelz.cli import streams
@@ -18,6 +18,7 @@ from parallelz.former_names import advice_on
 from parallelz.launch.configuration_sections import MisusedOption, keywords
 from parallelz.option_flags import add_flags, refusing
 from parallelz.option_values import nearest
+from parallelz.protocol.texts import printable
 from parallelz.store.choice import POSTGRESQL, is_postgresql, to_store
 
 DONE, FAILED, MISUSED, ALREADY_STARTED, ALREADY_STOPPED = 0, 1, 2, 10, 11
@@ -144,6 +145,11 @@ def ignore_signals() -> None:
         signal.signal(signum, signal.SIG_IGN)
 
 
+def say(text: str = "", *, end: str = "\n", file: TextIO | None = None) -> None:
+    """Print at once, with control characters escaped, because names and logs may have some."""
+    print(printable(text), end=end, file=file, flush=True)
+
+
 def run_command(
     prog: str, run: Callable[[argparse.Namespace], int], args: argparse.Namespace
 ) -> int:
@@ -154,13 +160,13 @@ def run_command(
         sys.stdout.flush()
         return status
     except MisusedOption as error:
-        print(f"{prog}: {error}", file=sys.stderr)
+        say(f"{prog}: {error}", file=sys.stderr)
         return MISUSED
     except (ParallelzError, TimeoutError, OSError) as error:
         if isinstance(error, BrokenPipeError) and not streams.has_reader():
             streams.drop_output()
             return UNREAD
-        print(f"{prog}: {error}", file=sys.stderr)
+        say(f"{prog}: {error}", file=sys.stderr)
         return FAILED
     except KeyboardInterrupt:
         return INTERRUPTED

@@ -29,7 +29,7 @@ from parallelz.core.placement import Draw, LeastLoad, Room
 from parallelz.errors import InitializerFailed
 from parallelz.ids import Digest, EngineId, SessionId, TaskId
 from parallelz.protocol.messages import EngineInfo, ErrorInfo
-from parallelz.protocol.texts import clip
+from parallelz.protocol.texts import clip, printable
 
 PREFETCH_S = 0.005
 PLACED_COUNT_MAX = 2000
@@ -59,7 +59,7 @@ class Needs(NamedTuple):
             parts.append(f"is among {list(self.engine_ids)}")
         if self.labels:
             parts.append(f"has the label{'s' * (len(self.labels) > 1)} {_listed(self.labels)}")
-        parts += [f"has {amount:g} {name}" for name, amount in self.resources]
+        parts += [f"has {amount:g} {printable(name)}" for name, amount in self.resources]
         if self.refused:
             parts.append(f"is none of {list(self.refused)}, which refused it")
         return " and ".join(parts) or "is there"

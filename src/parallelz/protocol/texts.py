@@ -9,6 +9,7 @@ TEXT_LENGTH_MAX = 100_000
 """Longest message or traceback in characters; the middle of a longer one is cut."""
 
 _BRIEF_LENGTH_MAX = 60
+_CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
 _VARYING = re.compile(r"0x[0-9a-fA-F]+|\b[0-9a-f]{16}-\d+|\d+(?:\.\d+)?(?:[eE][-+]?\d+)?")
 
 
@@ -48,6 +49,15 @@ def sendable_text(text: str) -> str:
     if text.isascii():
         return text
     return text.encode("utf-8", "backslashreplace").decode()
+
+
+def printable(text: str) -> str:
+    r"""Escape control characters, which a terminal would obey. Tabs and newlines stay.
+
+    >>> print(printable("\x1b[2Jname"))
+    \x1b[2Jname
+    """
+    return _CONTROL.sub(lambda found: ascii(found[0])[1:-1], text)
 
 
 def plain(value: object) -> str | int | float:

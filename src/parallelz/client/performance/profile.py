@@ -14,7 +14,7 @@ from parallelz.client.showing import counted
 from parallelz.client.wire.connection import Connection
 from parallelz.ids import EngineId
 from parallelz.protocol.answers import Frame, Stacks
-from parallelz.protocol.texts import span_text
+from parallelz.protocol.texts import printable, span_text
 
 ROWS_COUNT_MAX = 12
 SHARE_MIN = 0.01  # of what is shown in the table
@@ -77,7 +77,7 @@ class Profile:
         Path(path).write_text(page, encoding="utf-8")
 
     def __str__(self) -> str:
-        return "\n".join([self._heading(), *self._remarks(), *self._table()])
+        return printable("\n".join([self._heading(), *self._remarks(), *self._table()]))
 
     __repr__ = __str__
 

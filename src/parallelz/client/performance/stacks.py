@@ -12,7 +12,7 @@ from parallelz.client.performance.looking import look_at
 from parallelz.client.wire.connection import Connection
 from parallelz.protocol.answers import EngineLoad, Overview, Stack, Stacks, content_of
 from parallelz.protocol.messages import AskState
-from parallelz.protocol.texts import span_text
+from parallelz.protocol.texts import printable, span_text
 
 STATES = {"draining": "being drained", "away": "out of reach"}
 
@@ -63,7 +63,8 @@ class StacksNow(list[EngineStacks]):
         for each in self:
             groups.setdefault((each.load.function, *each.lines()), []).append(each.load)
         blocks = [[_heading(loads), *lines] for (_, *lines), loads in groups.items()]
-        return "\n".join(line for block in blocks for line in block) or "there are no engines"
+        text = "\n".join(line for block in blocks for line in block)
+        return printable(text) or "there are no engines"
 
     __repr__ = __str__
 

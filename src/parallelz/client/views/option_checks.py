@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import math
 import numbers
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
 from typing import cast
 
+from parallelz.engine_options import check_labels
+from parallelz.errors import ClusterError
 from parallelz.option_values import integer_of
 from parallelz.protocol.texts import brief_repr, plain
 from parallelz.store.tags import (
@@ -22,6 +24,8 @@ from parallelz.store.tags import (
     is_plain,
     is_value,
 )
+
+LABEL_LENGTH_MAX = 10_000
 
 _INTEGER_MAX = 2**63
 
@@ -68,6 +72,7 @@ def checked_labels(name: str, value: object) -> tuple[str, ...]:
     if isinstance(value, str):
         value = [value]
     labels = tuple(value) if isinstance(value, Iterable) else (None,)
+    _check_size(name, labels)
     if not all(isinstance(label, str) and label and is_plain(label) for label in labels):
         raise _wrong(name, "a label or a collection of labels, which are str", value)
     return tuple(str.__str__(label) for label in labels)
@@ -75,6 +80,7 @@ def checked_labels(name: str, value: object) -> tuple[str, ...]:
 
 def checked_resources(name: str, value: object) -> Mapping[str, float]:
     """Return an immutable dictionary of resources."""
+    _check_size(name, value.keys() if isinstance(value, Mapping) else ())
     if not isinstance(value, Mapping) or not all(
         isinstance(key, str) and key and is_plain(key) and _is_number(amount)
         for key, amount in value.items()
@@ -88,6 +94,10 @@ def checked_label(name: str, value: object) -> str:
     """Return a text, where None becomes ""."""
     if value is None:
         return ""
+    if isinstance(value, str) and len(value) > LABEL_LENGTH_MAX:
+        raise ValueError(
+            f"{name} has {len(value):,} characters; the limit is {LABEL_LENGTH_MAX:,}"
+        )
     if not isinstance(value, str) or not is_plain(value):
         raise _wrong(name, "a str", value)
     return str.__str__(value)
@@ -97,6 +107,8 @@ def checked_tags(name: str, value: object) -> Mapping[str, TagValue]:
     """Return an immutable dictionary of texts and numbers."""
     if not isinstance(value, Mapping) or not all(map(is_name, value)):
         raise _wrong(name, "a dict, by names of letters, digits, - and _", value)
+    if len(value) > COUNT_MAX:
+        raise ValueError(f"a task has at most {COUNT_MAX} tags, not {len(value)}")
     tags = {
         str.__str__(name): plain(tag) if _is_text_or_number(tag) else tag
         for name, tag in value.items()
@@ -108,9 +120,14 @@ def checked_tags(name: str, value: object) -> Mapping[str, TagValue]:
                 f" one up to {INT_MAX}"
             )
             raise ValueError(f"tag {name!r} must be {wanted}, not {brief_repr(tag)}")
-    if len(tags) > COUNT_MAX:
-        raise ValueError(f"a task has at most {COUNT_MAX} tags, not {len(tags)}")
     return MappingProxyType(cast("dict[str, TagValue]", tags))
+
+
+def _check_size(name: str, labels: Collection[object]) -> None:
+    try:
+        check_labels(labels)
+    except ClusterError as error:
+        raise ValueError(f"{name}: {error}") from None
 
 
 def _is_text_or_number(value: object) -> bool:
@@ -128,4 +145,4 @@ def _is_number(value: object) -> bool:
 def _wrong(name: str, wanted: str, value: object) -> Exception:
     is_near = isinstance(value, numbers.Real | Mapping) or integer_of(value) is not None
     kind = ValueError if is_near else TypeError
-    return kind(f"{name} must be {wanted}, not {value!r}")
+    return kind(f"{name} must be {wanted}, not {brief_repr(value)}")

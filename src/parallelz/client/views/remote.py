@@ -26,6 +26,7 @@ from parallelz.client.views.partition import (
     check_chunksize,
 )
 from parallelz.client.wire.definitions import UserFunction
+from parallelz.protocol.texts import printable
 
 __tracebackhide__ = is_told_by_its_text
 
@@ -115,7 +116,7 @@ class RemoteFunction(Generic[P, R]):
             self.__signature__ = inspect.signature(function)
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.__name__} on {self.view!r}>"
+        return f"<{type(self).__name__} {printable(self.__name__)} on {self.view!r}>"
 
     def __reduce__(self) -> tuple[object, ...]:
         return (_original, (self.func,))
