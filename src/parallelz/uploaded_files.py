@@ -12,8 +12,8 @@ from __future__ import annotations
 
 import contextlib
 import os
+import platform
 import shutil
-import socket
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
@@ -81,7 +81,7 @@ def _root() -> Path:
         return _cluster_dir / "files"
     root = Path(tempfile.gettempdir(), f"parallelz-files-{os.getuid()}")
     if mount_of(root).is_network:  # other hosts would not see the locks on directories
-        return root.with_name(f"{root.name}-{socket.gethostname()}")
+        return root.with_name(f"{root.name}-{platform.node()}")
     return root
 
 
