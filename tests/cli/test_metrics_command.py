@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import signal
+import socket
 import urllib.request
 
 import pytest
@@ -12,6 +13,22 @@ from helpers_shell import TIMEOUT_S, Shell, read_until
 from parallelz import Cluster
 
 pytestmark = pytest.mark.process
+
+
+def test_metrics_are_served_on_ipv6(shell):
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("this host has no IPv6")
+    with (
+        Cluster(n=1, profile_dir=shell.profile_dir, store="none"),
+        shell.popen("ipclusterz metrics --ip=::1 --port=0") as server,
+    ):
+        url = re.search(r"http://\[::1\]\S+", read_until(server, "until Ctrl-C"))[0]
+        with urllib.request.urlopen(url, timeout=TIMEOUT_S) as answer:
+            assert b"parallelz_" in answer.read()
+        server.send_signal(signal.SIGINT)
+        assert server.wait(TIMEOUT_S) == 0
 
 
 def test_metrics_are_served_while_the_cluster_runs(shell: Shell) -> None:

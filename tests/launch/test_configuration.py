@@ -167,7 +167,7 @@ def test_an_error_in_a_file_names_the_line(
 @pytest.mark.parametrize(
     ("text", "line", "said"),
     [
-        ('{"Cluster":\n{"n": 1.5}}', 2, "expected an int, not 1.5"),
+        ('{"Cluster":\n{"n": 1.5}}', 2, "Cluster.n: expected an int, not 1.5"),
         ('{"Cluster":\n{"n": 1}\n', 3, "not JSON"),
     ],
 )

@@ -58,7 +58,7 @@ def read_file(path: Path, command: Command) -> Configuration:
         logger.warning("%s: %s", _place(path, section, option), what)
 
     def refuse(section: str, option: str, what: str) -> None:
-        raise ConfigurationError(f"{_place(path, section, option)}: {what}")
+        raise ConfigurationError(f"{_place(path, section, option)}: {section}.{option}: {what}")
 
     return _values(config, command, warn, refuse)
 
@@ -203,6 +203,10 @@ def _run(code: str, file: Path) -> Config:
     return config
 
 
+def _is_json(path: Path) -> bool:
+    return path.suffix.lower() == ".json"
+
+
 def _parse_json(text: str) -> Config:
     sections = json.loads(text)
     if not isinstance(sections, dict) or sections.pop("version", 1) != 1:
@@ -217,7 +221,7 @@ def _load(path: Path) -> Config:
     except OSError as error:
         raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
     try:
-        return _parse_json(text) if path.suffix == ".json" else _run(text, path)
+        return _parse_json(text) if _is_json(path) else _run(text, path)
     except json.JSONDecodeError as error:
         raise ConfigurationError(f"{path}:{error.lineno}: not JSON: {error.msg}") from error
     except (Exception, SystemExit) as error:  # the user's code may raise anything
@@ -242,7 +246,7 @@ def _line_of(error: BaseException, path: Path) -> str:
 
 def _place(path: Path, section: str, option: str) -> str:
     """Return the file and, if possible, the last line that sets an option."""
-    if path.suffix == ".json":
+    if _is_json(path):
         searched = re.compile(f'"{re.escape(option or section)}"')
     else:
         searched = re.compile(rf"\b{re.escape(section)}\b.*\b{re.escape(option)}\b")
