@@ -50,6 +50,12 @@ from parallelz.transport.sockets import host_id
 
 logger = logging.getLogger(__name__)
 
+VERSION = 2
+"""Increase it when a field changes its type or meaning, including those of `EngineOptions`.
+
+Version 2 allows None for the memory limit. New fields with defaults need no new version.
+"""
+
 SOCKET_DIR_PREFIX = "parallelz-"
 BLOCK_BYTES = 4096
 SPARE_BYTES = 1024
@@ -72,6 +78,10 @@ class ProcessId(msgspec.Struct, frozen=True):
         return cls(os.getpid(), process_started(os.getpid()))
 
 
+class _Versioned(msgspec.Struct):
+    version: int = 1
+
+
 class ClusterFacts(msgspec.Struct):
     """The content of a cluster file."""
 
@@ -88,7 +98,7 @@ class ClusterFacts(msgspec.Struct):
     is_stopping: bool = (
         False  # if set, a controller that ends is not replaced, and no engine added
     )
-    version: int = 1
+    version: int = VERSION
     host_id: str = ""  # identifies the host until it reboots, even if its name changes
     life_lock: str = ""  # names the file of that lock; "": other hosts would not see one
 
@@ -404,10 +414,17 @@ def read(path: Path) -> ClusterFacts | None:
     Raises
     ------
     ClusterError
-        If the file cannot be read or is not a cluster file.
+        If the file cannot be read, is not a cluster file, or a newer parallelz has written it.
     """
     try:
-        return msgspec.json.decode(_read_shared(path), type=ClusterFacts)
+        content = _read_shared(path)
+        if (version := msgspec.json.decode(content, type=_Versioned).version) > VERSION:
+            raise ClusterError(
+                f"a newer parallelz has written {path} (version {version}, and this one"
+                f" supports up to {VERSION}); update parallelz to use this cluster"
+            )
+        facts = msgspec.json.decode(content, type=ClusterFacts)
+        return msgspec.structs.replace(facts, version=VERSION)
     except FileNotFoundError:
         return None
     except OSError as error:
