@@ -26,6 +26,7 @@ if not os.environ.get("PARALLELZ_REQUIRE_SERVICES"):
 import psycopg  # noqa: E402 - not everywhere installed
 
 from parallelz.store.postgres import PostgresStore  # noqa: E402 - they need it
+from parallelz.store.postgres_adoption import adopt, unsigned_counts  # noqa: E402
 from parallelz.store.postgres_signing import Signer  # noqa: E402
 
 ADA, BOB = b"a" * 32, b"b" * 32
@@ -164,3 +165,36 @@ def test_what_is_not_opened_here_is_not_checked_and_costs_nothing(url: str) -> N
     with closing(opened_by(url, ADA)) as store:
         for record in store.query({}):
             assert REFUSAL not in record
+
+
+UNSIGN = "UPDATE tasks SET task_signature = NULL, result_signature = NULL"
+
+
+def test_unsigned_tasks_open_after_their_owner_has_adopted_them(url: str) -> None:
+    administer(url, UNSIGN)
+    assert all("run: ipclusterz adopt" in str(each[REFUSAL]) for each in records(url, ADA))
+    assert unsigned_counts(url) == {RUN.cluster: 3}
+    assert adopt(url, Signer([ADA]), "another cluster") == 0
+
+    assert adopt(url, Signer([ADA]), RUN.cluster) == 3
+    assert [each["data"] for each in records(url, ADA)] == [b"result", b"other"]
+    assert all(REFUSAL in each for each in records(url, BOB))
+    assert unsigned_counts(url) == {}
+
+
+def test_adoption_replaces_no_signature(url: str) -> None:
+    administer(
+        url, f"UPDATE tasks SET data = 'x', task_signature = NULL WHERE msg_id = '{tid(1)}'"
+    )
+    assert adopt(url, Signer([BOB]), RUN.cluster) == 1
+    assert [each["data"] for each in records(url, BOB)] == [None, None]
+    assert [each["data"] for each in records(url, ADA)] == [None, b"other"]
+
+
+def test_shared_options_that_somebody_has_changed_are_not_used(url: str) -> None:
+    with closing(opened_by(url, ADA)) as store:
+        store.apply([submission(4, options=TaskOptions(label="long" * 100))])
+        assert len(store.pending(0, 10**6)[0]) == 2
+        administer(url, "UPDATE shared_values SET data = '\\x90'")
+        assert [task["msg_id"] for task in store.pending(0, 10**6)[0]] == [tid(3)]
+        assert store.result([tid(4)])[0]["options"] is None

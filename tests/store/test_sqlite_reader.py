@@ -91,5 +91,5 @@ def test_a_missing_file_or_another_version_is_told(store: SqliteStore, path: Pat
     with sqlite3.connect(path) as db:
         db.execute("PRAGMA user_version = 99")
     db.close()
-    with pytest.raises(StoreError, match="another version of parallelz"):
+    with pytest.raises(StoreError, match="a newer parallelz"):
         SqliteReader(path).runs()

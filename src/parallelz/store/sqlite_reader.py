@@ -20,6 +20,7 @@ from parallelz.store.recorded_run import RecordedRun, recorded_runs
 from parallelz.store.rows import PENDING, Row
 from parallelz.store.sqlite_file import open_for_reading
 
+OLDEST_VERSION = 4  # of the tables that the queries here work with, without a migration
 PROGRESS_STEPS = 100_000  # instructions of SQLite's virtual machine, about 1 ms
 
 
@@ -45,7 +46,7 @@ class SqliteReader:
         Raises
         ------
         StoreError
-            If it cannot be read, or another version of parallelz has written it.
+            If it cannot be read, or its tables are too old or too new.
         """
         if not self.path.exists():
             raise StoreError(f"there is no history yet: {self.path} does not exist")
@@ -65,11 +66,10 @@ class SqliteReader:
             raise StoreError(f"{self.path}: {error}") from error
 
     def _check_version(self, db: sqlite3.Connection) -> None:
-        (version,) = db.execute("PRAGMA user_version").fetchone()
-        if version != sqlite_schema.VERSION:
+        if sqlite_schema.version_of(db, self.path) < OLDEST_VERSION:
             raise StoreError(
-                f"another version of parallelz has written {self.path}; start a cluster once"
-                " with this version, which updates the file if it is older"
+                f"an older parallelz has written {self.path}; start a cluster once with this"
+                " version, which updates the file"
             )
 
     def query(

@@ -13,14 +13,15 @@ from parallelz.store.interface import StoreError
 from parallelz.store.recorder import fold_journal
 from parallelz.store.sqlite import SqliteStore
 from parallelz.store.sqlite_file import open_for_reading
+from parallelz.store.sqlite_reader import OLDEST_VERSION
 
 
 @contextlib.contextmanager
 def up_to_date(path: Path) -> Iterator[Path]:
-    """Yield a file with all tasks of this history in today's tables.
+    """Yield a file with all tasks of this history in tables that `SqliteReader` can read.
 
-    It is a temporary copy if an earlier release wrote the history, which that release can then
-    still use, or if a killed cluster has left records in the journal.
+    It is a temporary copy if the tables are too old, or if a killed cluster has left records in
+    the journal. The original is not migrated, so that an earlier release can still use it.
 
     Raises
     ------
@@ -31,7 +32,7 @@ def up_to_date(path: Path) -> Iterator[Path]:
         copy = Path(directory, path.name)
         try:
             with contextlib.closing(open_for_reading(path)) as db:
-                is_old = sqlite_schema.version_of(db, path) < sqlite_schema.VERSION
+                is_old = sqlite_schema.version_of(db, path) < OLDEST_VERSION
                 needs_copy = is_old or bool(db.execute("SELECT 1 FROM journal").fetchone())
                 if needs_copy:
                     copy.touch(0o600)
