@@ -33,13 +33,14 @@ from __future__ import annotations
 import copy
 import functools
 import os
-import re
 import sys
 import types
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from traceback import TracebackException
 from typing import ClassVar, NamedTuple, NoReturn, Self, TypeVar
+
+from parallelz.cell_names import with_names_of_cells
 
 R = TypeVar("R")
 
@@ -640,7 +641,7 @@ def rendered_traceback(error: BaseException) -> list[str]:
     """Return the traceback as Python shows it, but without frames of parallelz and IPython."""
     report = TracebackException.from_exception(error)
     _leave_out_ours(report)
-    return _with_names_of_cells("".join(report.format())).splitlines()
+    return with_names_of_cells("".join(report.format())).splitlines()
 
 
 def has_our_frames(trace: types.TracebackType | None) -> bool:
@@ -663,17 +664,3 @@ def _leave_out_ours(report: TracebackException) -> None:
     for other in (report.__cause__, report.__context__):
         if other is not None:
             _leave_out_ours(other)
-
-
-def _with_names_of_cells(text: str) -> str:
-    """Replace the files of cells by the names that IPython shows."""
-    ipython = sys.modules.get("IPython")
-    shell = None if ipython is None else ipython.get_ipython()
-    if shell is None:
-        return text
-
-    def renamed(file: re.Match[str]) -> str:
-        cell = shell.compile.format_code_name(file[1])
-        return f'File "{" ".join(cell)}"' if cell else file[0]
-
-    return re.sub(r'File "([^"\n]+)"', renamed, text)
