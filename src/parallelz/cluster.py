@@ -31,6 +31,7 @@ import msgspec
 
 from parallelz import settings
 from parallelz.client.client import Client
+from parallelz.client.guesses import OF_CLUSTERS, explaining
 from parallelz.client.last_tasks import CLUSTER_STOPPED, LastTasks, warn_of_unfinished
 from parallelz.client.magics.activation import current_shell
 from parallelz.client.results.html_table import html_table
@@ -85,6 +86,7 @@ _DEATH_CHECK_PERIOD_S = 0.1  # how often launchers are checked while engines joi
 
 
 # `make options` writes the options, here and among the arguments, from their declarations.
+@explaining(OF_CLUSTERS)
 @stays
 class Cluster:
     """Starts, watches and stops one cluster.
