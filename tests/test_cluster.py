@@ -249,15 +249,17 @@ def test_a_cell_that_runs_again_tells_of_the_cluster_that_goes_on(
     assert start() == ""
     assert start() == "", "a script knows what it does"
     monkeypatch.setattr(sys, "ps1", ">>> ", raising=False)
-    lines = start().splitlines()
+    first, *lines = start().splitlines()
+    assert first == "Starting another cluster, with the id '3'."
     assert [line.partition(";")[0] for line in lines] == [
-        "This process already runs the cluster '' with 1 engine",
-        "This process already runs the cluster '2' with 1 engine",
+        "The default cluster keeps running with 1 engine",
+        "Cluster '2' keeps running with 1 engine",
     ]
     for line in lines:
         eval(line.partition("stop it with ")[2])
-    (third,) = start().splitlines()
-    assert "the cluster '3' with 1 engine" in third
+    first, third = start().splitlines()
+    assert first.startswith("Starting a second cluster")
+    assert "Cluster '3' keeps running with 1 engine" in third
     for cluster_id in ("", "3"):
         Cluster.from_file(profile_dir=profile_dir, cluster_id=cluster_id).stop_cluster_sync()
     assert processes_of(profile_dir) == []

@@ -826,21 +826,27 @@ class Cluster:
 
     def _tell_of_earlier(self) -> None:
         """Tell the user which clusters of this process go on, because a cell may run twice."""
-        for earlier in list(_started.values()):
-            controller = earlier._controller
-            is_running = controller is not None and controller.state != "after"
-            if is_running and earlier.profile_dir == self.profile_dir:
-                engines = counted(
-                    sum(each.n for each in earlier.engine_sets.values()), "engine"
-                )
-                which = settings.profile_argument(earlier.profile_dir)
-                which += f", cluster_id={earlier.cluster_id!r}"
-                streams.write(
-                    "stderr",
-                    f"This process already runs the cluster {earlier.cluster_id!r} with"
-                    f" {engines}; stop it with"
-                    f" Cluster.from_file({which}).stop_cluster_sync()\n",
-                )
+        running = [
+            each
+            for each in list(_started.values())
+            if each.profile_dir == self.profile_dir
+            and each._controller is not None
+            and each._controller.state != "after"
+        ]
+        if not running:
+            return
+        ordinal = "a second" if len(running) == 1 else "another"
+        lines = [f"Starting {ordinal} cluster, with the id {self.cluster_id!r}."]
+        for each in running:
+            name = f"Cluster {each.cluster_id!r}" if each.cluster_id else "The default cluster"
+            engines = counted(sum(one.n for one in each.engine_sets.values()), "engine")
+            which = settings.profile_argument(each.profile_dir)
+            which += f", cluster_id={each.cluster_id!r}"
+            lines.append(
+                f"{name} keeps running with {engines}; stop it with"
+                f" Cluster.from_file({which}).stop_cluster_sync()"
+            )
+        streams.write("stderr", "\n".join(lines) + "\n")
 
     def _place(self) -> Place:
         parent_pid = os.getpid() if self.shutdown_atexit else None

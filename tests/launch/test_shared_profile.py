@@ -76,6 +76,7 @@ def test_a_cluster_on_another_host_is_taken_over_only_after_its_death(host, prof
             ClusterRunning, match=f"log in to {host} and run `ipclusterz stop`,"
         ):
             cluster_file.establish(profile_dir, "")
+        assert read(profile_dir).state_of(None) == "running"
         cleaned = clusters.clean(profile_dir, force=True)
         assert f"is still running on {host}" in str(*cleaned.errors)
         assert ids(profile_dir) == [""]

@@ -170,7 +170,7 @@ class ClusterFacts(msgspec.Struct):
     def state_of(self, launched: LaunchedFacts | None) -> str:
         """Return the state for users: ``running``, ``ended``, ``none`` or ``unknown``."""
         if not self.is_local:
-            return "unknown"
+            return "running" if self.is_locked else "unknown"
         if launched is None:
             return "none"
         if not launched.pid:
