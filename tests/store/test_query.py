@@ -138,3 +138,17 @@ def test_values_reach_sql_as_parameters_only() -> None:
 def test_only_known_keys_become_columns() -> None:
     with pytest.raises(QueryError, match="unknown key"):
         column('msg_id" FROM tasks; --')
+
+
+def test_a_status_can_be_named_as_the_dashboard_shows_it() -> None:
+    def found(test: object) -> list[str]:
+        matches = predicate(parse({"status": test}))
+        statuses = ("ok", "error", "engine-lost", "aborted", "pending")
+        return [status for status in statuses if matches({"status": status})]
+
+    assert found("failed") == ["error", "engine-lost"]
+    assert found("error") == ["error"]
+    assert found({"$ne": "failed"}) == ["ok", "aborted", "pending"]
+    assert found({"$in": ["done", "unfinished"]}) == ["ok", "pending"]
+    with pytest.raises(QueryError, match="ask for 'pending'"):
+        found("running")

@@ -12,7 +12,7 @@ from typing import cast
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.questions import Record, ask_recorder
 from parallelz.store.interface import USUAL_ORDER
-from parallelz.store.recorded_run import RecordedRun, recorded_runs
+from parallelz.store.recorded_run import EngineChange, RecordedRun, recorded_runs
 from parallelz.store.rows import PENDING, Row
 
 
@@ -29,6 +29,12 @@ class AskedHistory:
         """Return the runs of the cluster, the latest first."""
         starts = ask_recorder(self._connection, "runs", {})
         return recorded_runs(cast("list[tuple[int, float]]", starts))
+
+    def engine_changes(self, run: RecordedRun | None = None) -> list[EngineChange]:
+        """Return when the engines of a run joined or left; None: of all runs."""
+        number = None if run is None else run.number
+        rows = ask_recorder(self._connection, "engines", {"run": number})
+        return [EngineChange(*row) for row in cast("list[Row]", rows)]
 
     def query(
         self,

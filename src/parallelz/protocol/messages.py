@@ -24,7 +24,16 @@ PROTOCOL_VERSION = 14
 Role = Literal["client", "engine", "supervisor", "recorder"]
 LinkName = Literal["bulk", "control"]
 Question = Literal[
-    "query", "history", "runs", "result", "status", "purge", "functions", "ends", "restore"
+    "query",
+    "history",
+    "runs",
+    "engines",
+    "result",
+    "status",
+    "purge",
+    "functions",
+    "ends",
+    "restore",
 ]
 Status = Literal["ok", "error", "aborted", "engine-lost", "impossible", "timeout", "lost"]
 FinishStatus = Literal["ok", "error", "unmet"]  # unmet: the task refuses to run on this engine

@@ -14,6 +14,7 @@ from parallelz.protocol.messages import EngineInfo
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.query import KEYS, USUAL_KEYS, Condition, QueryError, check_keys, parse
 from parallelz.store.record import Record
+from parallelz.store.recorded_run import EngineChange
 from parallelz.store.restored import ENDED_KEYS, Ends
 from parallelz.store.rows import PENDING, FunctionRow
 
@@ -198,6 +199,10 @@ class Store(ABC):
     @abstractmethod
     def runs(self) -> list[tuple[int, float]]:
         """Return the numbers of this cluster's runs and when they started, the latest first."""
+
+    def engine_changes(self, run: int | None) -> list[EngineChange]:
+        """Return when the engines of a run joined or left; None: of all runs."""
+        return []
 
     @abstractmethod
     def select(

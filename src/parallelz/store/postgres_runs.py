@@ -16,6 +16,7 @@ from parallelz.store.choice import DEFAULT_BYTES_MAX, HistoryOptions
 from parallelz.store.interface import RESTORED_KEYS, Run
 from parallelz.store.postgres_connection import Connection
 from parallelz.store.postgres_signing import SIGNATURE_COLUMNS
+from parallelz.store.recorded_run import EngineChange
 from parallelz.store.rows import DATA_COLUMNS, INT_MAX, PENDING
 
 Cursor = psycopg.Cursor[tuple[Any, ...]]
@@ -47,6 +48,10 @@ _PENDING = f"""
 SELECT seq, {", ".join(_PENDING_COLUMNS)}
 FROM tasks WHERE run = %b AND status = '{PENDING}' AND seq > %b ORDER BY seq
 """.encode()
+_CHANGES = (
+    b"SELECT engine_uuid, engine_id, changed, cause FROM engines"
+    b" WHERE run = coalesce(%b::bigint, run)"
+)
 _ENGINES = b"SELECT engine_id, cause, info FROM engines WHERE run = %b ORDER BY engine_id"
 
 _DATA_BYTES = " + ".join(f"COALESCE(octet_length({name}), 0)" for name in DATA_COLUMNS)
@@ -138,6 +143,11 @@ def runs_of(cursor: Cursor, cluster: str) -> list[int]:
 def starts_of(cursor: Cursor, cluster: str) -> list[tuple[int, float]]:
     """Return the numbers of all runs of a cluster and when they started, the latest first."""
     return [(number, started_s) for number, started_s in cursor.execute(_STARTS, [cluster])]
+
+
+def changes_of(cursor: Cursor, run: int | None) -> list[EngineChange]:
+    """Return when the engines of a run joined or left; None: of all runs."""
+    return [EngineChange(*row) for row in cursor.execute(_CHANGES, [run])]
 
 
 def end_lost(cursor: Cursor, runs: list[int], why: str, now_s: float) -> int:

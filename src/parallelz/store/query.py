@@ -25,6 +25,7 @@ from typing import Any, NamedTuple, TypeGuard, assert_never
 
 from parallelz.errors import ParallelzError
 from parallelz.option_values import nearest
+from parallelz.protocol.states import QUEUED, RUNNING, WAITING, statuses_in
 from parallelz.store.tags import is_name, is_plain, is_tag, is_value, name_of, value_of
 
 DEPTH_MAX = 30
@@ -202,7 +203,7 @@ def _parse_connective(name: str, value: object, depth: int) -> Condition:
 
 def _parse_tests(key: str, tests: object, depth: int) -> Condition:
     if not isinstance(tests, Mapping):
-        return Compare(key, "$eq", _value(key, tests))
+        return _equal(key, tests)
     if depth > DEPTH_MAX:
         raise QueryError(f"a query is nested at most {DEPTH_MAX} deep")
     if not tests:
@@ -224,16 +225,35 @@ def _parse_test(key: str, name: str, value: object, depth: int) -> Condition:
         is_missing = Compare(key, "$eq", None)
         return Not(is_missing) if value else is_missing
     if name in ("$in", "$nin"):
-        among = Compare(key, "$in", _values(key, name, value))
+        values = _values(key, name, value)
+        among = Compare(key, "$in", _statuses(values) if key == "status" else values)
         return among if name == "$in" else Not(among)
     if name in ("$regex", "$glob"):
         return Compare(key, "$regex", _pattern(key, name, value))
     if name in ("$eq", "$ne"):
-        same = Compare(key, "$eq", _value(key, value))
+        same = _equal(key, value)
         return same if name == "$eq" else Not(same)
     if value is None:
         raise QueryError(f"{key!r}: None cannot be ordered; use $exists")
     return Compare(key, name, _value(key, value))
+
+
+def _equal(key: str, value: object) -> Compare:
+    checked = _value(key, value)
+    if key == "status" and (statuses := _statuses([checked])) != (checked,):
+        return Compare(key, "$in", statuses)
+    return Compare(key, "$eq", checked)
+
+
+def _statuses(values: Sequence[object]) -> tuple[object, ...]:
+    """Replace the states that users see, such as "failed", by the statuses they stand for."""
+    for value in values:
+        if value in (WAITING, QUEUED, RUNNING):
+            raise QueryError(
+                f"'status': the history does not know which tasks are {value}; ask for"
+                " 'pending', and use Client.why for the details"
+            )
+    return tuple(each for value in values for each in statuses_in(str(value)) or [value])
 
 
 def _value(key: str, value: object) -> str | int | float | None:

@@ -22,6 +22,20 @@ class RecordedRun(NamedTuple):
         return self.started_s - CLOCK_SKEW_S, end_s + CLOCK_SKEW_S
 
 
+class EngineChange(NamedTuple):
+    """The latest that the history knows about an engine: when it joined, or when it left."""
+
+    engine_uuid: str
+    engine_id: int
+    changed_s: float
+    cause: str  # why it left; "": it has not
+
+    @property
+    def has_left(self) -> bool:
+        """Whether `changed_s` is when it left."""
+        return bool(self.cause)
+
+
 def recorded_runs(starts: Iterable[Sequence[float]]) -> list[RecordedRun]:
     """Return runs from their numbers and times of start, the latest first."""
     runs: list[RecordedRun] = []

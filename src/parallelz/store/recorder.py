@@ -102,7 +102,7 @@ WRITTEN_COUNT_MAX = 20_000  # records per transaction
 WRITTEN_BYTES_MAX = 64 * 1024 * 1024
 ANSWER_S = 20.0
 # Questions of users; the others have no time limit.
-BOUNDED = ("query", "history", "runs", "result", "status")
+BOUNDED = ("query", "history", "runs", "engines", "result", "status")
 
 Answer = tuple[Reply | StoreTrouble, tuple[bytes, ...]]  # and its frames
 
@@ -121,6 +121,12 @@ class ListTasks(msgspec.Struct, forbid_unknown_fields=True):
     """Which tasks are in the history? See `Store.history`."""
 
     limit: int | None = None
+
+
+class NameRun(msgspec.Struct, forbid_unknown_fields=True):
+    """When did the engines of this run join or leave? See `Store.engine_changes`."""
+
+    run: int | None = None
 
 
 class NameTasks(msgspec.Struct, forbid_unknown_fields=True):
@@ -395,7 +401,7 @@ class Recorder:
             return Reply(number, answer), ()
         return Reply(number, frame_count=1), (answer,)
 
-    def _look_up(self, store: Store, message: AskHistory) -> object:
+    def _look_up(self, store: Store, message: AskHistory) -> object:  # noqa: C901 - one arm per question
         data = message.data
         match message.question:
             case "query":
@@ -411,6 +417,8 @@ class Recorder:
                 return store.history(msgspec.msgpack.decode(data, type=ListTasks).limit)
             case "runs":
                 return store.runs()
+            case "engines":
+                return store.engine_changes(msgspec.msgpack.decode(data, type=NameRun).run)
             case "result":
                 return store.result(msgspec.msgpack.decode(data, type=NameTasks).task_ids)
             case "status":

@@ -16,7 +16,7 @@ from pathlib import Path
 from parallelz.store import sqlite_schema, sqlite_select
 from parallelz.store.interface import USUAL_ORDER, StoreError
 from parallelz.store.query import check_keys, parse
-from parallelz.store.recorded_run import RecordedRun, recorded_runs
+from parallelz.store.recorded_run import EngineChange, RecordedRun, recorded_runs
 from parallelz.store.rows import PENDING, Row
 from parallelz.store.sqlite_file import open_for_reading
 
@@ -101,6 +101,12 @@ class SqliteReader:
         """Return the runs of the cluster, the latest first."""
         with self.opened() as db:
             return recorded_runs(db.execute(sqlite_select.RUNS))
+
+    def engine_changes(self, run: RecordedRun) -> list[EngineChange]:
+        """Return when the engines of a run joined or left."""
+        with self.opened() as db:
+            rows = db.execute(sqlite_select.ENGINE_CHANGES, [run.number])
+            return [EngineChange(*row) for row in rows]
 
 
 class EndedTasks:

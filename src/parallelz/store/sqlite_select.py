@@ -9,6 +9,9 @@ from parallelz.store.query import Condition, column, compiled, to_sql
 from parallelz.store.rows import legible
 
 RUNS = "SELECT run, started FROM runs ORDER BY run DESC"
+ENGINE_CHANGES = (
+    "SELECT engine_uuid, engine_id, changed, cause FROM engines WHERE run = coalesce(?, run)"
+)
 
 
 def add_functions(db: sqlite3.Connection) -> None:
