@@ -72,7 +72,7 @@ def test_all_of_it_on_one_screen() -> None:
         "PROGRESS",
         "  simulate 'night run'  [#####.....] 600 of 1,200, 1 failed, 38.0 s left",
         "",
-        "WAITING",
+        "QUEUED AND WAITING",
         "  1,200 of simulate: engine 0 is busy (from ann@login pid 5)",
         "  1 of train: no engine has the label 'gpu' (from b, who is away)",
         "  4 waiting, for example for a-7",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import zlib
 from base64 import b64decode
 from pathlib import Path
@@ -12,11 +13,17 @@ import pytest
 
 from parallelz.client.performance.findings import busy_share, findings
 from parallelz.client.performance.past_run import KEYS, PastRun, run_of
-from parallelz.client.performance.picture import COLUMNS_COUNT, colors_of, picture_of
-from parallelz.client.performance.report import write_report
+from parallelz.client.performance.picture import (
+    COLUMNS_COUNT,
+    FAILED_COLOR,
+    colors_of,
+    picture_of,
+)
+from parallelz.client.performance.report import report_about, write_report
 from parallelz.client.performance.trace import write_trace
 from parallelz.ids import TaskId
 from parallelz.protocol.messages import Dependency, TaskOptions
+from parallelz.store.recorded_run import EngineChange
 
 START_S = 1.7e9
 
@@ -94,7 +101,7 @@ def test_report_shows_everything_and_no_html_of_users(run: PastRun, tmp_path: Pa
     page = (tmp_path / "run.html").read_text()
     for text in (
         "KeyError: &lt;/td&gt;",
-        "never ran: aborted",
+        "<b>1</b><span>aborted",
         "me-2",
         "node1",
         "<td>parallelz</td><td>0.",
@@ -135,3 +142,49 @@ def test_findings_name_the_cause() -> None:
     good = run_of([record(n, 0.01, 5.0, engine=n) for n in range(4)])
     assert [*findings(good)] == []
     assert busy_share(good) > 0.99
+
+
+def test_engines_are_idle_only_while_they_are_in_the_cluster() -> None:
+    records = [record(0, 0.0, 5.0), record(1, 6.0, 10.0, engine=1)]
+    left = EngineChange("e0", 0, START_S + 5, "it was restarted")
+    replaced = run_of(records, [left, EngineChange("e1", 1, START_S + 6, "")])
+    assert busy_share(replaced) > 0.99
+    assert [*findings(replaced)] == []
+    both = run_of(records, [EngineChange(f"e{n}", n, START_S - 60, "") for n in (0, 1)])
+    assert busy_share(both) == pytest.approx(0.45, abs=0.01)
+
+
+def test_report_groups_all_failures_by_cause_even_without_a_start() -> None:
+    tiles = [
+        record(n, n, n + 1, status="error", ename="ValueError", evalue=f"tile {n} is empty")
+        for n in range(30)
+    ]
+    lost = record(30, 0, 0, started=None, status="engine-lost", ename="EngineError", evalue="9")
+    page = report_about(run_of([*tiles, lost, record(31, 0, 1, status="aborted")]))
+    assert "<b>31</b><span>failed" in page
+    assert page.count("is empty") == page.count("EngineError") == 1
+    assert "EngineError" in report_about(run_of([lost]))
+
+
+@pytest.mark.parametrize(
+    ("span_s", "ticks"),
+    [(97.6, ["0 s", "15 s", "30 s"]), (0.3, ["0 ms", "50 ms"]), (40_000, ["0 h", "2 h"])],
+)
+def test_ticks_are_at_round_times(span_s: float, ticks: list[str]) -> None:
+    page = report_about(run_of([record(0, 0.01, span_s)]))
+    assert re.findall(r'<span style="left:[^>]*>([^<]*)', page)[: len(ticks)] == ticks
+
+
+def test_picture_shows_a_short_failure_among_long_tasks() -> None:
+    run = run_of([record(0, 0.01, 500), record(1, 500, 500.001, status="error")])
+    data = b64decode(picture_of(run, colors_of(run)).partition(",")[2])
+    line = zlib.decompressobj().decompress(data[data.index(b"IDAT") + 4 :])
+    assert line.count(bytes.fromhex(f"{FAILED_COLOR[1:]}ff")) == 3
+
+
+def test_a_name_that_promises_another_format_is_refused(run: PastRun, tmp_path: Path) -> None:
+    with pytest.raises(ValueError, match=r"name the file 'run\.html'"):
+        write_report(run, tmp_path / "run.PDF")
+    with pytest.raises(ValueError, match=r"name the file 'run\.json'"):
+        write_trace(run, tmp_path / "run.html")
+    assert not [*tmp_path.iterdir()]

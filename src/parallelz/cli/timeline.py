@@ -55,4 +55,4 @@ def _read(history: SqliteReader | AskedHistory, place: int) -> PastRun:
     start = datetime.fromtimestamp(run.started_s).astimezone()
     # Of a million tasks, this takes a minute.
     print(f"Reading the run of {start:%-d %B %Y, %H:%M}", flush=True)
-    return run_of(history.query({}, KEYS, run=run))
+    return run_of(history.query({}, KEYS, run=run), history.engine_changes(run))

@@ -58,7 +58,7 @@ def lines_of(
     head = _wrapped(_head(overview, rates), width)
     parts = [
         *_part("PROGRESS", _progress_lines(overview), part, width),
-        *_part("WAITING", _waiting_lines(overview), part, width),
+        *_part("QUEUED AND WAITING", _waiting_lines(overview), part, width),
         *_part("LATEST FAILURES", _failure_lines(overview), part, width),
     ]
     room = None if height is None else max(height - len(head) - len(parts) - 1, 3)

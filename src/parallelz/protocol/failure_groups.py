@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple, TypeVar
 
 from parallelz.protocol.texts import without_numbers
@@ -32,6 +32,12 @@ def cause_of(function: str, error: str, message: str) -> Cause:
     # Cut twice, because numbers of different lengths must not move the final cut.
     pattern = without_numbers(_FILE.sub("#", message[: 4 * MESSAGE_LENGTH_MAX]))
     return Cause(function, error, pattern[:MESSAGE_LENGTH_MAX])
+
+
+def cause_in(record: Mapping[str, object]) -> Cause:
+    """Return the cause of a failure from its record in the history."""
+    error = record["ename"] or record["status"]
+    return cause_of(str(record["name"] or "?"), str(error), str(record["evalue"] or ""))
 
 
 def group_failures(failures: Iterable[T], cause: Callable[[T], Cause]) -> dict[Cause, list[T]]:

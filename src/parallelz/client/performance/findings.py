@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from parallelz.client.performance.past_run import PastRun, PastTask
+from parallelz.protocol.states import is_failure
 from parallelz.protocol.texts import span_text
 
 SHORT_S = 0.01  # tasks that are shorter on average cost more to send than to run
@@ -14,8 +15,8 @@ SENDING_MIN = 0.2  # of the running time
 
 
 def busy_share(run: PastRun) -> float:
-    """Return which share of their time the engines ran tasks."""
-    whole_s = (run.end_s - run.start_s) * len(run.engines)
+    """Return which share of their time in the cluster the engines ran tasks."""
+    whole_s = sum(each.within_s(run.start_s, run.end_s) for each in run.engines.values())
     return min(sum(task.ran_s for task in run.tasks) / whole_s, 1.0) if whole_s else 0.0
 
 
@@ -32,7 +33,7 @@ def findings(run: PastRun) -> Iterator[str]:
             " sends 100 calls as one task."
         )
     free_s, last = _tail(run)
-    if run.end_s - free_s > TAIL_MIN * span_s and len(run.engines) > 1:
+    if run.end_s - free_s > TAIL_MIN * span_s:
         advice = "Divide it" if last.needs else "Submit such tasks first, or divide them"
         yield (
             f"In the last {span_text(run.end_s - free_s)}, half of the engines had nothing left"
@@ -49,7 +50,7 @@ def findings(run: PastRun) -> Iterator[str]:
             "Sending large arguments and results took long compared with running the tasks."
             " Keep large data on the engines, or let the tasks read and write files."
         )
-    failed_s = sum(task.ran_s for task in run.tasks if task.status != "ok")
+    failed_s = sum(task.ran_s for task in run.tasks if is_failure(task.status))
     if failed_s > TAIL_MIN * run_s:
         yield f"{failed_s / run_s:.0%} of the time went into tasks that failed."
 
@@ -59,5 +60,9 @@ def _tail(run: PastRun) -> tuple[float, PastTask]:
     last: dict[object, float] = {}
     for task in run.tasks:
         last[task.engine] = max(last.get(task.engine, 0.0), task.completed_s)
-    ends_s = sorted(last.values())
-    return ends_s[(len(ends_s) - 1) // 2], max(run.tasks, key=lambda task: task.completed_s)
+    latest = max(run.tasks, key=lambda task: task.completed_s)
+    # An engine that has left is not waiting for work.
+    ends_s = sorted(
+        last[e] for e, present in run.engines.items() if present.left_s >= run.end_s
+    )
+    return ends_s[(len(ends_s) - 1) // 2] if len(ends_s) > 1 else run.end_s, latest

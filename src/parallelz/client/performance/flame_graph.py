@@ -28,6 +28,7 @@ const f=event.target.closest('[data-x]');if(f){const x=+f.dataset.x,w=+f.dataset
 for(const e of this.children){const a=(e.dataset.x-x)/w,b=a+e.dataset.w/w,
 l=Math.max(a,0),r=Math.min(b,1);e.style.left=100*l+'%';e.style.width=100*(r-l)+'%';
 e.style.display=r-l>0.0005?'':'none'}}"""
+ON_CLICK = f'onclick="{html.escape(ZOOM)}"'
 
 
 class Node:
@@ -84,7 +85,7 @@ def flame_graph(root: Node, text: str) -> str:
     shown = "".join(_box(start, depth, node, root.seconds) for start, depth, node in boxes)
     return (
         f"{heading}<style>{STYLE}</style>"
-        f'<div class="pz-flame" style="height:{height}px" onclick="{html.escape(ZOOM)}">'
+        f'<div class="pz-flame" style="height:{height}px" {ON_CLICK}>'
         f"{shown}</div>"
     )
 

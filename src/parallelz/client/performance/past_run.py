@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
 
+from parallelz.client.asked_history import AskedHistory
 from parallelz.client.history import ALL, plain_query
+from parallelz.client.performance.presence import Presence, presence_of
 from parallelz.client.results.recorded import options_from
 from parallelz.client.tasks import Jobs, ids_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.questions import Record, find_records, records_of
 from parallelz.ids import TaskId
+from parallelz.protocol.failure_groups import cause_in, group_failures
+from parallelz.protocol.states import is_failure, state_of
+from parallelz.store.recorded_run import EngineChange
 
 Chosen = Jobs | Mapping[str, object]
 
@@ -76,8 +82,9 @@ class PastRun(NamedTuple):
     """Tasks in the order of their starts, and what they have in common."""
 
     tasks: list[PastTask]
-    unstarted_counts: dict[str, int]  # of tasks that never ran, by status
-    engines: list[PastEngine]  # by host and number
+    counts: Counter[str]  # by state, including tasks that never started
+    failures: list[list[Record]]  # by cause, the largest group first; also unstarted ones
+    engines: dict[PastEngine, Presence]  # by host and number
     start_s: float  # when the first task was submitted; 0 if none has run
     end_s: float  # when the last result arrived
 
@@ -104,24 +111,32 @@ def read_run(connection: Connection, chosen: Chosen) -> PastRun:
         records = find_records(connection, plain_query(chosen), KEYS)
     else:
         records = [*records_of(connection, ids_of(connection, chosen), KEYS).values()]
-    return run_of(records)
+    return run_of(records, AskedHistory(connection).engine_changes())
 
 
-def run_of(records: Iterable[Record]) -> PastRun:
-    """Return a run from records with `KEYS`."""
+def run_of(records: Iterable[Record], changes: Iterable[EngineChange] = ()) -> PastRun:
+    """Return a run from records with `KEYS`, and from when its engines joined or left."""
     tasks: list[PastTask] = []
-    unstarted: dict[str, int] = {}
+    failed: list[Record] = []
+    counts: Counter[str] = Counter()
     for record in records:
+        status = str(record["status"])
+        counts[state_of(status)] += 1
+        if is_failure(status):
+            failed.append(record)
         if record["started"] and record["completed"]:
             tasks.append(_task(record))
-        else:
-            status = str(record["status"])
-            unstarted[status] = unstarted.get(status, 0) + 1
     tasks = sorted(_by_one_clock(tasks), key=lambda task: task.started_s)
+    first_s = {task.engine: task.started_s for task in reversed(tasks)}
+    changed = {change.engine_uuid: change for change in changes}
     return PastRun(
         tasks,
-        unstarted,
-        sorted({task.engine for task in tasks}, key=lambda each: (each.host, each.number)),
+        counts,
+        list(group_failures(failed, cause_in).values()),
+        {
+            engine: presence_of(changed.get(engine.uuid), first_s[engine])
+            for engine in sorted(first_s, key=lambda each: (each.host, each.number))
+        },
         min((task.submitted_s for task in tasks), default=0.0),
         max((task.received_s for task in tasks), default=0.0),
     )

@@ -12,20 +12,22 @@ import zlib
 from collections.abc import Mapping
 
 from parallelz.client.performance.past_run import PastRun
+from parallelz.protocol.states import is_failure
 
 COLUMNS_COUNT = 1000
 COLORS = (
-    "#4e9af1",
-    "#f5a524",
-    "#2fb380",
-    "#e5636a",
-    "#a97bea",
-    "#29b6c5",
-    "#d96fb1",
-    "#9aa63c",
+    *("#4c8fd9", "#35a98c", "#9a7bd8", "#93a83f"),
+    *("#45b8d1", "#c78cc4", "#5d6cc4", "#a38c6d"),
 )
+"""The colours of functions, here and in the dashboard. They suit light and dark themes."""
+
 OTHERS = "#8d96a0"
 """The colour of functions that have none of their own."""
+
+FAILED_COLOR = "#e0453c"
+"""The colour of failures. Nothing else is red."""
+
+FAILED_COLUMNS_MIN = 3  # so that a short task is visible
 
 
 def colors_of(run: PastRun) -> dict[str, str]:
@@ -41,7 +43,7 @@ def picture_of(run: PastRun, colors: Mapping[str, str]) -> str:
     """Return the picture as a data URL of a PNG.
 
     A column has the colour of the function that ran longest in it, and is paler if the engine
-    was idle for a part of it.
+    was idle for a part of it. Failed tasks are drawn over all others.
     """
     column_s = (run.end_s - run.start_s) / COLUMNS_COUNT or 1.0
     rows: dict[object, list[dict[str, float]]] = {
@@ -55,6 +57,15 @@ def picture_of(run: PastRun, colors: Mapping[str, str]) -> str:
         for column in range(max(int(begin), 0), min(int(end) + 1, COLUMNS_COUNT)):
             share = min(end, column + 1) - max(begin, column)
             row[column][color] = row[column].get(color, 0.0) + share
+    for task in run.tasks:
+        if is_failure(task.status):
+            first = int((task.started_s - run.start_s) / column_s)
+            first = max(min(first, COLUMNS_COUNT - FAILED_COLUMNS_MIN), 0)
+            last = max(
+                int((task.completed_s - run.start_s) / column_s), first + FAILED_COLUMNS_MIN
+            )
+            for column in range(first, min(last, COLUMNS_COUNT)):
+                rows[task.engine][column] = {FAILED_COLOR: 1.0}
     lines = b"".join(b"\0" + b"".join(map(_pixel, row)) for row in rows.values())
     return "data:image/png;base64," + base64.b64encode(_png(lines, len(rows))).decode()
 

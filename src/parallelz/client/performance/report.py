@@ -4,27 +4,31 @@ from __future__ import annotations
 
 import html
 import importlib.metadata
+import math
 import os
 import platform
 import sys
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from itertools import groupby
-from pathlib import Path
 
+from parallelz.client.performance.files import checked_path
 from parallelz.client.performance.findings import busy_share, findings
 from parallelz.client.performance.page import html_page
 from parallelz.client.performance.past_run import PastRun, PastTask
-from parallelz.client.performance.picture import OTHERS, colors_of, picture_of
+from parallelz.client.performance.picture import FAILED_COLOR, OTHERS, colors_of, picture_of
 from parallelz.client.showing import counted
+from parallelz.client.wire.questions import Record
 from parallelz.option_values import size_text
 from parallelz.protocol.messages import EngineInfo
+from parallelz.protocol.states import ABORTED, DONE, FAILED, UNFINISHED, is_failure, state_of
 from parallelz.protocol.texts import clip, span_text
 
 ROWS_COUNT_MAX = 50
 SLOWEST_COUNT = 10
 ERROR_LENGTH_MAX = 500
-TICKS_COUNT = 5
+TICKS_COUNT_MAX = 8
+TICK_STEPS_S = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21600, 43200)
 PICTURE_PX = 480  # its height, if there are many engines
 NAMED_PX = 12  # lower rows have no room for the name of the engine
 
@@ -36,9 +40,9 @@ h2{font-size:1.15rem;margin:2rem 0 .6rem}
 .names{display:flex;flex-direction:column;font-size:11px;color:var(--soft);text-align:right}
 .names span{flex:1;display:flex;align-items:center;justify-content:end}
 .run img{width:100%;image-rendering:pixelated;border:1px solid var(--line);
-box-sizing:border-box;
-background:repeating-linear-gradient(90deg,transparent 0 calc(25% - 1px),var(--line) 0 25%)}
-.ticks{grid-column:2;display:flex;justify-content:space-between;font-size:12px;color:var(--soft)}
+box-sizing:border-box}
+.ticks{grid-column:2;position:relative;height:1.5em;font-size:12px;color:var(--soft)}
+.ticks span{position:absolute;padding-left:3px;border-left:1px solid;white-space:nowrap}
 .key{display:flex;flex-wrap:wrap;gap:.2rem 1.2rem;margin:.6rem 0}
 .key i{display:inline-block;width:.8em;height:.8em;border-radius:2px;margin-right:.4em}
 .wide{overflow-x:auto}table{border-collapse:collapse;font-size:.9rem}
@@ -55,8 +59,9 @@ def write_report(
     is_own: bool = False,
 ) -> None:
     """Write the report about a run to a file; see `report_about`."""
+    file = checked_path(path, "report", ".html", ".htm")
     page = report_about(run, engines, is_own=is_own)
-    Path(path).write_text(page, encoding="utf-8", errors="backslashreplace")
+    file.write_text(page, encoding="utf-8", errors="backslashreplace")
 
 
 def report_about(
@@ -83,25 +88,28 @@ def _parts(run: PastRun, engines: Iterable[EngineInfo], *, is_own: bool) -> Iter
         found = "".join(f"<li>{html.escape(text)}</li>" for text in findings(run))
         yield f"<h2>What made it longer</h2><ul>{found}</ul>" if found else ""
         yield f"<h2>What ran when</h2>{_picture(run)}"
+    if run.failures:
+        yield f"<h2>Failures</h2>{_table(map(_failure_row, run.failures))}"
+    if run.tasks:
         yield f"<h2>Functions</h2>{_table(_function_rows(run))}"
         slowest = sorted(run.tasks, key=lambda task: task.ran_s, reverse=True)[:SLOWEST_COUNT]
         yield f"<h2>Longest tasks</h2>{_table(map(_task_row, slowest))}"
-        failures = _failure_rows(run)
-        yield f"<h2>Failures</h2>{_table(failures)}" if failures else ""
         yield f"<h2>Engines</h2>{_table(_engine_rows(run))}"
     yield f"<h2>Versions</h2>{_table(_version_rows(engines, is_own=is_own))}"
 
 
 def _facts(run: PastRun) -> str:
-    failed_count = sum(task.status != "ok" for task in run.tasks)
     facts = {
         "tasks ran": f"{len(run.tasks):,}",
         "from first to last": span_text(run.end_s - run.start_s),
         "engines": f"{len(run.engines):,}",
         "of their time busy": f"{busy_share(run):.0%}",
-        "failed": f"{failed_count:,}",
+        DONE: f"{run.counts[DONE]:,}",
+        FAILED: f"{run.counts[FAILED]:,}",
     }
-    facts |= {f"never ran: {status}": f"{n:,}" for status, n in run.unstarted_counts.items()}
+    facts |= {
+        each: f"{run.counts[each]:,}" for each in (ABORTED, UNFINISHED) if run.counts[each]
+    }
     shown = (
         f"<div><b>{value}</b><span>{html.escape(name)}</span></div>"
         for name, value in facts.items()
@@ -117,13 +125,15 @@ def _picture(run: PastRun) -> str:
         html.escape(f"{each.host if has_hosts else 'engine'} {each.number}") for each in engines
     )
     column = "".join(f"<span>{name}</span>" for name in names) if row_px >= NAMED_PX else ""
+    span_s = run.end_s - run.start_s
     ticks = (
-        f"<span>{span_text((run.end_s - run.start_s) * n / (TICKS_COUNT - 1))}</span>"
-        for n in range(TICKS_COUNT)
+        f'<span style="left:{at_s / span_s:.2%}">{text}</span>' for at_s, text in _ticks(span_s)
     )
     key = [*colors.items()]
     if len({task.function for task in run.tasks}) > len(colors):
         key.append(("other functions", OTHERS))
+    if any(is_failure(task.status) for task in run.tasks):
+        key.append((FAILED, FAILED_COLOR))
     shown = (
         f'<span><i style="background:{color}"></i>{html.escape(name)}</span>'
         for name, color in key
@@ -136,6 +146,23 @@ def _picture(run: PastRun) -> str:
     )
 
 
+def _ticks(span_s: float) -> list[tuple[float, str]]:
+    """Return round times for an axis of this length, and their labels."""
+    if span_s <= 0:
+        return []
+    least_s = span_s / TICKS_COUNT_MAX
+    if least_s < 1:
+        power = 10.0 ** math.floor(math.log10(least_s))
+        step_s = next(n * power for n in (1, 2, 5, 10) if n * power >= least_s)
+    else:
+        days_s = math.ceil(least_s / 86400) * 86400
+        step_s = next((each for each in TICK_STEPS_S if each >= least_s), days_s)
+    units = ((3600, "h"), (60, "min"), (1, "s"))
+    unit_s, unit = next((each for each in units if step_s >= each[0]), (0.001, "ms"))
+    count = math.ceil(0.95 * span_s / step_s)  # the last label needs room on its right
+    return [(n * step_s, f"{n * step_s / unit_s:g} {unit}") for n in range(count)]
+
+
 def _function_rows(run: PastRun) -> list[dict[str, object]]:
     rows: list[tuple[float, dict[str, object]]] = []
     tasks = sorted(run.tasks, key=lambda task: task.function)
@@ -146,7 +173,7 @@ def _function_rows(run: PastRun) -> list[dict[str, object]]:
         row = {
             "function": name,
             "tasks": f"{len(found):,}",
-            "failed": f"{sum(task.status != 'ok' for task in found):,}",
+            "failed": f"{sum(is_failure(task.status) for task in found):,}",
             "total": span_text(sum(spans_s)),
             "median": span_text(spans_s[len(spans_s) // 2]),
             "longest": span_text(spans_s[-1]),
@@ -166,29 +193,25 @@ def _task_row(task: PastTask) -> dict[str, object]:
         "ran for": span_text(task.ran_s),
         "waited for": span_text(task.started_s - task.submitted_s),
         "engine": f"{task.engine.number} on {task.engine.host}",
-        "ended": task.status,
+        "state": state_of(task.status),
     }
 
 
-def _failure_rows(run: PastRun) -> list[dict[str, object]]:
-    """Return a row for each different error, the most frequent first."""
-    causes: dict[tuple[str, str], list[PastTask]] = {}
-    for task in run.tasks:
-        if task.status != "ok":
-            causes.setdefault((task.function, task.error or task.status), []).append(task)
-    return [
-        {
-            "tasks": f"{len(tasks):,}",
-            "function": function,
-            "error": clip(error, ERROR_LENGTH_MAX),
-            "for example": tasks[0].id,
-        }
-        for (function, error), tasks in sorted(causes.items(), key=lambda each: -len(each[1]))
-    ]
+def _failure_row(group: Sequence[Record]) -> dict[str, object]:
+    example = group[0]
+    error = (
+        f"{example['ename']}: {example['evalue']}" if example["ename"] else example["status"]
+    )
+    return {
+        "tasks": f"{len(group):,}",
+        "function": example["name"] or "?",
+        "error, for example": clip(str(error), ERROR_LENGTH_MAX),
+        "in the task": example["msg_id"],
+    }
 
 
 def _engine_rows(run: PastRun) -> list[dict[str, object]]:
-    span_s = run.end_s - run.start_s
+    present_s = {e: each.within_s(run.start_s, run.end_s) for e, each in run.engines.items()}
     spent = dict.fromkeys(run.engines, 0.0)
     counts = dict.fromkeys(run.engines, 0)
     for task in run.tasks:
@@ -199,7 +222,8 @@ def _engine_rows(run: PastRun) -> list[dict[str, object]]:
             "engine": engine.number,
             "host": engine.host,
             "tasks": f"{counts[engine]:,}",
-            "busy": f"{min(spent_s / span_s, 1.0):.0%}" if span_s else "",
+            "busy": f"{min(spent_s / present_s[engine], 1.0):.0%}" if present_s[engine] else "",
+            "present for": span_text(present_s[engine]),
         }
         for engine, spent_s in spent.items()
     ]

@@ -9,9 +9,9 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from itertools import accumulate
-from pathlib import Path
 from typing import cast
 
+from parallelz.client.performance.files import checked_path
 from parallelz.client.performance.past_run import PastRun, PastTask, as_json
 from parallelz.ids import TaskId
 
@@ -24,7 +24,7 @@ THREADS_START = 100_000  # Perfetto mixes up threads and processes with the same
 
 def write_trace(run: PastRun, path: str | os.PathLike[str]) -> None:
     """Write the trace of a run to a file."""
-    Path(path).write_text(trace_of(run), encoding="utf-8")
+    checked_path(path, "trace", ".json").write_text(trace_of(run), encoding="utf-8")
 
 
 def trace_of(run: PastRun) -> str:
