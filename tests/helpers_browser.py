@@ -153,6 +153,16 @@ class Page:
         """Save downloads there, without a question."""
         self.ask("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(directory))
 
+    def resize(self, width: int, height: int) -> None:
+        """Give the page exactly this size."""
+        size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
+        self.ask("Emulation.setDeviceMetricsOverride", **size)
+
+    def picture(self) -> bytes:
+        """Return what the page shows, as PNG."""
+        self.run("new Promise(go => requestAnimationFrame(() => requestAnimationFrame(go)))")
+        return base64.b64decode(self.ask("Page.captureScreenshot")["data"])
+
     def use_dark(self) -> None:
         """Behave as on a system with dark colours."""
         feature = {"name": "prefers-color-scheme", "value": "dark"}
@@ -161,8 +171,7 @@ class Page:
     def keep_picture(self, name: str) -> None:
         """Write a PNG file to the directory PARALLELZ_PICTURES, if that variable is set."""
         if directory := os.environ.get("PARALLELZ_PICTURES"):
-            data = self.ask("Page.captureScreenshot")["data"]
-            (Path(directory) / f"{name}.png").write_bytes(base64.b64decode(data))
+            (Path(directory) / f"{name}.png").write_bytes(self.picture())
 
     def problems(self) -> list[str]:
         """Return new errors in the browser's console, also those of the page's own rules."""

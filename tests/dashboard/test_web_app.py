@@ -83,7 +83,19 @@ def site(profile_dir: Path) -> Iterator[Site]:
 
 
 @pytest.mark.parametrize(
-    "question", ["overview", "runs", "stream", "search", "failures", "task", "logs", "log"]
+    "question",
+    [
+        "overview",
+        "usage",
+        "runs",
+        "stream",
+        "search",
+        "failures",
+        "failed",
+        "task",
+        "logs",
+        "log",
+    ],
 )
 def test_questions_need_the_token(site: Site, question: str) -> None:
     assert site.get(f"/api/{question}")[0] == 403
@@ -174,3 +186,12 @@ def test_pages_that_open_together_share_what_is_read(
     found = records.Records(cluster, Watch(cluster))
     with ThreadPoolExecutor(4) as pages:
         assert len(set(pages.map(found.stream, [0] * 4))) == 1
+
+
+def test_logs_of_engines_are_named_and_sorted_by_id(tmp_path: Path) -> None:
+    write_history(tmp_path, task_count=1, engine_count=1)
+    directory = settings.log_file(tmp_path, "", "engines-1").with_suffix("")
+    directory.mkdir()
+    for pid, text in ((50, "= engine 10\n"), (900, "= engine 2\n"), (70, "it never joined\n")):
+        (directory / f"ipenginez-{pid}.log").write_text(f"12:00:00 I parallelz: {text}")
+    assert [log["engine_id"] for log in Site(tmp_path).ask("logs")] == [None, 2, 10]

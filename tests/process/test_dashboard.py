@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 import re
 import signal
@@ -108,6 +109,25 @@ def test_what_waits_is_explained(cluster: Client, cluster_profile_dir: Path) -> 
         assert seen["awaited"] == f"for {wanting.msg_ids[0]}, which is queued"
 
 
+def check_places(rc: Client, ask: Ask) -> None:
+    """Check that a group of failures lists its tasks, each with its index in its map."""
+    lv = rc.load_balanced_view()
+    for result in (
+        lv.map_async(math.sqrt, [4, -1, 9, -2]),
+        lv.apply_async(math.sqrt, -3),
+        lv.map_async(math.sqrt, [1, 1, 1, 1, -4], chunksize=3),
+    ):
+        rc.wait(result)
+        assert result.exception() is not None
+    assert len(rc.db_query({"status": "failed", "name": "sqrt"})) == 4
+    (group,) = (each for each in ask("failures") if each["function"] == "sqrt")
+    tasks = ask("failed", group=group["key"])["tasks"]
+    assert [task["place"] for task in tasks] == [[1, 1], [3, 1], None, [1, 0]]
+    assert ask("task", id=tasks[1]["msg_id"])["place"] == [3, 1]
+    rc.purge_hub_results(rc.db_query({"name": "sqrt"}, ["msg_id"])[0]["msg_id"])
+    assert ask("task", id=tasks[1]["msg_id"])["place"] is None  # rather than a wrong one
+
+
 def check_past(store: str, profile_dir: Path) -> None:
     """Check the pages over a history that is not in a file."""
     with Cluster(n=2, profile_dir=profile_dir, store=store) as rc:
@@ -132,6 +152,7 @@ def check_past(store: str, profile_dir: Path) -> None:
                 head = ask("stream", after=str(len(names)))
                 names += ["?"] * head["count"]
             assert head["next"] == len(names) == count + 1
+        check_places(rc, ask)
         trace = ask("timeline", function="abs")["traceEvents"]
         assert [event["name"] for event in trace if event["ph"] == "X"] == ["abs"] * 2
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 import time
@@ -32,6 +33,7 @@ def page(tmp_path: Path) -> Iterator[Page]:
             pytest.fail(reason)
         pytest.skip(reason)
     with opened_page("about:blank", tmp_path) as opened:
+        opened.resize(1400, 900)
         yield opened
         assert opened.problems() == []
 
@@ -127,17 +129,76 @@ def test_what_happens_now_is_seen_and_explained(page: Page, live: tuple[Client, 
     page.go(url)
     page.wait_for_text("2 of 2")
     page.wait_for_text("engines are busy")
-    page.keep_picture("now")
-    page.use_dark()
-    page.keep_picture("now-dark")
     page.click(".bar button")
     page.wait_for("document.querySelector('iframe').srcdoc.includes('lambda')")
     page.keep_picture("now-profile")
+    # The engines only sleep, so a box needs another width for the zoom to show.
+    box = "document.querySelector('iframe').contentDocument.querySelector('[data-x]')"
+    page.wait_for(f"{box} !== null")
+    page.wait_for(f"{box}.style.width = '10%', {box}.click(), {box}.style.width === '100%'")
     page.click("td.name a")
     page.wait_for_text("has been running on engine")
     page.keep_picture("task-running")
     rc.cancel(waiting)
     page.wait_for_text("aborted")
+
+
+def test_the_first_page_shows_how_far_a_run_is(page: Page, tmp_path: Path) -> None:
+    def fit(item: int) -> None:
+        if item == 11:
+            os.kill(os.getpid(), signal.SIGKILL)
+        time.sleep(0.02 if item < 30 else 600)  # until it is cancelled
+        if item % 4 == 1:
+            raise ValueError(f"tile {item} is empty")
+
+    def has_red(selector: str) -> str:
+        return f"""(canvas => new Uint32Array(canvas.getContext('2d').getImageData(
+            0, 0, canvas.width, canvas.height).data.buffer).includes(0xff3c45e0)
+        )(document.querySelector('{selector}'))"""
+
+    with Cluster(n=2, profile_dir=tmp_path / "profile") as rc:
+        url = rc.dashboard(0, browser=False).url
+        lv = rc.load_balanced_view()
+        lv.map_sync(abs, range(50))
+        night = lv.map_async(fit, range(40), label="night")
+        later = lv.map_async(fit, range(30, 35))
+        page.go(url)
+        page.wait_for_text("21 of 40 done · 9 failed · 2 running")
+        page.wait_for_text("21 of 45 done · 9 failed · 2 running")  # of the function
+        for text in ("0 of 5 done", "50 of 50 done", "fit 'night', fit", "parallelz · profile"):
+            assert text in page.text()
+        page.wait_for("document.querySelectorAll('.counted.failures li').length === 2")
+        page.wait_for(has_red(".recent .plot"))
+        page.wait_for("[...document.querySelectorAll('.strip output')].every(o => o.value)")
+        bottom = page.run("document.querySelector('.engines').getBoundingClientRect().bottom")
+        assert 750 < bottom <= 900
+        assert page.run("document.documentElement.scrollWidth") <= 1400
+        page.keep_picture("now")
+        ground = "document.querySelector('.strip canvas').getContext('2d')"
+        ground += ".getImageData(60, 20, 1, 1).data[0]"
+        assert page.run(ground) > 128
+        page.use_dark()
+        page.wait_for(f"{ground} < 128")
+        page.wait_for(has_red(".recent .plot"))
+        page.keep_picture("now-dark")
+
+        rc.report(tmp_path / "run.html")
+        report = (tmp_path / "run.html").read_text()
+        assert "<b>9</b><span>failed" in report
+        assert "<b>80</b><span>tasks ran" in report  # with the one that killed its engine
+        assert report.count("is empty") == report.count("SIGKILL") == 1
+
+        page.click(".counted.failures a")
+        page.wait_for_text("8 tasks of fit failed with ValueError")
+        cells = "[...document.querySelectorAll('td:first-child')].map(td => +td.textContent)"
+        assert page.run(cells) == list(range(1, 30, 4))
+        page.keep_picture("group")
+        page.click("td.id a")
+        page.wait_for_text("Index in its map")
+        page.wait_for_text("running on engine")
+        page.keep_picture("task-of-map")
+        rc.cancel([night, later])
+        assert night.exception() is not None
 
 
 def test_a_thousand_engines(page: Page, tmp_path: Path) -> None:
@@ -149,6 +210,8 @@ def test_a_thousand_engines(page: Page, tmp_path: Path) -> None:
         page.go(rc.dashboard(0, browser=False).url)
         page.wait_for_text("0 of 1,000")
         assert page.run("document.querySelectorAll('tbody tr').length") == 1000
+        page.wait_for("document.querySelector('.recent .plot').clientHeight > 150")
+        assert page.run("document.querySelector('.engines').offsetTop") < 800
         page.keep_picture("now-thousand")
 
 
@@ -167,7 +230,7 @@ def test_texts_of_users_stay_texts(page: Page, live: tuple[Client, str]) -> None
     page.go(f"{url}&page=task&id={failed.msg_ids[0]}")
     page.wait_for("document.querySelectorAll('pre').length >= 2")
     assert page.text().count(attack) >= 3
-    for place in ("failures", "search", "stream"):
+    for place in ("failures", "search", "stream", "overview"):
         page.go(f"{url}&page={place}")
         page.wait_for(f"document.querySelector('main.{place}')?.innerText.includes('<img')")
         assert page.run("document.querySelectorAll('img').length") == 0
@@ -178,6 +241,9 @@ def test_logs_can_be_read(page: Page, live: tuple[Client, str]) -> None:
     _, url = live
     page.go(f"{url}&page=logs")
     page.wait_for("document.querySelector('pre')?.textContent.includes('started the recorder')")
+    page.wait_for_text("engine 1 (pid")  # in the controller's log
+    names = page.run("[...document.querySelectorAll('.logs nav a')].map(a => a.textContent)")
+    assert names[-2:] == ["engine 0", "engine 1"]
     page.keep_picture("logs")
 
 

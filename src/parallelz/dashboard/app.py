@@ -16,8 +16,10 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from parallelz.client.performance.flame_graph import ZOOM
 from parallelz.client.performance.metrics import CONTENT_TYPE
-from parallelz.client.performance.past_run import PastRun
+from parallelz.client.performance.past_run import PastRun, as_json
+from parallelz.client.performance.picture import COLORS, FAILED_COLOR, OTHERS
 from parallelz.client.performance.report import report_about
 from parallelz.client.performance.trace import trace_of
 from parallelz.dashboard import logs
@@ -26,6 +28,7 @@ from parallelz.dashboard.records import FOUND_COUNT, Records
 from parallelz.dashboard.watch import Watch
 from parallelz.dashboard.watched import WatchedCluster
 from parallelz.errors import ParallelzError, RemoteError
+from parallelz.protocol.states import STATES
 
 PAGES = Path(__file__).parent / "pages"
 PROFILE_S = 5.0
@@ -47,6 +50,7 @@ def make_app(cluster: WatchedCluster, watch: Watch, access: Access) -> Starlette
     records = Records(cluster, watch)
     answers: dict[str, Callable[[Request], object]] = {
         "overview": lambda request: _overview(watch, records),
+        "usage": lambda request: watch.usage(),
         "runs": lambda request: [run._asdict() for run in records.runs()],
         "stream": lambda request: _stream(request, records),
         "timeline": lambda request: trace_of(_past_run(request, records)).encode(),
@@ -58,6 +62,11 @@ def make_app(cluster: WatchedCluster, watch: Watch, access: Access) -> Starlette
             _number(request, "count") or FOUND_COUNT,
         ),
         "failures": lambda request: records.failures(_number(request, "run") or 0),
+        "failed": lambda request: records.failed(
+            _number(request, "run") or 0,
+            request.query_params.get("group", ""),
+            _number(request, "after") or 0,
+        ),
         "task": lambda request: records.task(request.query_params.get("id", "")),
         "stacks": lambda request: watch.stacks(_number(request, "engine") or 0),
         "profile": lambda request: watch.profile(_time(request, "seconds") or PROFILE_S),
@@ -79,9 +88,28 @@ def make_app(cluster: WatchedCluster, watch: Watch, access: Access) -> Starlette
 
     pages = Mount("/", StaticFiles(directory=PAGES, html=True))
     return Starlette(
-        routes=[*routes, Route("/token", token), Route("/metrics", metrics), pages],
+        routes=[
+            *routes,
+            Route("/token", token),
+            Route("/metrics", metrics),
+            Route("/shared.js", _shared),
+            pages,
+        ],
         middleware=[Middleware(_Gate, access=access)],
     )
+
+
+def _shared(request: Request) -> Response:
+    """Return a module with what the pages have in common with reports and notebooks."""
+    values = {
+        "STATES": STATES,
+        "COLORS": COLORS,
+        "OTHERS": OTHERS,
+        "FAILED_COLOR": FAILED_COLOR,
+    }
+    lines = [f"export const {name} = {as_json(value)};" for name, value in values.items()]
+    lines.append(f"export function zoomFlames(event) {{{ZOOM}}}")
+    return Response("\n".join(lines), media_type="text/javascript")
 
 
 def _overview(watch: Watch, records: Records) -> dict[str, object]:

@@ -2,29 +2,31 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections import Counter
 from collections.abc import Iterable
-from typing import Any, cast
+from typing import cast
 
 import msgspec
 
 from parallelz.client.wire.questions import Record
-from parallelz.protocol.texts import without_numbers
-
-FAILED = ["error", "engine-lost", "lost", "timeout", "impossible"]
-KEYS = (
-    *("msg_id", "name", "status", "ename", "evalue"),
-    *("engine_id", "host", "submitted", "completed"),
+from parallelz.dashboard import map_places
+from parallelz.protocol.failure_groups import (
+    MESSAGE_LENGTH_MAX,
+    Cause,
+    cause_in,
+    group_failures,
 )
+
+KEYS = (*map_places.KEYS, "status", "ename", "evalue", "engine_id", "host", "completed")
 EXAMPLES_COUNT_MAX = 5
 PLACES_COUNT_MAX = 5
-CAUSE_LENGTH_MAX = 300
 
 
 class Failure(msgspec.Struct):
     """Failed tasks with the same function and cause.
 
-    Texts that only differ in numbers are the same cause; `cause` is that of the latest task.
+    `cause` is the message of the latest task, and `key` names the group in addresses.
     """
 
     function: str
@@ -38,28 +40,33 @@ class Failure(msgspec.Struct):
     hosts: list[tuple[str, int]]
     engine_count: int
     host_count: int
+    key: str
 
 
 def group(records: Iterable[Record]) -> list[Failure]:
     """Group records with `KEYS`, the latest first; return the largest group first."""
-    groups: dict[tuple[object, ...], list[Any]] = {}
-    for record in records:
-        cause = without_numbers(str(record["evalue"] or ""))[:CAUSE_LENGTH_MAX]
-        key = (record["name"], record["ename"] or record["status"], cause)
-        groups.setdefault(key, []).append(record)
-    failures = [_failure(some) for some in groups.values()]
-    return sorted(failures, key=lambda failure: -failure.count)
+    return [_failure(*each) for each in group_failures(records, cause_in).items()]
 
 
-def _failure(records: list[Record]) -> Failure:
+def members(records: Iterable[Record], key: str) -> list[Record]:
+    """Return the records in the group with this key, in order of submission."""
+    groups = group_failures(records, cause_in)
+    return next((some[::-1] for cause, some in groups.items() if _key_of(cause) == key), [])
+
+
+def _key_of(cause: Cause) -> str:
+    return hashlib.sha256(ascii(tuple(cause)).encode()).hexdigest()[:12]
+
+
+def _failure(cause: Cause, records: list[Record]) -> Failure:
     latest = records[0]
     times_s = [t for t in (r["completed"] for r in records) if isinstance(t, float | int)]
     engines = Counter(r["engine_id"] for r in records if r["engine_id"] is not None)
     hosts = Counter(r["host"] for r in records if r["host"])
     return Failure(
-        str(latest["name"] or "?"),
-        str(latest["ename"] or latest["status"]),
-        str(latest["evalue"] or "")[:CAUSE_LENGTH_MAX],
+        cause.function,
+        cause.error,
+        str(latest["evalue"] or "")[:MESSAGE_LENGTH_MAX],
         len(records),
         min(times_s, default=None),
         max(times_s, default=None),
@@ -68,4 +75,5 @@ def _failure(records: list[Record]) -> Failure:
         cast("list[tuple[str, int]]", hosts.most_common(PLACES_COUNT_MAX)),
         len(engines),
         len(hosts),
+        _key_of(cause),
     )

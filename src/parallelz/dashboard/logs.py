@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 import os
+import re
 from pathlib import Path
 
 import msgspec
@@ -11,6 +13,9 @@ from parallelz import settings
 from parallelz.dashboard.watched import WatchedCluster
 
 PART_BYTES_MAX = 256 * 1024
+HEAD_BYTES = 16 * 1024
+
+_ENGINE_ID = re.compile(rb"= engine (\d+)$", re.MULTILINE)  # what an engine logs when it joins
 
 
 class Log(msgspec.Struct):
@@ -19,6 +24,7 @@ class Log(msgspec.Struct):
     name: str  # path within the log directory
     nbytes: int
     changed_s: float
+    engine_id: int | None  # None: not the log of an engine that has joined
 
 
 class LogPart(msgspec.Struct):
@@ -38,12 +44,31 @@ def _files(cluster: WatchedCluster) -> dict[str, Path]:
 
 
 def logs_of(cluster: WatchedCluster) -> list[Log]:
-    """Return all logs."""
+    """Return all logs: those of other processes by name, then those of engines by id."""
     found = []
     for name, path in _files(cluster).items():
         status = path.stat()
-        found.append(Log(name, status.st_size, status.st_mtime))
-    return found
+        engine_id = _engine_id(path, min(status.st_size, HEAD_BYTES))
+        found.append(Log(name, status.st_size, status.st_mtime, engine_id))
+    # Earlier runs used the same ids, so the latest log of an id comes first.
+    return sorted(
+        found,
+        key=lambda log: (
+            (-1, log.name, 0.0)
+            if log.engine_id is None
+            else (log.engine_id, "", -log.changed_s)
+        ),
+    )
+
+
+@functools.lru_cache(maxsize=4096)
+def _engine_id(path: Path, nbytes: int) -> int | None:
+    """Return the id in the first `nbytes` of an engine's log."""
+    if not path.name.startswith("ipenginez-"):
+        return None
+    with path.open("rb") as file:
+        found = _ENGINE_ID.search(file.read(nbytes))
+    return None if found is None else int(found[1])
 
 
 def read_log(cluster: WatchedCluster, name: str, after: int | None) -> LogPart | None:

@@ -10,6 +10,7 @@ import contextlib
 import re
 import threading
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import cast
 
 import msgspec
@@ -21,7 +22,8 @@ from parallelz.client.performance.past_run import PastRun, run_of
 from parallelz.client.state import Story, story, why
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.questions import Record, ask_recorder, known_records
-from parallelz.dashboard.failures import FAILED, KEYS, Failure, group
+from parallelz.dashboard.failures import KEYS, Failure, group, members
+from parallelz.dashboard.map_places import Place, places_in_maps
 from parallelz.dashboard.stream import COLUMNS, TASKS_KEPT_MAX, TaskStream
 from parallelz.dashboard.watch import Watch
 from parallelz.dashboard.watched import WatchedCluster
@@ -30,6 +32,7 @@ from parallelz.ids import TaskId
 from parallelz.launch import cluster_file
 from parallelz.protocol.answers import StoryLine
 from parallelz.protocol.glimpse import describe_call, describe_value
+from parallelz.protocol.states import FAILED, step_text
 from parallelz.store.interface import StoreError
 from parallelz.store.query import LARGE_KEYS, USUAL_KEYS
 from parallelz.store.recorded_run import RecordedRun
@@ -39,12 +42,13 @@ from parallelz.store.sqlite_reader import EndedTasks, SqliteReader
 FOUND_COUNT = 200
 ENDED = "ended"  # the last state in the story of a task
 FAILURES_COUNT_MAX = 20_000
+LISTED_COUNT = 500  # failed tasks in one answer
 ASKED_COUNT_MAX = 20_000  # tasks in one question to a recorder, which does nothing else then
 FOUND_KEYS = (
     *("msg_id", "name", "label", "status", "submitted", "started", "completed", "engine_id"),
     *("host", "error", "retries"),
 )
-STATUSES: dict[str, object] = {"ended": {"$ne": PENDING}, "failed": {"$in": FAILED}}
+STATUSES: dict[str, object] = {"ended": {"$ne": PENDING}}
 SEARCHED_KEYS = ("name", "label", "error", "msg_id", "host")
 ONE_KEYS = (*(set(USUAL_KEYS) - {"outputs"}), "payload", "payload_frames", "data", "frames")
 
@@ -115,7 +119,9 @@ class Records:
                     read = AskedEndedTasks(history, run, COLUMNS, ASKED_COUNT_MAX).read
                 while len(self._streams) > 1:  # each takes some megabytes
                     del self._streams[next(iter(self._streams))]
-                self._streams[key] = TaskStream(run.number, read)
+                self._streams[key] = TaskStream(
+                    run.number, read, partial(history.engine_changes, run)
+                )
             return self._streams[key]
 
     def hasten(self) -> None:
@@ -139,7 +145,7 @@ class Records:
         text
             Part of a name, label, error, id or host, in upper or lower case. "": any.
         status
-            A status of tasks; or a group of them: ``all``, ``ended`` or ``failed``.
+            A status or a state of tasks, ``all`` or ``ended``.
         run
             Only tasks of this run; 0: the latest. None: of all runs.
         count
@@ -155,7 +161,24 @@ class Records:
 
     def failures(self, run: int) -> list[Failure]:
         """Return the failed tasks of a run by cause, the most frequent first."""
-        return group(self._find({"status": {"$in": FAILED}}, KEYS, FAILURES_COUNT_MAX, run))
+        return group(self._failed(run))
+
+    def failed(self, run: int, key: str, after: int) -> dict[str, object]:
+        """Return how many tasks a group of failures has, and some from position `after` on."""
+        records = members(self._failed(run), key)
+        listed = records[after : after + LISTED_COUNT]
+        places = self._places(listed)
+        tasks = [{**record, "place": places.get(record["msg_id"])} for record in listed]
+        return {"count": len(records), "tasks": tasks}
+
+    def _failed(self, run: int) -> list[Record]:
+        return self._find({"status": FAILED}, KEYS, FAILURES_COUNT_MAX, run)
+
+    def _places(self, records: Sequence[Record]) -> dict[object, Place]:
+        history = self._history()
+        return places_in_maps(
+            records, lambda query, keys, limit: history.query(query, keys, limit=limit)
+        )
 
     def past_run(
         self, run: int, from_s: float | None, to_s: float | None, function: str
@@ -177,7 +200,9 @@ class Records:
         if function:
             parts.append({"name": function})
         query: dict[str, object] = {"$and": parts} if parts else {}
-        return run_of(self._find(query, PAST_KEYS, TASKS_KEPT_MAX, run))
+        history = self._history()
+        changes = history.engine_changes(_chosen(history.runs(), run))
+        return run_of(self._find(query, PAST_KEYS, TASKS_KEPT_MAX, run), changes)
 
     # -- one task --------------------------------------------------------------------------
 
@@ -191,9 +216,10 @@ class Records:
             (told,) = cast("list[Story]", story(connection, [task_id]))
             steps = [step.line for step in told]
             cause = cast("str", why(connection, task_id))
-        more = {"story": msgspec.to_builtins(steps), "why": cause}
+        lines = [{**msgspec.to_builtins(step), "text": step_text(step)} for step in steps]
+        more = {"story": lines, "why": cause}
         if record is not None:
-            return {**_legible(record), **more}
+            return {**_legible(record), **more, "place": self._places([record]).get(task_id)}
         if not steps:
             return None
         # The cluster keeps no history.

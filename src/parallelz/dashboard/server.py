@@ -93,6 +93,9 @@ class DashboardServer:
         # The pages show what is wrong; here it would only disturb whoever uses the terminal.
         warnings.simplefilter("ignore")
         logging.getLogger("parallelz").addHandler(logging.NullHandler())
+        threading.Thread(
+            target=self._watch.keep_looking, name="parallelz-watch", daemon=True
+        ).start()
         try:
             self._server.run(sockets=[self._socket])
         finally:

@@ -13,6 +13,7 @@ header, and the id of a task is ``<client>-<number>``.
 
 from __future__ import annotations
 
+import math
 import statistics
 import threading
 import time
@@ -23,7 +24,9 @@ from typing import Any
 
 import msgspec
 
+from parallelz.client.performance.presence import presence_of
 from parallelz.ids import TaskId, number_of, session_of
+from parallelz.store.recorded_run import EngineChange
 from parallelz.store.rows import Row
 
 COLUMNS = (
@@ -63,11 +66,21 @@ class TaskStream:
         Number of the run.
     read
         Returns tasks that have ended since its last call, with `COLUMNS`.
+    read_changes
+        Returns when the engines of the run joined or left.
     """
 
-    def __init__(self, run: int, read: Callable[[], Sequence[Row]]) -> None:
+    def __init__(
+        self,
+        run: int,
+        read: Callable[[], Sequence[Row]],
+        read_changes: Callable[[], Sequence[EngineChange]] = tuple,
+    ) -> None:
         self.run = run
         self._read = read
+        self._read_changes = read_changes
+        self._changes: Sequence[EngineChange] = ()
+        self._first_task_s: dict[int, float] = {}  # by engine
         self._lock = threading.Lock()
         self._due_s = 0.0
         self._first = 0  # how many tasks were dropped
@@ -83,6 +96,7 @@ class TaskStream:
             if begin_s < self._due_s:
                 return
             self._add(self._read())
+            self._changes = self._read_changes()
             self._drop()
             end_s = time.monotonic()
             self._due_s = end_s + max(PERIOD_S, PAUSE_PER_READ * (end_s - begin_s))
@@ -117,6 +131,11 @@ class TaskStream:
                 "functions": self._functions.all(),
                 "clients": self._clients.all(),
                 "statuses": self._statuses.all(),
+                "presence": {  # JSON has null for the infinities
+                    each.engine_id: presence_of(each, self._first_task_s[each.engine_id])
+                    for each in self._changes
+                    if each.engine_id in self._first_task_s
+                },
             }
         text = msgspec.json.encode(head)
         text += b" " * (-(len(text) + 4) % 8)
@@ -129,6 +148,8 @@ class TaskStream:
                 continue  # it never ran
             duration_s = max((completed_s or started_s) - started_s, 0.0)
             name = name or "?"  # its submission was lost
+            if started_s < self._first_task_s.get(engine_id, math.inf):
+                self._first_task_s[engine_id] = started_s
             began.append(started_s)
             ran.append(duration_s)
             waited.append(max(started_s - (submitted_s or started_s), 0.0))

@@ -1,7 +1,8 @@
 """The present state of a cluster: who is there, what runs, and what waits why.
 
 The controller is asked when a page asks, and at most once per `PERIOD_S`, however many pages
-are open. If there is no cluster, or it has ended, this looks for a new one from time to time.
+are open. Without a page it is asked once per `IDLE_PERIOD_S`, so that a page that opens can
+show the last minutes. If there is no cluster, this looks for a new one from time to time.
 """
 
 from __future__ import annotations
@@ -15,19 +16,23 @@ import msgspec
 from parallelz import settings
 from parallelz.client.client import Client
 from parallelz.client.onlooker import Onlooker
+from parallelz.client.performance.flame_graph import ON_CLICK
 from parallelz.client.performance.metrics import metrics_text
 from parallelz.client.performance.page import html_page
 from parallelz.client.performance.profile import profile_now
 from parallelz.client.performance.stacks import stacks_now
 from parallelz.client.sampling import NO_USAGE, Meter, Moment, memory_by_role, rates_of
 from parallelz.client.wire.connection import Connection
+from parallelz.dashboard.usage import Sample, UsageHistory
 from parallelz.dashboard.watched import WatchedCluster
 from parallelz.errors import ParallelzError
 from parallelz.ids import EngineId
 from parallelz.protocol.answers import Overview
 from parallelz.protocol.messages import EngineInfo
+from parallelz.protocol.states import queued_at, task_counts
 
 PERIOD_S = 0.9
+IDLE_PERIOD_S = 5.0
 ANSWER_TIMEOUT_S = 1.0
 CONNECT_TIMEOUT_S = 5.0
 RETRY_PERIOD_S = 3.0
@@ -51,6 +56,8 @@ class Watch:
         self._silent_since_s: float | None = None  # not None: the controller does not answer
         self._before: Moment | None = None
         self._now: Moment | None = None
+        self._history = UsageHistory()
+        self._is_closed = threading.Event()
 
     def connection(self) -> Connection | None:
         """Return the connection to the cluster, or None if there is no cluster now."""
@@ -82,12 +89,25 @@ class Watch:
         if connection is None or not connection.ledger.engines:
             return ""
         found = profile_now(connection, "all", min(seconds, PROFILE_S_MAX))
-        return html_page("Where the time goes", found._repr_html_())
+        # The frame that shows it may not run scripts, so the page around it handles clicks.
+        return html_page("Where the time goes", found._repr_html_().replace(ON_CLICK, ""))
 
     def close(self) -> None:
-        """Close the connection."""
+        """Close the connection, and end `keep_looking`."""
+        self._is_closed.set()
         with self._lock:
             self._disconnect("the dashboard was closed")
+
+    def keep_looking(self) -> None:
+        """Take samples until `close`. Run this in a thread of its own."""
+        while not self._is_closed.wait(IDLE_PERIOD_S):
+            with self._lock:
+                self._look_again()
+
+    def usage(self) -> list[Sample]:
+        """Return the samples of the last minutes, the oldest first."""
+        with self._lock:
+            return list(self._history.samples)
 
     def is_calm(self) -> bool:
         """Return whether few tasks arrive or end at present."""
@@ -126,7 +146,11 @@ class Watch:
             self._asked_s = time.monotonic()
 
     def _connect(self) -> None:
-        if self._client is not None or time.monotonic() < self._retry_s:
+        if (
+            self._client is not None
+            or self._is_closed.is_set()
+            or time.monotonic() < self._retry_s
+        ):
             return
         self._retry_s = time.monotonic() + RETRY_PERIOD_S
         info: Any = self._cluster.connection
@@ -169,6 +193,7 @@ class Watch:
         self._silent_since_s = None
         usage = self._meter.measure(overview)
         self._before, self._now = self._now, Moment(time.monotonic(), overview, usage)
+        self._history.add(time.time(), rates_of(self._before, self._now).tasks, usage)
 
     def _described(self) -> dict[str, object]:
         head: dict[str, object] = {
@@ -191,6 +216,7 @@ class Watch:
                     **msgspec.to_builtins(each),
                     **(now.usage.get(each.engine_id) or NO_USAGE)._asdict(),
                     "tasks_per_s": rates.by_engine.get(each.engine_id),
+                    "queued_count": queued_at(each),
                     "labels": [] if info is None else info.labels,
                     "resources": [f"{amount:g} {name}" for name, amount in resources.items()],
                 }
@@ -201,10 +227,11 @@ class Watch:
             **head,
             **overview,
             "engines": engines,
+            "counts": task_counts(now.overview)._asdict(),
             "tasks_per_s": rates.tasks,
         }
 
 
 def _unfinished_count(overview: Overview) -> int:
-    placed_count = sum(each.placed_count for each in overview.engines)
-    return placed_count + overview.ready_count + overview.waiting_count
+    counts = task_counts(overview)
+    return counts.running + counts.queued + counts.waiting

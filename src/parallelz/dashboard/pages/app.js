@@ -1,5 +1,6 @@
 // Shows the page that the address names, and keeps it up to date while somebody can see it.
 
+import "./colours.js";
 import { h, notice } from "./dom.js";
 import { link, note, read } from "./place.js";
 import { Refused, ask, tokenFor } from "./server.js";
@@ -16,7 +17,7 @@ const PAGES = {
   search: "Search",
   logs: "Logs",
 };
-const OTHER_PAGES = ["task"];
+const OTHER_PAGES = { task: "Task", group: "Failed tasks" };
 
 const main = document.getElementById("page");
 const nav = document.getElementById("pages");
@@ -29,7 +30,7 @@ let stateDue = 0;
 async function open() {
   const name = read().get("page") ?? "overview";
   const number = ++opened;
-  const known = name in PAGES || OTHER_PAGES.includes(name) ? name : "overview";
+  const known = name in PAGES || name in OTHER_PAGES ? name : "overview";
   const { Page } = await import(`./${known}.js`);
   if (number !== opened) return; // the user has gone on
   nav.replaceChildren(
@@ -41,7 +42,7 @@ async function open() {
   main.replaceChildren();
   main.className = known;
   page = new Page(main, read());
-  document.title = `${PAGES[known] ?? "Task"} · parallelz`;
+  document.title = `${PAGES[known] ?? OTHER_PAGES[known]} · parallelz`;
   tick();
 }
 

@@ -2,26 +2,33 @@
 //
 // A frame only costs time for the visible tasks, and 100,000 of them move smoothly.
 
-import { theme } from "./colours.js";
+import { RUNNING_SHARE, colourOf, theme } from "./colours.js";
 import { h } from "./dom.js";
+import { span as spanText, stateOf, time as clockText } from "./format.js";
+import { FAILED_COLOR } from "./shared.js";
 
-const LEFT = 56; // room for the numbers of engines
+export const LEFT = 56; // room for the numbers of engines
 const AXIS = 22;
 const ROWS_HEIGHT = 520; // if there are few engines, and for as long as rows are high enough
 const ROW_MIN = 2;
-const ROW_MAX = 22;
+const ROW_MAX = 96;
+const BEHIND_COUNT = 10;
+const RECENT_S = 300;
+const RECENT_MIN_S = 10;
 const ZOOM = 1.25;
 const SPAN_MIN_S = 1e-4;
 const STEPS = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10800, 21600, 43200, 86400];
 
 export class Chart {
-  // `events`: pointed(task or null, event), picked(task), moved().
-  constructor(tasks, colours, events) {
+  // `events`: pointed(task or null, event), picked(task), and moved() if the user may move the view.
+  constructor(tasks, events) {
     this.tasks = tasks;
-    this.colours = colours;
     this.events = events;
     this.running = []; // { engine, name, began }
-    this.mode = "all"; // or "follow" or "fixed"
+    this.present = []; // ids of engines that get a row even without tasks
+    this.isBehind = false; // tasks have finished that the history does not show yet
+    this.height = null; // in pixels; null: as much as the rows need
+    this.mode = "all"; // or "follow", "fixed" or "recent"
     this.from = 0;
     this.to = 1;
     this.selected = -1;
@@ -32,7 +39,7 @@ export class Chart {
       class: "plot",
       tabindex: "0",
       role: "application",
-      "aria-label": "Tasks of each engine over time. Arrows move and zoom, N and P choose a task, Enter opens it.",
+      "aria-label": `Tasks of each engine over time. ${events.moved ? "Arrows move and zoom, " : ""}N and P choose a task, Enter opens it.`,
     });
     this.element = h("div", { class: "chart" }, this.axis, this.canvas);
     this.listen();
@@ -56,12 +63,15 @@ export class Chart {
     this.end = now ?? this.tasks.last;
     if (this.mode === "all") [this.from, this.to] = [this.begin, Math.max(this.end, this.begin + SPAN_MIN_S)];
     if (this.mode === "follow") [this.from, this.to] = [this.end - (this.to - this.from), this.end];
-    const engines = new Set([...this.tasks.engines.keys(), ...this.running.map((task) => task.engine)]);
+    if (this.mode === "recent") [this.from, this.to] = [Math.min(Math.max(this.begin, now - RECENT_S), now - RECENT_MIN_S), now];
+    const past = [...this.tasks.engines].filter(([, engine]) => this.mode !== "recent" || engine.last > this.from);
+    const engines = new Set([...past.map(([id]) => id), ...this.present, ...this.running.map((task) => task.engine)]);
     this.engines = [...engines].sort((a, b) => a - b);
     this.draw();
   }
 
   show(from, to) {
+    if (!this.events.moved) return;
     const span = Math.max(to - from, SPAN_MIN_S);
     this.mode = "fixed";
     [this.from, this.to] = [from, from + span];
@@ -83,6 +93,7 @@ export class Chart {
   }
 
   setMode(mode) {
+    if (!this.events.moved) return;
     if (mode === "follow" && this.mode === "all") this.from = Math.max(this.from, this.to - 60);
     this.mode = mode;
     this.refresh(this.now);
@@ -118,6 +129,7 @@ export class Chart {
     canvas.addEventListener(
       "wheel",
       (event) => {
+        if (!this.events.moved) return;
         const share = (event.offsetX - LEFT) / this.width;
         if (event.ctrlKey || event.metaKey) this.zoom(Math.exp(event.deltaY / 200), share);
         else if (event.deltaX) this.move(event.deltaX / this.width);
@@ -185,6 +197,20 @@ export class Chart {
     return running ? { running } : null;
   }
 
+  idOf({ task, running }) {
+    return running ? running.task_id : this.tasks.id(task);
+  }
+
+  // Return the parts of a sentence about what `at` has found.
+  describe({ task, running }) {
+    if (running) return [h("b", {}, running.name), ` has been running on engine ${running.engine} for ${spanText(this.now - running.began)}`];
+    const { tasks } = this;
+    return [
+      h("b", {}, tasks.names.functions[tasks.function[task]]),
+      ` ${tasks.state(task)}: ran ${spanText(tasks.ran[task])} on engine ${tasks.engine[task]} at ${clockText(tasks.began[task])}, after it had waited ${spanText(tasks.waited[task])}`,
+    ];
+  }
+
   // -- drawing -------------------------------------------------------------------------------
 
   draw() {
@@ -198,6 +224,7 @@ export class Chart {
     this.width = whole - LEFT;
     const count = Math.max(this.engines.length, 1);
     this.row = Math.min(Math.max(Math.floor(ROWS_HEIGHT / count), ROW_MIN), ROW_MAX);
+    if (this.height) this.row = (this.height - AXIS) / count; // may be less than a pixel
     const plot = context(this.canvas, whole, count * this.row);
     this.paintEngines(plot, this.paintTimes(whole));
     this.paintSelected(plot);
@@ -209,42 +236,47 @@ export class Chart {
   paintEngines(plot, times) {
     const ratio = devicePixelRatio || 1;
     const width = Math.max(Math.round(this.width * ratio), 1);
-    const height = Math.max(Math.round(this.row * ratio), 1);
-    const image = plot.createImageData(width, Math.max(this.engines.length, 1) * height);
+    const edge = (place) => Math.round(place * this.row * ratio);
+    const image = plot.createImageData(width, Math.max(edge(this.engines.length), 1));
     const pixels = new Uint32Array(image.data.buffer);
     const ground = new Uint32Array(width).fill(pixel(theme().plot));
     for (const time of times) ground[Math.round(((time - this.from) / (this.to - this.from)) * width)] = pixel(theme().line);
-    const line = new Uint32Array(width);
-    const filled = this.row > 4 ? height - Math.round(ratio) : height;
+    if (this.isBehind) {
+      const start = Math.max(Math.ceil(((this.tasks.last - this.from) / (this.to - this.from)) * width), 0);
+      for (let x = start; x < width; x++) if (x % 4 < 2) ground[x] = pixel(theme().line);
+    }
+    const line = ground.slice();
+    const gap = Math.round(ratio * (this.row > 24 ? 3 : this.row > 4 ? 1 : 0));
+    const failed = [];
     this.engines.forEach((id, place) => {
+      this.fill(line, id, failed);
+      const [top, bottom] = [edge(place), edge(place + 1)];
+      if (top === bottom) return; // it shares its pixels with the next engine
+      // Last, and wide enough to be seen among thousands of others.
+      for (const [x, length] of failed.splice(0)) bar(line, x, Math.max(length, 2), pixel(FAILED_COLOR));
+      for (let y = top; y < bottom - gap; y++) pixels.set(line, y * width);
       line.set(ground);
-      this.fill(line, id);
-      for (let y = 0; y < height; y++) pixels.set(y < filled ? line : ground, (place * height + y) * width);
     });
     plot.putImageData(image, Math.round(LEFT * ratio), 0);
   }
 
-  // Fill the line of an engine.
-  fill(line, id) {
+  // Fill the line of an engine, but only add the bars of failed tasks to `failed`.
+  fill(line, id, failed) {
     const { tasks: all, from, to } = this;
     const scale = line.length / (to - from);
     const [tasks, start] = all.of(id, from);
-    const failed = [];
     for (let place = start; place < tasks.length; place++) {
       const task = tasks[place];
       const began = all.began[task];
       if (began > to) break;
       if (began + all.ran[task] < from) continue;
-      if (all.status[task] === this.ok) bar(line, (began - from) * scale, all.ran[task] * scale, this.pixels[all.function[task]]);
-      else failed.push(task);
-    }
-    for (const task of failed) {
-      // Last, and wide enough to be seen among thousands of others.
-      bar(line, (all.began[task] - from) * scale, Math.max(all.ran[task] * scale, 2), pixel(theme().failed));
+      const state = this.states[all.status[task]];
+      if (state === "failed") failed.push([(began - from) * scale, all.ran[task] * scale]);
+      else bar(line, (began - from) * scale, all.ran[task] * scale, state === "done" ? this.pixels[all.function[task]] : this.aborted);
     }
     for (const { engine, name, began } of this.running) {
       if (engine !== id || began > to) continue;
-      bar(line, (began - from) * scale, (Math.min(this.now, to) - began) * scale, pixel(this.colours.of(name), 0.55));
+      bar(line, (began - from) * scale, (Math.min(this.now, to) - began) * scale, pixel(colourOf(name), RUNNING_SHARE));
     }
   }
 
@@ -266,7 +298,7 @@ export class Chart {
     plot.font = "11px system-ui, sans-serif";
     plot.textAlign = "right";
     plot.textBaseline = "middle";
-    const each = Math.ceil(13 / this.row);
+    const each = this.row >= 13 ? 1 : [2, 5, 10, 20, 50, 100, 200, 500, 1000].find((step) => step * this.row >= 16);
     this.engines.forEach((id, place) => {
       if (place % each === 0) plot.fillText(String(id), LEFT - 8, (place + 0.5) * this.row + (each > 1 ? 4 : 0));
     });
@@ -296,12 +328,27 @@ export class Chart {
   // Called when the names of functions, their colours or the highlighted one have changed.
   recolour() {
     const { functions, statuses } = this.tasks.names;
-    this.ok = statuses.indexOf("ok");
+    this.states = statuses.map(stateOf);
+    this.aborted = pixel(theme().aborted);
     this.pixels = functions.map((name) =>
-      pixel(this.colours.of(name), this.highlighted === null || this.highlighted === name ? 1 : 0.15),
+      pixel(colourOf(name), this.highlighted === null || this.highlighted === name ? 1 : 0.15),
     );
   }
 }
+
+// Return whether tasks are missing at the end of the stream, so that engines only look idle.
+export const isBehind = (tasks, seen) => (seen.now_s - tasks.last) * seen.tasks_per_s > BEHIND_COUNT;
+
+// Return the running tasks in an overview.
+export const runningOf = (seen) =>
+  seen.engines
+    .filter((engine) => engine.task)
+    .map((engine) => ({
+      engine: engine.engine_id,
+      name: engine.function || "?",
+      began: seen.now_s - engine.for_s,
+      task_id: engine.task_id,
+    }));
 
 // Fill a part of a line. A gap of one pixel separates tasks that are wide enough.
 function bar(line, x, width, colour) {
@@ -317,7 +364,7 @@ function pixel(colour, share = 1) {
   return ((255 << 24) | (mixed[2] << 16) | (mixed[1] << 8) | mixed[0]) >>> 0;
 }
 
-function context(canvas, width, height) {
+export function context(canvas, width, height) {
   const ratio = devicePixelRatio || 1;
   const [wide, high] = [Math.round(width * ratio), Math.round(height * ratio)];
   if (canvas.width !== wide || canvas.height !== high) {

@@ -1,30 +1,28 @@
-// A colour for each function: those that take most time get one of their own.
+// What colours mean, on every page: each function has one of its own, paler while a task is
+// running; red is a failure; amber needs attention; grey is everything that has no result.
 
-const LIGHT = ["#3b74b4", "#d98a29", "#3d9a8b", "#8a6bbf", "#b5a42e", "#5fa8d3", "#7d8f3f", "#a9765a"];
-const DARK = ["#6ea3dd", "#e5a452", "#5bbfae", "#ab90dd", "#d0c04f", "#8cc8ea", "#a3b762", "#c99a80"];
+import { COLORS, FAILED_COLOR, OTHERS } from "./shared.js";
+
 const THEMES = {
-  light: { functions: LIGHT, others: "#9aa1a9", failed: "#c8322b", text: "#5c636b", line: "#dfe3e7", plot: "#f4f6f8", mark: "#111417" },
-  dark: { functions: DARK, others: "#737a83", failed: "#f0625a", text: "#9aa2ab", line: "#2c3238", plot: "#1b1f24", mark: "#ffffff" },
+  light: { aborted: "#b9bfc6", text: "#5c636b", line: "#dfe3e7", plot: "#f4f6f8", mark: "#111417" },
+  dark: { aborted: "#4d545c", text: "#9aa2ab", line: "#2c3238", plot: "#1b1f24", mark: "#ffffff" },
 };
-const scheme = matchMedia("(prefers-color-scheme: dark)");
+export const RUNNING_SHARE = 0.45; // of the function's colour
+export const scheme = matchMedia("(prefers-color-scheme: dark)");
 
 export const theme = () => (scheme.matches ? THEMES.dark : THEMES.light);
 
-export class Colours {
-  constructor() {
-    this.places = new Map(); // by function; a function keeps its colour
-  }
+const owners = COLORS.map(() => null); // names of functions
 
-  // Give free colours to functions, in this order.
-  assign(functions) {
-    for (const name of functions) {
-      if (this.places.size >= LIGHT.length) return;
-      if (!this.places.has(name)) this.places.set(name, this.places.size);
-    }
-  }
-
-  of(name) {
-    const place = this.places.get(name);
-    return place === undefined ? theme().others : theme().functions[place];
+// Give colours to the first of these functions. Others keep theirs for as long as possible.
+export function assignColours(names) {
+  const wanted = [...new Set(names)].slice(0, COLORS.length);
+  for (const name of wanted.filter((each) => !owners.includes(each))) {
+    const free = owners.indexOf(null);
+    owners[free >= 0 ? free : owners.findIndex((owner) => !wanted.includes(owner))] = name;
   }
 }
+
+export const colourOf = (name) => COLORS[owners.indexOf(name)] ?? OTHERS;
+
+document.documentElement.style.setProperty("--failed", FAILED_COLOR);

@@ -31,7 +31,7 @@ export class Page {
 }
 
 function item(failure) {
-  const [first, ...others] = failure.task_ids;
+  const [latest] = failure.task_ids;
   return h(
     "li",
     {},
@@ -39,12 +39,10 @@ function item(failure) {
     h(
       "div",
       {},
-      h("h2", {}, h("a", { href: link("task", { id: first }) }, failure.function)),
+      h("h2", {}, h("a", { href: link("task", { id: latest }) }, failure.function)),
       h("p", { class: "error" }, `${failure.error}${failure.cause ? `: ${failure.cause}` : ""}`),
       h("p", { class: "quiet" }, where(failure), failure.last_s ? `, the last ${ago(failure.last_s)}` : ""),
-      others.length
-        ? h("p", { class: "quiet" }, "Others: ", others.map((id) => [h("a", { href: link("task", { id }) }, id), " "]))
-        : null,
+      h("p", {}, h("a", { class: "all", href: link("group", { group: failure.key }) }, failure.count > 1 ? `List all ${count(failure.count)} tasks` : "List the task")),
     ),
   );
 }

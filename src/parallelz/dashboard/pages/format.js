@@ -1,5 +1,7 @@
 // Numbers, times and sizes as people read them.
 
+import { STATES } from "./shared.js";
+
 const whole = new Intl.NumberFormat("en");
 const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const calendar = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" });
@@ -8,6 +10,15 @@ const DAY_S = 86400;
 export const count = (number) => whole.format(number);
 
 export const counted = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
+
+export const stateOf = (status) => STATES[status] ?? status;
+
+// `place` is [index, chunksize], or null for a task that is not part of a map.
+export function indexInMap(place) {
+  if (!place) return "";
+  if (!place[1]) return `task ${place[0]}`; // nobody knows how many items each task has
+  return place[1] > 1 ? `chunk from ${place[0]}` : String(place[0]);
+}
 
 export function rate(perSecond) {
   if (perSecond == null) return "";

@@ -1,12 +1,17 @@
 // The logs of all processes, which go on while one reads.
 
 import { h, notice } from "./dom.js";
-import { ago, size } from "./format.js";
+import { ago, size, time } from "./format.js";
 import { link, note } from "./place.js";
 import { ask } from "./server.js";
 
 const LENGTH_MAX = 2e6; // characters of a log that stay on the page
 const TROUBLE = / [WEC] [\w.]+: |^Traceback|^\w*(Error|Exception)\b/;
+
+function titleOf(log, before) {
+  if (log.engine_id == null) return log.name.replace(/\.log$/, "");
+  return `engine ${log.engine_id}${before?.engine_id === log.engine_id ? `, until ${time(log.changed_s)}` : ""}`;
+}
 
 export class Page {
   constructor(main, place) {
@@ -26,7 +31,6 @@ export class Page {
     this.empty.hidden = logs.length > 0;
     this.columns.hidden = !logs.length;
     if (!logs.length) return;
-    logs.sort((a, b) => b.changed_s - a.changed_s);
     if (!logs.some((log) => log.name === this.name)) this.choose(logs.find((log) => log.name.startsWith("controller"))?.name ?? logs[0].name);
     this.showList(logs);
     const { name } = this;
@@ -46,14 +50,14 @@ export class Page {
   }
 
   showList(logs) {
-    const key = JSON.stringify([this.name, logs.map((log) => log.name)]);
+    const key = JSON.stringify([this.name, logs.map((log) => [log.name, log.engine_id])]);
     if (key === this.shown) return;
     this.shown = key;
-    const items = logs.map((log) =>
+    const items = logs.map((log, place) =>
       h(
         "a",
-        { href: link("logs", { log: log.name }), "aria-current": log.name === this.name ? "true" : null, title: `${size(log.nbytes)}, changed ${ago(log.changed_s)}` },
-        log.name.replace(/\.log$/, ""),
+        { href: link("logs", { log: log.name }), "aria-current": log.name === this.name ? "true" : null, title: `${log.name}: ${size(log.nbytes)}, changed ${ago(log.changed_s)}` },
+        titleOf(log, logs[place - 1]),
       ),
     );
     this.list.replaceChildren(...items);

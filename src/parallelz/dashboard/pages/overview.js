@@ -1,18 +1,22 @@
-// What happens now: the state of the engines, what waits, and why.
+// The first page: how far the work is, how well the engines are used, what waits, and why.
 
+import { assignColours } from "./colours.js";
 import { h } from "./dom.js";
 import { count, counted, rate, size, span } from "./format.js";
 import { link } from "./place.js";
-import { ask } from "./server.js";
-import { Spark } from "./spark.js";
+import { ProgressList } from "./progress.js";
+import { Recent } from "./recent.js";
+import { Refused, ask } from "./server.js";
+import { zoomFlames } from "./shared.js";
 import { showState } from "./state.js";
 import { Table } from "./table.js";
 
 const LONGER = 3; // how many times as long as usual is worth a remark
-const REMARKS_MAX = 6;
+const REMARKS_MAX = 4;
 const WATCH = "Where do tasks spend their time?";
-const rates = []; // stays while the user is on other pages
-const RATES_MAX = 300;
+const FAILURES_MAX = 4;
+const FAILURES_PERIOD_MS = 3000;
+const PAUSE_PER_READ = 20;
 
 const ENGINES = [
   { title: "Engine", text: (e) => e.engine_id, value: (e) => e.engine_id, isNumber: true },
@@ -37,6 +41,7 @@ const ENGINES = [
     title: "CPU",
     text: (e) => (e.cpu_percent == null ? "" : `${Math.round(e.cpu_percent)} %`),
     value: (e) => e.cpu_percent,
+    share: (e) => e.cpu_percent / 100,
     isNumber: true,
   },
   {
@@ -46,13 +51,13 @@ const ENGINES = [
     isNumber: true,
   },
   {
-    title: "Next",
-    text: (e) => e.next || "",
-    value: (e) => e.next,
-    hint: () => "tasks that wait at this engine",
+    title: "Queued",
+    text: (e) => e.queued_count || "",
+    value: (e) => e.queued_count,
+    hint: () => "tasks that are queued for this engine",
     isNumber: true,
   },
-  { title: "Ended", text: (e) => count(e.ended_count), value: (e) => e.ended_count, isNumber: true },
+  { title: "Finished", text: (e) => count(e.ended_count), value: (e) => e.ended_count, isNumber: true },
   {
     title: "Tasks/s",
     text: (e) => rate(e.tasks_per_s),
@@ -67,63 +72,91 @@ const ENGINES = [
   },
 ];
 
-const QUEUES = [
-  { title: "Tasks", text: (q) => count(q.count), isNumber: true },
-  { title: "Of", text: (q) => q.client || `${q.session_id}, who is away` },
-  { title: "Need", text: (q) => (q.needs ? `an engine that ${q.needs}` : "any engine") },
-  { title: "They wait because", text: (q) => q.why, class: "text" },
-];
-
 export class Page {
   constructor(main) {
     this.figures = h("dl", { class: "figures" });
-    this.spark = new Spark("Tasks per second in the last minutes");
     this.remarks = h("ul", { class: "remarks" });
-    this.queues = new Table("Waiting tasks", QUEUES, (q) => `${q.needs}\n${q.session_id}`);
+    this.progress = new ProgressList();
+    this.waiting = new Counted("Queued and waiting", "waiting");
+    this.failures = new Counted("Failures", "failures");
+    this.recent = new Recent();
+    const bars = h("section", { class: "bars" }, h("h2", {}, "Progress"), this.progress.element);
+    this.panels = h("div", { class: "panels" }, h("div", { class: "lists" }, bars, this.waiting.element, this.failures.element), this.recent.element);
     this.engines = new Table("Engines", ENGINES, (e) => e.engine_id, { sort: "Engine" });
-    this.waiting = h("section", {}, h("h2", {}, "Waiting"), this.queues.element);
-    this.awaited = h("p", { class: "text" });
-    this.waiting.append(this.awaited);
     this.watch = h("button", { type: "button", onclick: () => this.profile() }, WATCH);
     this.trouble = h("output");
-    this.flames = h("iframe", { sandbox: true, hidden: true, title: "Where running tasks spend their time" });
+    // The frame runs no script of its own; this page handles its clicks.
+    this.flames = h("iframe", { sandbox: "allow-same-origin", hidden: true, title: "Where running tasks spend their time", onload: () => this.listen() });
     this.all = h(
       "section",
-      {},
-      h("div", { class: "bar" }, h("h2", {}, "Engines"), this.watch, this.trouble),
+      { class: "engines" },
+      h("div", { class: "bar" }, h("h2", {}, "Engines"), this.trouble, this.watch),
       this.flames,
       this.engines.element,
     );
-    main.append(
-      h("section", { class: "head" }, this.figures, this.spark.element),
-      this.remarks,
-      this.waiting,
-      this.all,
-    );
+    this.panels.hidden = this.all.hidden = true;
+    main.append(h("section", { class: "head" }, this.figures, this.remarks), this.panels, this.all);
+    this.failedCount = 0;
+    this.failuresDue = 0;
+  }
+
+  close() {
+    this.recent.close();
   }
 
   async update() {
     const seen = await ask("overview");
     showState(seen);
     const isThere = Boolean(seen.engines);
-    for (const part of [this.figures, this.spark.element, this.waiting, this.all]) {
-      part.hidden = !isThere;
-    }
+    for (const part of [this.figures, this.panels, this.all]) part.hidden = !isThere;
     if (!isThere) {
       this.tell([h("li", {}, `${capital(seen.absence || "waiting for the controller")}. `, past())]);
       return;
     }
     const engines = seen.engines.map((engine) => withMore(engine, seen.usual_s ?? {}));
-    this.showFigures(seen, engines);
+    assignColours(seen.functions.map((each) => each.function));
+    this.showFigures(seen);
     this.tell(remarksOn(seen, engines));
-    const isWaiting = seen.queues.length > 0 || seen.waiting_count > 0;
-    this.waiting.hidden = !isWaiting;
-    this.queues.element.hidden = !seen.queues.length;
-    this.queues.update(seen.queues);
-    this.awaited.textContent = seen.waiting_count
-      ? `${counted(seen.waiting_count, "task")} not ready yet, for example ${seen.awaited}`
-      : "";
+    this.progress.update(seen);
+    this.showWaiting(seen);
     this.engines.update(engines);
+    await this.recent.update(seen);
+    await this.showFailures(seen.counts.failed);
+  }
+
+  showWaiting(seen) {
+    const items = seen.queues.map((queue) => [
+      queue.count,
+      h("b", { title: `From ${queue.client || `${queue.session_id}, who is away`}` }, queue.calls),
+      h("span", { class: "quiet" }, queue.needs && !queue.why.includes(queue.needs) ? `They need an engine that ${queue.needs}; ${queue.why}` : capital(queue.why)),
+    ]);
+    if (seen.waiting_count) items.push([seen.waiting_count, "waiting", h("span", { class: "quiet" }, `For example ${seen.awaited}`)]);
+    this.waiting.show(items);
+  }
+
+  // Reading failures takes long in a long run, so it happens only when there are new ones.
+  async showFailures(failedCount) {
+    if (failedCount === this.failedCount || Date.now() < this.failuresDue) return;
+    const begin = Date.now();
+    const groups = await ask("failures").catch((error) => {
+      if (error instanceof Refused) return []; // there is no history
+      throw error;
+    });
+    this.failuresDue = Date.now() + Math.max(FAILURES_PERIOD_MS, PAUSE_PER_READ * (Date.now() - begin));
+    // The history may lag behind the controller.
+    if (groups.reduce((sum, group) => sum + group.count, 0) >= failedCount) this.failedCount = failedCount;
+    const items = groups.slice(0, FAILURES_MAX).map((group) => [
+      group.count,
+      h("a", { href: link("group", { group: group.key, run: null }) }, `${group.error} in ${group.function}`),
+      h("span", { class: "error", title: group.cause }, group.cause),
+    ]);
+    const more = groups.length - items.length;
+    if (more) items.push([null, h("a", { href: link("failures", { run: null }) }, `and ${counted(more, "other cause")}`)]);
+    this.failures.show(items);
+  }
+
+  listen() {
+    this.flames.contentDocument?.querySelector(".pz-flame")?.addEventListener("click", zoomFlames);
   }
 
   async profile() {
@@ -132,6 +165,7 @@ export class Page {
     try {
       this.flames.srcdoc = await ask("profile", { seconds: 5 });
       this.flames.hidden = false;
+      this.flames.scrollIntoView({ block: "nearest" });
       this.trouble.textContent = "";
     } catch (error) {
       this.trouble.textContent = error.message;
@@ -141,24 +175,17 @@ export class Page {
     }
   }
 
-  showFigures(seen, engines) {
-    const running = engines.filter((engine) => engine.task).length;
-    const ahead = engines.reduce((sum, engine) => sum + engine.placed_count, 0) - running;
-    const ended = seen.ended_counts;
-    const failed = Object.entries(ended).reduce(
-      (sum, [how, number]) => (how === "ok" || how === "aborted" ? sum : sum + number),
-      0,
-    );
-    if (seen.tasks_per_s != null) rates.push({ at: seen.now_s, value: seen.tasks_per_s });
-    if (rates.length > RATES_MAX) rates.shift();
-    this.spark.show(rates);
+  showFigures({ counts, engines, tasks_per_s }) {
+    const failed = h("a", { class: "state failed", href: link("failures", { run: null }) }, count(counts.failed));
     const figures = [
-      ["Engines busy", `${count(running)} of ${count(engines.length)}`],
-      ["Waiting", count(seen.ready_count + ahead + seen.waiting_count)],
-      ["Succeeded", count(ended.ok ?? 0)],
-      ["Failed", failed ? h("a", { href: link("failures", { run: null }) }, count(failed)) : "0"],
-      ["Tasks/s", rate(seen.tasks_per_s) || "–"],
-    ];
+      ["Engines busy", `${count(counts.running)} of ${count(engines.length)}`],
+      ["Queued", count(counts.queued)],
+      counts.waiting && ["Waiting", count(counts.waiting)],
+      ["Done", count(counts.done)],
+      ["Failed", counts.failed ? failed : "0"],
+      counts.aborted && ["Aborted", count(counts.aborted)],
+      ["Tasks/s", rate(tasks_per_s) || "–"],
+    ].filter(Boolean);
     if (this.figures.contains(document.activeElement)) return; // somebody is about to follow a link
     this.figures.replaceChildren(
       ...figures.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))),
@@ -172,15 +199,29 @@ export class Page {
   }
 }
 
+// A titled list in which each line starts with a number of tasks. It is hidden while it is empty.
+class Counted {
+  constructor(title, kind) {
+    this.list = h("ul", { class: `counted ${kind} scrolled` });
+    this.element = h("section", { hidden: true }, h("h2", {}, title), this.list);
+  }
+
+  // Each item is the number, followed by the parts of the text.
+  show(items) {
+    this.element.hidden = !items.length;
+    if (this.list.contains(document.activeElement)) return;
+    this.list.replaceChildren(...items.map(([number, ...parts]) => h("li", {}, h("span", {}, number == null ? "" : count(number)), h("p", {}, parts))));
+  }
+}
+
 const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 const past = () => h("a", { href: link("stream") }, "Look at past tasks");
 
 function withMore(engine, usual_s) {
   const usual = usual_s[engine.function];
-  const next = engine.placed_count - (engine.task ? 1 : 0) + engine.direct_count;
   const isLong = usual != null && engine.for_s > Math.max(LONGER * usual, 5);
-  return { ...engine, next, usual, isLong };
+  return { ...engine, usual, isLong };
 }
 
 // What explains best why something takes long, the most important first.
@@ -190,7 +231,7 @@ function remarksOn(seen, engines) {
     found.push(h("li", {}, "There are no engines. Start some with ", h("code", {}, "ipclusterz engines -n 4"), "."));
   }
   for (const queue of seen.queues.filter((each) => each.why.startsWith("no engine"))) {
-    found.push(h("li", {}, `${counted(queue.count, "task")} cannot run: ${queue.why}.`));
+    found.push(h("li", {}, `${counted(queue.count, "task")} of ${queue.calls} cannot run: ${queue.why}.`));
   }
   if (seen.trouble) found.push(h("li", {}, `The history is not written: ${seen.trouble}`));
   const away = engines.filter((engine) => engine.state === "away");

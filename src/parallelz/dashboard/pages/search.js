@@ -1,7 +1,7 @@
 // Finds tasks in the history, of all runs.
 
 import { h, notice } from "./dom.js";
-import { span, time } from "./format.js";
+import { span, stateOf, time } from "./format.js";
 import { link, note } from "./place.js";
 import { ask } from "./server.js";
 import { Table } from "./table.js";
@@ -10,10 +10,10 @@ const STEP = 200; // how many more tasks are shown at a time
 const STATUSES = [
   ["ended", "finished"],
   ["all", "all"],
-  ["ok", "succeeded"],
+  ["done", "done"],
   ["failed", "failed"],
   ["aborted", "aborted"],
-  ["pending", "not finished"],
+  ["unfinished", "unfinished"],
 ];
 const COLUMNS = [
   { title: "Function", text: (t) => t.name || "?", link: (t) => link("task", { id: t.msg_id }), class: "name" },
@@ -21,7 +21,7 @@ const COLUMNS = [
   { title: "Submitted", text: (t) => time(t.submitted), isNumber: true },
   { title: "Ran", text: (t) => (t.completed && t.started ? span(t.completed - t.started) : ""), isNumber: true },
   { title: "Engine", text: (t) => t.engine_id, hint: (t) => t.host ?? "", isNumber: true },
-  { title: "End", text: (t) => t.status, tone: (t) => `state ${t.status}` },
+  { title: "State", text: (t) => stateOf(t.status), tone: (t) => `state ${stateOf(t.status)}` },
   { title: "Error", text: (t) => t.error, class: "text" },
 ];
 
@@ -29,7 +29,7 @@ export class Page {
   constructor(main, place) {
     this.text = h("input", { type: "search", name: "text", value: place.get("text") ?? "", placeholder: "name, label, error, id or host", "aria-label": "Text to find" });
     this.status = h("select", { name: "status", "aria-label": "How the tasks ended" }, STATUSES.map(([value, title]) => h("option", { value }, title)));
-    this.status.value = place.get("status") ?? "ended";
+    this.status.value = stateOf(place.get("status") ?? "ended");
     this.form = h("form", { class: "bar", role: "search" }, this.text, this.status, h("button", {}, "Search"));
     this.form.addEventListener("submit", (event) => {
       event.preventDefault();

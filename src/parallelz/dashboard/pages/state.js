@@ -8,7 +8,7 @@ const title = document.getElementById("cluster");
 const state = document.getElementById("state");
 
 export function showState(overview) {
-  title.textContent = overview.cluster || "parallelz";
+  title.textContent = overview.cluster && `· ${overview.cluster}`;
   const silence = `the controller has not answered for ${span(overview.silent_s)}`;
   const text = overview.absence || (overview.silent_s > SILENCE_S ? silence : "");
   if (state.textContent !== text) state.textContent = text;

@@ -1,7 +1,7 @@
 // What ran when and where, in this run of the cluster and in earlier ones.
 
-import { Chart } from "./chart.js";
-import { Colours } from "./colours.js";
+import { Chart, isBehind, runningOf } from "./chart.js";
+import { assignColours, colourOf, scheme } from "./colours.js";
 import { h, notice } from "./dom.js";
 import { count, counted, span, time } from "./format.js";
 import { link, note } from "./place.js";
@@ -9,11 +9,10 @@ import { SaveMenu } from "./save.js";
 import { ask, askBytes } from "./server.js";
 import { showState } from "./state.js";
 import { Table } from "./table.js";
-import { Tasks } from "./tasks.js";
+import { TASKS_MAX, Tasks } from "./tasks.js";
 
 const SETTLE_MS = 150;
 const RUNS_PERIOD_MS = 10000;
-const TASKS_MAX = 600000; // beyond this, the page forgets the oldest ones
 
 export class Page {
   constructor(main, place) {
@@ -41,21 +40,19 @@ export class Page {
       this.told,
       this.table.element,
     );
-    this.colours = new Colours();
-    this.colourless = matchMedia("(prefers-color-scheme: dark)");
     this.recolour = () => {
       this.chart.recolour();
       this.chart.draw();
       this.summarise();
     };
-    this.colourless.addEventListener("change", this.recolour);
+    scheme.addEventListener("change", this.recolour);
     this.begin();
   }
 
   begin() {
     this.chart?.close();
     this.tasks = new Tasks();
-    this.chart = new Chart(this.tasks, this.colours, {
+    this.chart = new Chart(this.tasks, {
       pointed: (found, event) => this.point(found, event),
       picked: (found) => this.pick(found),
       moved: () => this.settle(),
@@ -68,7 +65,7 @@ export class Page {
   close() {
     clearTimeout(this.settling);
     this.chart.close();
-    this.colourless.removeEventListener("change", this.recolour);
+    scheme.removeEventListener("change", this.recolour);
   }
 
   open() {
@@ -97,11 +94,12 @@ export class Page {
     }
     const isLive = isLatest && Boolean(seen.engines);
     this.chart.running = isLive ? runningOf(seen) : [];
+    this.chart.isBehind = isLive && isBehind(tasks, seen);
     this.modes[1].hidden = !isLive;
     this.assignColours();
     this.chart.refresh(isLive ? seen.now_s : null);
     const isEmpty = !tasks.count && !this.chart.running.length;
-    this.empty.textContent = "No task has ended in this run yet.";
+    this.empty.textContent = "No task has finished in this run yet.";
     this.empty.hidden = !isEmpty;
     this.place.hidden = this.table.element.hidden = isEmpty;
     this.settle();
@@ -127,7 +125,7 @@ export class Page {
       const name = tasks.names.functions[tasks.function[task]];
       totals.set(name, (totals.get(name) ?? 0) + tasks.ran[task]);
     }
-    this.colours.assign([...totals].sort((a, b) => b[1] - a[1]).map(([name]) => name));
+    assignColours([...totals].sort((a, b) => b[1] - a[1]).map(([name]) => name));
     chart.recolour();
   }
 
@@ -156,14 +154,14 @@ export class Page {
       row.total += visible;
       row.waited += tasks.waited[task];
       row.rans.push(ran);
-      if (!tasks.isOk(task)) row.failed++;
+      if (tasks.state(task) === "failed") row.failed++;
       if (ran > tasks.ran[row.longest]) row.longest = task;
     }
     for (const { began, name } of chart.running) {
       busy += Math.max(Math.min(chart.now, to) - Math.max(began, from), 0);
       if (!rows.has(name)) rows.set(name, { name, count: 0, total: 0, failed: 0, longest: -1, rans: [], waited: 0 });
     }
-    const whole = chart.engines.length * (Math.min(to, chart.end) - Math.max(from, chart.begin));
+    const whole = chart.engines.reduce((sum, id) => sum + tasks.presentFor(id, Math.max(from, chart.begin), Math.min(to, chart.end)), 0);
     const share = whole > 0 ? Math.min(busy / whole, 1) : 0;
     const total = [...rows.values()].reduce((sum, row) => sum + row.count, 0);
     for (const row of rows.values()) {
@@ -194,36 +192,13 @@ export class Page {
     if (event && this.lastPointed === found?.task && found?.task !== undefined) return;
     this.lastPointed = found?.task;
     this.chart.canvas.style.cursor = found ? "pointer" : "grab";
-    if (!found) return; // the last one stays readable
-    const { tasks } = this;
-    if (found.running) {
-      const { name, engine, began } = found.running;
-      this.told.replaceChildren(h("b", {}, name), ` has been running on engine ${engine} for ${span(this.chart.now - began)}`);
-      return;
-    }
-    const { task } = found;
-    const status = tasks.names.statuses[tasks.status[task]];
-    this.told.replaceChildren(
-      h("b", {}, tasks.names.functions[tasks.function[task]]),
-      ` ${tasks.id(task)}: ran ${span(tasks.ran[task])} on engine ${tasks.engine[task]} at ${time(tasks.began[task])}, after it had waited ${span(tasks.waited[task])}${status === "ok" ? "" : `; ended: ${status}`}`,
-    );
+    if (found) this.told.replaceChildren(...this.chart.describe(found)); // else the last one stays readable
   }
 
   pick(found) {
-    const id = found.running ? found.running.task_id : this.tasks.id(found.task);
-    if (id) location.hash = link("task", { id });
+    location.hash = link("task", { id: this.chart.idOf(found) });
   }
 }
-
-const runningOf = (seen) =>
-  seen.engines
-    .filter((engine) => engine.task)
-    .map((engine) => ({
-      engine: engine.engine_id,
-      name: engine.function || "?",
-      began: seen.now_s - engine.for_s,
-      task_id: engine.task_id,
-    }));
 
 const columns = (page) => [
   {
@@ -232,9 +207,9 @@ const columns = (page) => [
     value: (row) => row.name,
     class: "name",
     hint: () => "show only this function, or all again",
-    tone: (row) => (row.isOn ? "on" : page.colours.of(row.name)),
+    tone: (row) => (row.isOn ? "on" : colourOf(row.name)),
     paint: (cell, row) => {
-      const colour = page.colours.of(row.name);
+      const colour = colourOf(row.name);
       const swatch = h("i", { class: "swatch" });
       swatch.style.background = colour;
       cell.className = "name";
@@ -265,7 +240,7 @@ const columns = (page) => [
     title: "Failed",
     text: (row) => (row.failed ? count(row.failed) : ""),
     value: (row) => row.failed,
-    tone: () => "warning",
+    tone: () => "state failed",
     isNumber: true,
   },
 ];

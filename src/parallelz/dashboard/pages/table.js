@@ -2,7 +2,8 @@
 // touched, so a thousand engines can be updated every second.
 //
 // A column has a `title`, and functions of a row: `text`; and perhaps `value` to sort by (then its
-// title is a button), `link` to an address, `tone` for a class, and `hint`. `isNumber` aligns it, and
+// title is a button), `link` to an address, `tone` for a class, `hint`, and `share`
+// for a bar in the cell. `isNumber` aligns it, and
 // `isOptional` hides it while it is empty.
 
 import { h } from "./dom.js";
@@ -106,13 +107,17 @@ class Line {
       const link = column.link?.(row) ?? null;
       const tone = column.tone?.(row) ?? "";
       const hint = column.hint?.(row) ?? "";
-      const state = `${text}\n${link}\n${tone}\n${hint}`;
+      const state = `${text}\n${link}\n${tone}\n${hint}\n${column.share?.(row).toFixed(2)}`;
       if (state === this.shown[place]) return;
       this.shown[place] = state;
       const cell = this.cells[place];
       cell.replaceChildren(link && text ? h("a", { href: link }, text) : text);
       cell.className = `${column.isNumber ? "number" : ""} ${column.class ?? ""} ${tone}`.trim();
       cell.title = hint;
+      if (column.share) {
+        cell.classList.add("metered");
+        cell.append(h("i", { class: "meter", style: `--share: ${Math.min(column.share(row), 1)}` }));
+      }
       column.paint?.(cell, row);
     });
   }

@@ -1,7 +1,7 @@
 // Everything about one task.
 
 import { h, notice } from "./dom.js";
-import { size, span, time } from "./format.js";
+import { indexInMap, size, span, stateOf, time } from "./format.js";
 import { link } from "./place.js";
 import { ask } from "./server.js";
 
@@ -33,11 +33,11 @@ export class Page {
 
   parts(task) {
     this.now = this.isOver ? null : h("p", { class: "text", role: "status" }, task.why);
-    const how = { ok: "succeeded", pending: "not finished", error: "failed" }[task.status] ?? task.status;
+    const how = stateOf(task.status);
     this.lines = section("Where it is", h("pre", { tabindex: "0" }));
     this.lines.hidden = true;
     return [
-      h("h2", {}, task.name || "Task", " ", h("span", { class: `badge ${task.status}` }, how)),
+      h("h2", {}, task.name || "Task", " ", h("span", { class: `badge state ${how}` }, how)),
       h("p", { class: "id" }, task.msg_id),
       this.now,
       this.lines,
@@ -73,7 +73,7 @@ export class Page {
     const bar = h("div", { class: "times", "aria-hidden": "true" });
     for (const [name, from, to] of steps) {
       const part = h("i", { class: name.split(" ")[0] });
-      part.style.flexGrow = String(to - from);
+      part.style.flexGrow = String((to - from) * 1e6); // a sum below 1 would not fill the bar
       bar.append(part);
     }
     const parts = steps.map(([name, from, to]) => h("li", { class: name.split(" ")[0] }, `${name}: `, h("b", {}, span(to - from))));
@@ -98,6 +98,7 @@ const others = (ids) => ids.slice(0, 20).map((id) => [h("a", { href: link("task"
 
 function facts(task) {
   const rows = [
+    ["Index in its map", indexInMap(task.place)],
     ["Label", task.label],
     ["Tags", Object.entries(task.tags ?? {}).map(([name, value]) => `${name}=${value}`).join(", ")],
     ["Engine", task.engine_id == null ? "" : `${task.engine_id}${task.host ? ` on ${task.host}` : ""}`],
@@ -119,9 +120,7 @@ function story(task) {
       "tr",
       {},
       h("td", { class: "number" }, `+${span(begin - line.ago_s)}`),
-      h("td", {}, line.start ? `${line.start} → ${line.finish}` : line.finish),
-      h("td", {}, line.engine_id == null ? "" : `engine ${line.engine_id}`),
-      h("td", { class: "text" }, line.cause),
+      h("td", { class: "text" }, line.text),
     ),
   );
   return section("Story", h("table", { "aria-label": "Story" }, h("tbody", {}, rows)));

@@ -1,5 +1,7 @@
 // The ended tasks of a run as columns, in the order of their arrival, and by engine.
 
+import { stateOf } from "./format.js";
+
 const TYPES = {
   began: Float64Array, // Unix time
   ran: Float32Array, // seconds, like `waited`
@@ -10,6 +12,7 @@ const TYPES = {
   client: Uint16Array,
   status: Uint8Array,
 };
+export const TASKS_MAX = 600000; // beyond this, a page forgets the oldest ones
 const decoder = new TextDecoder();
 
 export class Tasks {
@@ -17,10 +20,11 @@ export class Tasks {
     this.count = 0;
     this.next = 0; // what to ask for
     this.room = 0;
-    this.engines = new Map(); // by id: { tasks, isSorted, longest }
-    this.names = { functions: [], clients: [], statuses: [] };
+    this.engines = new Map(); // by id: { tasks, isSorted, longest, last }
+    this.names = { functions: [], clients: [], statuses: [], presence: {} };
     this.first = Infinity;
     this.last = -Infinity;
+    this.reserve(1);
   }
 
   // Take in an answer of the server; return whether it continues what is here.
@@ -57,12 +61,13 @@ export class Tasks {
   sort(task) {
     const id = this.engine[task];
     let engine = this.engines.get(id);
-    if (!engine) this.engines.set(id, (engine = { tasks: [], isSorted: true, longest: 0 }));
+    if (!engine) this.engines.set(id, (engine = { tasks: [], isSorted: true, longest: 0, last: 0 }));
     const began = this.began[task];
     const last = engine.tasks.at(-1);
     if (last !== undefined && this.began[last] > began) engine.isSorted = false;
     engine.tasks.push(task);
     engine.longest = Math.max(engine.longest, this.ran[task]);
+    engine.last = Math.max(engine.last, began + this.ran[task]);
     this.first = Math.min(this.first, began);
     this.last = Math.max(this.last, began + this.ran[task]);
   }
@@ -91,7 +96,13 @@ export class Tasks {
     return `${this.names.clients[this.client[task]]}-${this.number[task]}`;
   }
 
-  isOk(task) {
-    return this.names.statuses[this.status[task]] === "ok";
+  state(task) {
+    return stateOf(this.names.statuses[this.status[task]]);
+  }
+
+  // Return for how long an engine was part of the cluster between two times.
+  presentFor(id, from, to) {
+    const [joined, left] = this.names.presence[id] ?? [];
+    return Math.max(Math.min(left ?? to, to) - Math.max(joined ?? from, from), 0);
   }
 }
