@@ -11,6 +11,7 @@ from helpers_store import RUN, end, map_submission, submission, tid
 
 from parallelz.protocol.messages import Dependency, TaskOptions
 from parallelz.store.interface import Store
+from parallelz.store.memory import MemoryStore
 from parallelz.store.sqlite import SqliteStore
 
 EARLIER = [tid(number) for number in range(1000)]
@@ -44,3 +45,15 @@ def test_a_map_after_a_map_takes_linear_room_and_gives_it_back(tmp_path: Path) -
         assert store.purge() == 1000
     with closing(sqlite3.connect(path)) as db:
         assert db.execute("SELECT count(*) FROM shared_values").fetchone() == (0,)
+
+
+def test_shared_values_count_once_against_the_limit_of_memory() -> None:
+    store = MemoryStore(bytes_max=200_000)
+    store.begin_run(RUN, 0.0)
+    for round_ in range(10):  # deleted tasks give their room back
+        first = 1000 * round_
+        options = TaskOptions(after=Dependency(EARLIER[round_:]))
+        store.apply([submission(first + n, options=options) for n in range(100)])
+        store.apply([end(first + n) for n in range(100)])
+        assert len(store.query({"data": {"$exists": True}}, ["status"])) == 100
+        store.purge()

@@ -42,6 +42,7 @@ from parallelz.store.rows import (
     lost_end,
     orphan_row,
 )
+from parallelz.store.shared_values import SharedInMemory, long_values
 
 TASKS_COUNT_MAX = 100_000
 TASKS_BYTES_MAX = 1024 * 1024 * 1024
@@ -74,6 +75,7 @@ class MemoryStore(Store):
         self._count_max = count_max
         self._bytes_max = bytes_max
         self._bytes = 0
+        self._shared = SharedInMemory()
         self._tasks: dict[str, Row] = {}
         self._runs: dict[str, tuple[Run, float]] = {}  # and when they started
         self._run = Run("", "")
@@ -143,7 +145,10 @@ class MemoryStore(Store):
 
     def _put(self, task_id: str, row: Row) -> None:
         row += (None,) * (len(COLUMNS) - len(row))
-        self._bytes += _size_of(row) - _size_of(self._tasks.get(task_id, ()))
+        row, shared_bytes = self._shared.add(row)
+        self._bytes += _own_size(row) + shared_bytes
+        if task_id in self._tasks:
+            self._release(self._tasks[task_id])
         self._tasks[task_id] = row
         self._run_of.setdefault(task_id, self._run.key)
         if row[STATUS] != PENDING:
@@ -174,8 +179,11 @@ class MemoryStore(Store):
         row = zip(COLUMNS, self._tasks[task_id], strict=True)
         self._put(task_id, tuple(None if key in DATA_COLUMNS else value for key, value in row))
 
+    def _release(self, row: Row) -> None:
+        self._bytes -= _own_size(row) + self._shared.remove(row)
+
     def _drop(self, task_id: str) -> None:
-        self._bytes -= _size_of(self._tasks.pop(task_id))
+        self._release(self._tasks.pop(task_id))
         del self._run_of[task_id]
         self._pending.pop(task_id, None)
         self._numbers.pop(task_id, None)
@@ -244,7 +252,7 @@ class MemoryStore(Store):
             return len(doomed)
         doomed, forget = self._oldest(limits.bytes_max)
         if forget == self._drop and len(self._tasks) <= rows_max(int(bytes_max)):
-            bytes_max += sum(_size_of(self._tasks[task_id]) for task_id in self._pending)
+            bytes_max += sum(_own_size(self._tasks[task_id]) for task_id in self._pending)
         count = 0
         while self._bytes > bytes_max and count < min(len(doomed), CULL_COUNT_MAX):
             forget(doomed[count])
@@ -307,6 +315,10 @@ def _sorting_by(name: str) -> Callable[[dict[str, object]], tuple[object, ...]]:
         return (False,) if value is None else (True, value)
 
     return place
+
+
+def _own_size(task: Row) -> int:
+    return _size_of(task) - sum(map(len, long_values(task)))
 
 
 def _size_of(row: Row) -> int:

@@ -217,7 +217,7 @@ class PostgresStore(Store):
         with self._transaction(READ_TIMEOUT_S) as cursor:
             number, is_new = put_run(cursor, run, now_s)
             forget_absent(cursor)
-            delete_unused_values(cursor)
+            delete_unused_values(cursor, shared_values.SEARCHED_BYTES_MIN)
             earlier = [other for other in runs_of(cursor, run.cluster) if other != number]
             count = end_lost(cursor, earlier, CLUSTER_ENDED, now_s) if is_new else 0
         self._run, self._run_number, self._begun_s = run, number, now_s

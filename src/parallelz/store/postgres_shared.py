@@ -45,10 +45,11 @@ def resolve(cursor: Cursor, records: list[dict[str, object]]) -> list[dict[str, 
     return [record for record in records if id(record) not in broken]
 
 
-def delete_unused_values(cursor: Cursor) -> None:
-    """Delete the values that no task has, unless another cluster is using the table."""
-    (is_locked,) = cursor.execute(
-        f"SELECT pg_try_advisory_xact_lock({_LOCK}) FROM shared_values LIMIT 1".encode()
-    ).fetchone() or (False,)
-    if is_locked:
+def delete_unused_values(cursor: Cursor, bytes_min: int = 1) -> None:
+    """Delete the values that no task has, if the table takes `bytes_min` and is not in use."""
+    statement = (
+        f"SELECT CASE WHEN ({shared_values.TOTAL_BYTES}) >= {bytes_min}"
+        f" THEN pg_try_advisory_xact_lock({_LOCK}) END"
+    )
+    if cursor.execute(statement.encode()).fetchone() == (True,):
         cursor.execute(shared_values.DELETE_UNUSED.encode())

@@ -63,7 +63,6 @@ from parallelz.store.rows import (
 )
 from parallelz.store.sqlite_file import open_for_writing
 from parallelz.store.sqlite_limits import (
-    SHARED_BYTES_MIN,
     Culling,
     bytes_used,
     delete_unused_functions,
@@ -298,6 +297,7 @@ class SqliteStore(Store):
             is_known = db.execute("SELECT 1 FROM runs WHERE key = ?", [run.key]).fetchone()
             number = _register(db, run, now_s)
             db.execute(_FORGET_ABSENT)
+            delete_unused_values(db, shared_values.SEARCHED_BYTES_MIN)
             values = [CLUSTER_ENDED, now_s, now_s, number]
             count = 0 if is_known else db.execute(f"{_END_LOST} <> ?", values).rowcount
         self._run = (run, now_s)
@@ -449,7 +449,7 @@ class SqliteStore(Store):
         if is_full:
             with self._transaction() as db:
                 delete_unused_functions(db)
-                delete_unused_values(db, SHARED_BYTES_MIN)
+                delete_unused_values(db, shared_values.SEARCHED_BYTES_MIN)
         with self._failures():
             rowids, keeps_rows = self._culling.doomed(self._connected(), limits, now_s)
         if rowids:

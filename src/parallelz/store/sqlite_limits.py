@@ -23,7 +23,6 @@ from parallelz.store.rows import PENDING
 
 CULL_BYTES_MAX = 32 * 1024 * 1024  # deleted at once, apart from the last task
 FUNCTIONS_BYTES_MIN = 16 * 1024 * 1024  # less is not worth a search through all tasks
-SHARED_BYTES_MIN = 16 * 1024 * 1024  # the same for `shared_values`
 
 _SIZE = f"{ROW_BYTES} + coalesce(payload_bytes, 0) + coalesce(data_bytes, 0)"
 _TOO_OLD = (
@@ -174,7 +173,7 @@ def delete_unused_functions(db: sqlite3.Connection) -> None:
 
 def delete_unused_values(db: sqlite3.Connection, bytes_min: int = 1) -> None:
     """Delete the shared values that no task has, if the table takes at least `bytes_min`."""
-    (size,) = db.execute("SELECT total(length(data)) FROM shared_values").fetchone()
+    (size,) = db.execute(shared_values.TOTAL_BYTES).fetchone()
     if size >= bytes_min:
         db.execute(shared_values.DELETE_UNUSED)
 

@@ -208,10 +208,10 @@ def _records_in(entry: bytes) -> list[msgspec.Raw]:
 def _write(db: sqlite3.Connection, record: _Record, run: int) -> None:
     match record:
         case _SubmissionRecord():
-            common = {"client_uuid": record.client, "name": record.name, "status": "pending"}
+            common: Values = {"client_uuid": record.client, "name": record.name, "run": run}
             common |= {"arrived": record.arrived_s, "digest": record.message.digest}
             for task in _submissions(record):
-                _insert(db, "OR IGNORE INTO tasks", {**common, **task, "run": run})
+                _insert(db, "OR IGNORE INTO tasks", {**common, **task, "status": "pending"})
         case _EndRecord():
             _end(db, record, run)
         case _BatchEndRecord():
