@@ -8,6 +8,7 @@ from typing import Any
 
 from parallelz.dashboard import stream
 from parallelz.dashboard.stream import TaskStream
+from parallelz.store.recorded_run import EngineChange
 from parallelz.store.rows import Row
 
 
@@ -78,3 +79,11 @@ def test_the_usual_duration_is_that_of_successful_calls() -> None:
     tasks = TaskStream(1, lambda: [*rows, row(9, status="error", ran_s=0.0)])
     tasks.update()
     assert tasks.usual_durations(["f", "unknown"]) == {"f": 2.0}
+
+
+def test_the_page_learns_when_engines_were_in_the_cluster() -> None:
+    for cause, presence in (("", [2.0, None]), ("it was killed", [5.0, 8.0])):
+        changes = [EngineChange("e3", 3, 8.0 if cause else 2.0, cause)]
+        tasks = TaskStream(1, lambda: [row(0)], changes.copy)
+        tasks.update()
+        assert decoded(tasks.encode(0))["presence"] == {"3": presence}

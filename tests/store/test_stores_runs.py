@@ -168,6 +168,18 @@ def test_engines_of_the_run_come_whole_and_ids_are_not_given_out_twice(store: St
     assert store.engines() == ([], 0)
 
 
+def test_the_latest_change_of_each_engine_is_kept_by_run(store: Store) -> None:
+    store.apply([engine(0), engine(1)])
+    store.apply([engine(1, "it was killed")])
+    store.begin_run(NEXT, 9.0)
+    store.apply([engine(2)])
+    (latest, _), (first, _) = store.runs()
+    earlier = [("engine0", 0, 1.0, ""), ("engine1", 1, 1.0, "it was killed")]
+    assert sorted(store.engine_changes(first)) == earlier
+    assert store.engine_changes(latest) == [("engine2", 2, 1.0, "")]
+    assert len(store.engine_changes(None)) == 3
+
+
 def test_ends_are_found_in_pieces(store: Store) -> None:
     store.apply(
         [map_submission(0, [b""] * 6), *(end(n, data=b"r" * 20_000) for n in (0, 1, 3))]

@@ -140,7 +140,7 @@ class Session:
 
     def __repr__(self) -> str:
         """Name the peer in logs: engines and clients as users know them."""
-        name = self.role
+        name: str = self.role
         if self.engine is not None:
             name = f"engine {self.engine.engine_id}"
         elif self.role == "client":

@@ -125,8 +125,8 @@ def _why_over(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
         where = next(
             (f" on engine {x.engine_id}" for x in lines if x.engine_id is not None), ""
         )
-        end = step_text(StoryLine(0.0, "", last.finish.value, last.cause, None))
-        return f"{task_id} finished {span_text(now_s - last.now_s)} ago{where}: {end}"
+        how = step_text(StoryLine(0.0, "", last.finish.value, last.cause, None))
+        return f"{task_id} finished {span_text(now_s - last.now_s)} ago{where}: {how}"
     end = scheduler.board.ended.find(task_id)
     if end is None:
         return ""

@@ -200,9 +200,9 @@ class Store(ABC):
     def runs(self) -> list[tuple[int, float]]:
         """Return the numbers of this cluster's runs and when they started, the latest first."""
 
+    @abstractmethod
     def engine_changes(self, run: int | None) -> list[EngineChange]:
         """Return when the engines of a run joined or left; None: of all runs."""
-        return []
 
     @abstractmethod
     def select(

@@ -26,6 +26,7 @@ from parallelz.store.interface import (
 )
 from parallelz.store.query import Condition, predicate
 from parallelz.store.record import Record
+from parallelz.store.recorded_run import EngineChange
 from parallelz.store.rows import (
     COLUMNS,
     DATA_COLUMNS,
@@ -226,6 +227,15 @@ class MemoryStore(Store):
             if run.cluster == self._run.cluster
         ]
         return own[::-1]
+
+    def engine_changes(self, run: int | None) -> list[EngineChange]:
+        """See `Store.engine_changes`."""
+        numbers = {key: number for number, key in enumerate(self._runs, start=1)}
+        return [
+            EngineChange(each.engine_uuid, each.engine_id, each.changed, each.cause)
+            for each, key in self._engines.values()
+            if each.engine_id is not None and run in (None, numbers.get(key))
+        ]
 
     def engines(self) -> tuple[list[EngineInfo], int]:
         """See `Store.engines`."""

@@ -40,6 +40,7 @@ from parallelz.store.postgres_runs import (
     Cursor,
     Old,
     Usage,
+    changes_of,
     end_lost,
     engines_of,
     forget,
@@ -58,6 +59,7 @@ from parallelz.store.postgres_signing import SIGNATURE_COLUMNS, Signer, columns_
 from parallelz.store.postgres_sql import compare, keys_of, widened
 from parallelz.store.query import KEYS, Condition, Kind, column, predicate, to_sql
 from parallelz.store.record import Record
+from parallelz.store.recorded_run import EngineChange
 from parallelz.store.rows import (
     COLUMNS,
     END_COLUMNS,
@@ -258,6 +260,11 @@ class PostgresStore(Store):
         """See `Store.runs`."""
         with self._transaction(READ_TIMEOUT_S) as cursor:
             return starts_of(cursor, self._run.cluster)
+
+    def engine_changes(self, run: int | None) -> list[EngineChange]:
+        """See `Store.engine_changes`."""
+        with self._transaction(READ_TIMEOUT_S) as cursor:
+            return changes_of(cursor, run)
 
     def engines(self) -> tuple[list[EngineInfo], int]:
         """See `Store.engines`."""

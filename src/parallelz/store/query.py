@@ -253,7 +253,8 @@ def _statuses(values: Sequence[object]) -> tuple[object, ...]:
                 f"'status': the history does not know which tasks are {value}; ask for"
                 " 'pending', and use Client.why for the details"
             )
-    return tuple(each for value in values for each in statuses_in(str(value)) or [value])
+    groups: list[Sequence[object]] = [statuses_in(str(value)) or (value,) for value in values]
+    return tuple(status for group in groups for status in group)
 
 
 def _value(key: str, value: object) -> str | int | float | None:

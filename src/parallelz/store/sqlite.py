@@ -49,6 +49,7 @@ from parallelz.store.interface import (
 )
 from parallelz.store.query import Condition, to_sql
 from parallelz.store.record import Record
+from parallelz.store.recorded_run import EngineChange
 from parallelz.store.rows import (
     COLUMNS,
     DATA_COLUMNS,
@@ -386,6 +387,12 @@ class SqliteStore(Store):
         """See `Store.runs`."""
         with self._failures():
             return self._connected().execute(sqlite_select.RUNS).fetchall()
+
+    def engine_changes(self, run: int | None) -> list[EngineChange]:
+        """See `Store.engine_changes`."""
+        with self._failures():
+            rows = self._connected().execute(sqlite_select.ENGINE_CHANGES, [run])
+            return [EngineChange(*row) for row in rows]
 
     def pending(self, after: int, bytes_max: int) -> tuple[list[dict[str, object]], int]:
         """See `Store.pending`."""
