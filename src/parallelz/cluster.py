@@ -44,6 +44,7 @@ from parallelz.engine_options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.gpus import usable_gpus
 from parallelz.greenlets import check_threads
+from parallelz.job_watch import JobWatch
 from parallelz.launch import cluster_file
 from parallelz.launch.awaited import awaited
 from parallelz.launch.cluster_file import ClusterRunning, NoCluster
@@ -116,7 +117,7 @@ class Cluster:
         engine that has run a direct task stays, because it may hold your variables. So does one
         that has run a task for certain engines, such as `become_dask` (default: 60).
     engines
-        Launcher that starts the engines: local, mpi, ssh, slurm, pbs, sge, lsf, htcondor,
+        Launcher that starts the engines: local, mpi, ssh, slurm, pbs, sge, lsf, htcondor, srun,
         kubernetes (default: processes on this host).
     controller
         Launcher that starts the controller: local, ssh, slurm, pbs, sge, lsf, htcondor,
@@ -148,7 +149,7 @@ class Cluster:
     history_max_bytes
         Remove the oldest arguments and results from the history when it takes more room than
         this, such as 500MB or 2GiB. For no limit, set None in a configuration file (default:
-        1GB).
+        1GB, unless the history had a larger limit or none the last time).
     scheme
         How to choose the engine for a load-balanced task: leastload, lru, plainrandom, twobin,
         weighted, pure, or module:Class for a class of your own (default: leastload).
@@ -273,6 +274,7 @@ class Cluster:
         self._engines = options.engines
         self._count_max, self._idle_s = options.n_max, options.idle_timeout
         self._scaling: Scaling | None = None
+        self._job_watch: JobWatch | None = None
         self._engine_options = engine_options(self._configured)
         self._launcher_options = launcher_options_for(
             self._configured, options.engines, launcher_options
@@ -485,7 +487,7 @@ class Cluster:
             options = msgspec.structs.replace(options, core_share=share)
         if self._controller is None:
             raise ClusterError("start the controller before its engines: start_cluster_sync()")
-        return self._engine_sets.launch(
+        set_id = self._engine_sets.launch(
             self._place(),
             self._engine_count(n, options),
             engine_set_id,
@@ -493,6 +495,13 @@ class Cluster:
             launcher=engines or self._engines,
             launcher_options=launcher_options,
         )
+        runs_in_jobs = getattr(engine_launcher(engines or self._engines), "runs_in_jobs", False)
+        if runs_in_jobs and self._job_watch is None and self._count_max is None:
+            # With `n_max`, `Scaling` submits jobs for the tasks that wait.
+            self._job_watch = JobWatch(
+                self._engine_sets, self._place(), self.connect_client_sync
+            )
+        return set_id
 
     def connect_client_sync(self) -> Client:
         """Return a new client of this cluster. The caller must close it."""
@@ -578,6 +587,7 @@ class Cluster:
 
     def stop_controller_sync(self) -> None:
         """Stop the controller, and remove the files of the cluster."""
+        self._stop_job_watch()
         watcher = self._announce_stop() if self._socket_dir else None
         if self._controller is not None:
             self._controller.stop(self._stop_grace_s)
@@ -629,6 +639,7 @@ class Cluster:
         if self._scaling is not None:
             self._scaling.stop()
             self._scaling = None
+        self._stop_job_watch()
         if self._socket_dir:
             self._announce_stop()
         try:
@@ -637,6 +648,11 @@ class Cluster:
         finally:
             self._connections = []
             self.stop_controller_sync()
+
+    def _stop_job_watch(self) -> None:
+        if self._job_watch is not None:
+            self._job_watch.stop()
+            self._job_watch = None
 
     def mark_watcher(self, log: Path) -> None:
         """Register this process as the watcher, which only restarts a dead controller.
@@ -931,9 +947,11 @@ def _default_count(
     launcher: str, launcher_options: Mapping[str, Any], options: EngineOptions
 ) -> int:
     """Return how many engines to start if the user does not say."""
-    if launcher == "local" and options.gpus_per_engine:
+    if launcher in ("local", "srun") and options.gpus_per_engine:
+        from parallelz.launch.srun import allocated_cores  # slow, and rarely needed
+
         served = len(usable_gpus().devices) * options.engines_per_gpu // options.gpu_count(1)
-        return max(served, 1)
+        return max(served, 1) * (len(allocated_cores(os.environ)) if launcher == "srun" else 1)
     return engine_launcher(launcher).default_count(launcher_options)
 
 

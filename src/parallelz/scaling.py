@@ -15,8 +15,12 @@ from parallelz.client.onlooker import Onlooker
 from parallelz.client.showing import counted
 from parallelz.core.demand import Change, Demand
 from parallelz.errors import ClusterError, ConnectionFileError
+from parallelz.job_watch import abandon_tasks, finished_count
+from parallelz.launch.attempts import Attempts, Resubmitting
 from parallelz.launch.engine_sets import EngineSets
+from parallelz.launch.launcher import EngineSet
 from parallelz.pauses import Pauses
+from parallelz.protocol.answers import Overview
 from parallelz.protocol.messages import DrainEngines
 
 logger = logging.getLogger(__name__)
@@ -28,6 +32,7 @@ class Scaling:
     """Follows the demand for engines of one cluster, in a thread of its own.
 
     If engines cannot be started, it logs why, and tries again after longer and longer pauses.
+    If too many jobs in a row are wasted, it submits no more for the tasks that wait.
 
     Parameters
     ----------
@@ -58,6 +63,8 @@ class Scaling:
         self._expected_by_s = time.monotonic() + settings.START_TIMEOUT_S
         self._pauses = Pauses()
         self._paused_until_s = -math.inf
+        self._attempts = Attempts()
+        self._why_given_up = ""
         self._is_over = threading.Event()
         self._thread = threading.Thread(target=self._run, name="parallelz-scaling", daemon=True)
         self._thread.start()
@@ -76,6 +83,8 @@ class Scaling:
                     if overview is None:
                         continue
                     now_s = time.monotonic()
+                    self._forget_ended(overview)
+                    self._end_stranded_tasks(overview, client)
                     is_growing = self._is_growing(len(overview.engines), now_s)
                     change = self._demand.look(overview, now_s, is_growing=is_growing)
                     self._follow(change, client, len(overview.engines), now_s)
@@ -97,12 +106,13 @@ class Scaling:
 
     def _is_growing(self, count: int, now_s: float) -> bool:
         """Return whether engines that were started may still join."""
+        if self._engine_sets.replaceable() and not self._engine_sets.has_running:
+            return False  # the first jobs have ended
         return count < self._expected_count and (
             now_s < self._expected_by_s or bool(self._engine_sets.why_waiting())
         )
 
     def _follow(self, change: Change, client: Client, count: int, now_s: float) -> None:
-        self._forget_ended()
         if change.idle:
             logger.info("= ends %s that had no tasks", counted(len(change.idle), "engine"))
             # Not `Client.drain`, which fails if one of them has just ended, and may wait for a
@@ -111,7 +121,7 @@ class Scaling:
                 lambda number: DrainEngines(number, [*change.idle]), is_read=False
             )
             self._expected_count = 0
-        if not change.start_count or now_s < self._paused_until_s:
+        if not change.start_count or self._why_given_up or now_s < self._paused_until_s:
             return
         logger.info("= starts %s for waiting tasks", counted(change.start_count, "engine"))
         try:
@@ -123,11 +133,29 @@ class Scaling:
         self._expected_count = count + change.start_count
         self._expected_by_s = now_s + settings.START_TIMEOUT_S
 
-    def _forget_ended(self) -> None:
+    def _forget_ended(self, overview: Overview) -> None:
         """Remove sets whose engines have all ended, because more may follow for weeks."""
         sets = self._engine_sets.by_id()
         for set_id in self._set_ids[:]:
             if set_id not in sets or sets[set_id].state == "after":
                 self._set_ids.remove(set_id)
+                if set_id in sets:
+                    self._count_attempt(sets[set_id], overview)
                 with contextlib.suppress(ClusterError):  # the user has just stopped it
                     self._engine_sets.stop(set_id)
+
+    def _count_attempt(self, ended: EngineSet, overview: Overview) -> None:
+        if not isinstance(ended, Resubmitting):
+            return
+        self._expected_count = 0
+        self._attempts.note_end(finished_count(overview), has_failed=ended.has_failed_early)
+        why = self._attempts.why_exhausted(ended.resubmit_limit)
+        self._why_given_up = why and f"{why}. The last one: {ended.explain_end()}"
+        if why and overview.balanced_count:
+            logger.warning("! no more jobs are submitted, because %s", self._why_given_up)
+
+    def _end_stranded_tasks(self, overview: Overview, client: Client) -> None:
+        if not overview.balanced_count:  # later tasks get new attempts
+            self._attempts.wasted_count, self._why_given_up = 0, ""
+        elif self._why_given_up and not (overview.engines or self._engine_sets.has_running):
+            abandon_tasks(client, self._why_given_up)

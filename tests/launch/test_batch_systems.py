@@ -25,13 +25,13 @@ FULL = Request("work", "/log", 8, 5400, 4000, "long", "physics", "smp")
 PLACE = Place(Path("/p"), "c", None)
 
 
-def script(system: BatchSystem, **options: Any) -> str:
+def script(system: BatchSystem, gpus_per_engine: float = 0.0, **options: Any) -> str:
     options.setdefault("python", "python3")
     options.setdefault("directory", "/work")
     return job_script(
         system,
         (SGEOptions if system.name == "sge" else BatchOptions)(**options),
-        EngineOptions(labels=("gpu",), file_wait_s=90.0),
+        EngineOptions(labels=("gpu",), file_wait_s=90.0, gpus_per_engine=gpus_per_engine),
         JobPlan(2, 4),
         place=PLACE,
         set_id="1",
@@ -42,7 +42,7 @@ def script(system: BatchSystem, **options: Any) -> str:
 COMMAND = (
     "python3 -m parallelz.engine.process --file /p/security/ipcontrollerz-c-engine.json -n 4"
     " --wait-s 90 --log-dir /p/log/engines-1/job-2 --pass-signals"
-    """ --options '{"labels":["gpu"],"file_wait_s":90.0}'"""
+    """ --options '{"labels":["gpu"],"file_wait_s":90.0,"core_share":1}'"""
 )
 
 
@@ -165,7 +165,7 @@ def test_more_directives_and_own_templates(tmp_path: Path) -> None:
     own = "#!/bin/sh\n#SBATCH -n ${n} --nodes=${n/3} -p {queue}\necho $$HOME\n${command}\n"
     filled = script(Slurm(), template=own, queue="short")
     start = "#!/bin/sh\n#SBATCH -n 4 --nodes=2 -p short\necho $HOME\n"
-    assert filled == f"{start}{COMMAND}\n"
+    assert filled == f"{start}{COMMAND}\n".replace(',"core_share":1', "")
     path = tmp_path / "own.sh"
     path.write_text(own)
     assert script(Slurm(), template=str(path), queue="short") == filled
@@ -510,3 +510,22 @@ def test_usual_names_of_queues_are_accepted() -> None:
 def test_a_variable_that_no_shell_can_set_is_refused(name: str) -> None:
     with pytest.raises(ClusterError, match="option environment is not the name of a variable"):
         SlurmEngines(PLACE, 1, launcher_options={"environment": {name: "x"}}).start()
+
+
+@pytest.mark.parametrize(
+    ("system", "asked", "own"),
+    [
+        (Slurm(), "#SBATCH --gres=gpu:2\n", "#SBATCH -G a100:2"),
+        (PBS(), "ncpus=4:ngpus=2\n", "#PBS -l select=1:ngpus=8"),
+        (SGE(), "#$ -l gpu=2\n", "#$ -l gpu_card=1"),
+        (LSF(), '#BSUB -gpu "num=2"\n', "#BSUB -gpu num=2:j_exclusive=yes"),
+        (HTCondor(), "request_gpus = 2\n", "request_GPUs = 4"),
+    ],
+    ids=lambda given: getattr(given, "name", ""),
+)
+def test_a_job_asks_for_gpus_unless_a_directive_does(
+    system: BatchSystem, asked: str, own: str
+) -> None:
+    assert asked in script(system, 0.5, directives=["#SBATCH --constraint=gpu"])
+    assert asked not in script(system, 0.5, directives=[own])
+    assert "-g 8\n" in script(system, 2, template="#!/bin/sh\n# -g ${gpus}\n")

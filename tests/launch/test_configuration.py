@@ -344,8 +344,8 @@ def test_defaults_are_the_same_as_without_traitlets(command: Command) -> None:
 
 
 def test_each_launcher_with_options_has_a_section_and_is_named() -> None:
-    engines = ["MPI", "SSH", "Slurm", "PBS", "SGE", "LSF", "HTCondor", "Kubernetes"]
-    controllers = [f"{name}Controller" for name in engines if name != "MPI"]
+    engines = ["MPI", "SSH", "Slurm", "PBS", "SGE", "LSF", "HTCondor", "Srun", "Kubernetes"]
+    controllers = [f"{name}Controller" for name in engines if name not in ("MPI", "Srun")]
     assert list(launcher_sections()) == [*engines, *controllers]
 
 

@@ -164,3 +164,9 @@ def test_commands_name_the_place() -> None:
 def test_an_engine_is_replaced_before_it_takes_its_pod_over_the_memory_limit() -> None:
     assert '"memory_limit":900000000' in value(manifest(2, memory="1GB"), "command")[-1]
     assert "memory_limit" not in manifest(2)
+
+
+def test_a_pod_asks_for_the_gpus_that_its_engines_share() -> None:
+    options, engine = KubernetesOptions(engines_per_pod=4), EngineOptions(gpus_per_engine=0.5)
+    text = engines_manifest(options, engine, 8, name="p-1", now_s=1e9)
+    assert value(text, "resources")["limits"] == {"nvidia.com/gpu": 2}

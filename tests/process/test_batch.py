@@ -15,7 +15,7 @@ import pytest
 from helpers_controllers import ControllerSuite, wait_for
 from helpers_launchers import TIMEOUT_S, LauncherSuite, N, wait_until
 
-from parallelz import Cluster, ClusterError, settings
+from parallelz import Cluster, ClusterError, EngineError, settings
 from parallelz.launch import batch, batch_queue
 from parallelz.launch.batch_queue import FAILURES_MAX, BatchQueue
 from parallelz.launch.launcher import Place
@@ -280,3 +280,27 @@ def test_where_no_jobs_can_be_submitted_it_is_said(
     cluster = Cluster(n=N, profile_dir=tmp_path, store="none", engines="lsf")
     with pytest.raises(ClusterError, match="there is no program 'bsub' on this host"):
         cluster.start_cluster_sync()
+
+
+@pytest.mark.filterwarnings("ignore:there are no engines")
+@pytest.mark.parametrize("n_max", [None, 2])
+def test_tasks_end_with_the_cause_if_jobs_keep_failing(
+    fake: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, n_max: int | None
+) -> None:
+    fresh_queue(monkeypatch, "pbs", fake)
+    monkeypatch.setattr("parallelz.job_watch.LOOK_PERIOD_S", 0.1)
+    monkeypatch.setattr("parallelz.job_watch.GRACE_S", 0.0)
+    monkeypatch.setattr("parallelz.scaling.LOOK_PERIOD_S", 0.1)
+    options = {"setup": "echo no such module; exit 3", "resubmit_limit": 1}
+    cluster = Cluster(
+        n=1, n_max=n_max, profile_dir=tmp_path / "p", engines="pbs", launcher_options=options
+    )
+    try:
+        with cluster.start_cluster_sync().connect_client_sync() as rc:
+            result = rc.load_balanced_view().apply_async(abs, -1)
+            with pytest.raises(EngineError, match=r"(?s)exit code 3.*no such module") as caught:
+                result.get(TIMEOUT_S)
+    finally:
+        cluster.stop_cluster_sync()
+    assert "2 jobs in a row have failed" in str(caught.value)
+    assert sum(path.is_dir() for path in fake.iterdir()) <= 3

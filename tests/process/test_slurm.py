@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import json
+import os
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
 from helpers_controllers import ControllerSuite, controller_process, wait_for_end
+from helpers_gate import wait_at
 from helpers_launchers import TIMEOUT_S, LauncherSuite, wait_until
-from helpers_slurm import Slurm, running_slurm
+from helpers_slurm import CPU_COUNT, Slurm, running_slurm
 
 from parallelz import Cluster, ClusterError, EngineError
 from parallelz.cli.common import DONE, FAILED
 from parallelz.cli.ipclusterz import main
 from parallelz.cluster import ClusterRunning
+from parallelz.launch import batch_queue
+from parallelz.launch.slurm import SlurmEngines
 
 pytestmark = pytest.mark.service
 
@@ -114,16 +120,73 @@ def test_what_sbatch_says_is_in_the_error(tmp_path: Path) -> None:
         slurm_cluster(tmp_path, 1, queue="nowhere").start_cluster_sync()
 
 
-def test_a_job_that_is_cancelled_behind_our_back_is_told(tmp_path: Path) -> None:
+@pytest.fixture
+def _quick_queries(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(batch_queue, "PERIOD_MAX_S", 0.5)
+
+
+def jobs_of(cluster: Cluster) -> str:
+    return cluster.engine_set.to_facts().details["jobs"]
+
+
+@pytest.mark.usefixtures("_quick_queries")
+@pytest.mark.filterwarnings("ignore:tasks wait")
+def test_a_cancelled_job_is_not_replaced_and_its_tasks_end(tmp_path: Path) -> None:
     cluster = slurm_cluster(tmp_path, 1)
     with cluster as rc:
-        engines = cluster.engine_sets["1"]
-        result = rc[0].apply_async(time.sleep, TIMEOUT_S)
-        subprocess.run(["scancel", engines.to_facts().details["jobs"]], check=True)
+        job = jobs_of(cluster)
+        running = rc[0].apply_async(time.sleep, TIMEOUT_S)
+        waiting = rc.load_balanced_view(retries=1).apply_async(time.sleep, TIMEOUT_S)
+        subprocess.run(["scancel", job], check=True)
         with pytest.raises(EngineError):
-            result.get(TIMEOUT_S)
-        assert engines.wait(TIMEOUT_S)
-        assert "CANCELLED" in engines.explain_end()
+            running.get(TIMEOUT_S)
+        with pytest.raises(EngineError, match=rf"(?s)job {job} .*CANCELLED.*is not replaced"):
+            waiting.get(TIMEOUT_S)
+        assert jobs_of(cluster) == job
+
+
+@pytest.mark.usefixtures("_quick_queries")
+@pytest.mark.filterwarnings("ignore:tasks wait")
+def test_a_preempted_job_is_replaced(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    cluster = slurm_cluster(tmp_path / "profile", 1)
+    with cluster as rc:
+        job = jobs_of(cluster)
+        result = rc.load_balanced_view(retries=1).apply_async(wait_at, tmp_path / "gate")
+        urgent = ["sbatch", "--partition=urgent", f"-c{CPU_COUNT}", "-o/dev/null", "--wrap=:"]
+        subprocess.run(urgent, check=True)
+        wait_until(rc, lambda: "replaces it" in caplog.text)
+        (tmp_path / "gate").touch()
+        assert result.get(TIMEOUT_S) is None
+        assert f"job {job} " in caplog.text
+        assert "PREEMPTED" in caplog.text
+
+
+def test_options_beat_variables_and_a_hidden_job_is_followed_and_cancelled(
+    slurm: Slurm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    variables = {"SBATCH_PARTITION": "closed", "SBATCH_TIMELIMIT": "5", "SBATCH_WAIT": "1"}
+    variables |= {"SBATCH_ACCOUNT": "teaching", "SLURM_MEM_PER_CPU": "10"}
+    variables |= {"SQUEUE_PARTITION": "main", "SCANCEL_PARTITION": "main"}
+    cluster = slurm_cluster(tmp_path, 1, queue="lab", walltime="0-0:30")
+    with monkeypatch.context() as patch:
+        for name, value in variables.items():
+            patch.setenv(name, value)
+        with cluster as rc:
+            job = jobs_of(cluster)
+            assert rc[0].apply_sync(os.getenv, "SLURM_MEM_PER_CPU") is None
+            system = SlurmEngines.system
+            # Partitions are not hidden from root.
+            listing = system.status_command([job], "root")
+            environment = {**slurm.environment, "PATH": os.environ["PATH"]}
+            as_user = partial(
+                subprocess.check_output, user="nobody", env=environment, text=True
+            )
+            assert system.states(as_user(listing))[job].state == "running"
+            assert job not in system.states(as_user([x for x in listing if x != "--all"]))
+            wait_until(rc, lambda: not cluster.engine_set.why_waiting())
+    shown = set(slurm.run("scontrol", "show", "job", job).split())
+    assert shown >= {"Partition=lab", "TimeLimit=00:30:00", "Account=teaching"}
+    assert "JobState=CANCELLED" in shown
 
 
 def test_what_fails_in_a_job_is_told(tmp_path: Path) -> None:
@@ -135,28 +198,75 @@ def test_what_fails_in_a_job_is_told(tmp_path: Path) -> None:
     assert "/no/such/python" in str(caught.value)
 
 
+@pytest.mark.usefixtures("_quick_queries")
 @pytest.mark.filterwarnings("ignore:tasks wait")  # until there is another engine
-def test_engines_drain_before_the_walltime(tmp_path: Path) -> None:
-    def run(directory: str, number: int) -> int:
-        import time
-        from pathlib import Path
-
-        Path(directory, f"begun-{number}").touch()
-        time.sleep(1)
-        return number
+def test_a_map_outlasts_two_walltimes(slurm: Slurm, tmp_path: Path) -> None:
+    def square(directory: str, number: int) -> tuple[int, str]:
+        """Take long until two jobs have used up their time."""
+        job = os.environ["SLURM_JOB_ID"]
+        Path(directory, f"job-{job}").touch()
+        if len(list(Path(directory).glob("job-*"))) < 3:
+            time.sleep(0.5)
+        return number**2, job
 
     cluster = slurm_cluster(tmp_path / "profile", 1, walltime=60, drain_s=57)
     with cluster as rc:
-        lv = rc.load_balanced_view()
-        results = [lv.apply_async(run, str(tmp_path), number) for number in range(10)]
-        wait_until(rc, lambda: not rc.ids)
-        begun = len(list(tmp_path.glob("begun-*")))
-        assert 0 < begun < 10
-        assert [result.get(TIMEOUT_S) for result in results[:begun]] == [*range(begun)]
-        assert cluster.engine_sets["1"].wait(TIMEOUT_S)
-        assert cluster.engine_sets["1"].poll() == 0
-        cluster.start_engines_sync(1, launcher_options={}, engines="local")
-        assert [result.get(TIMEOUT_S) for result in results] == [*range(10)]
+        results = rc.load_balanced_view().map_async(square, [str(tmp_path)] * 40, range(40))
+        squares, jobs = zip(*results.get(2 * TIMEOUT_S), strict=True)
+        assert list(squares) == [number**2 for number in range(40)]
+        assert len(set(jobs)) >= 3
+        taken_up = Cluster.from_file(profile_dir=tmp_path / "profile")
+        assert jobs_of(taken_up) == jobs_of(cluster) != jobs[0]
+    assert slurm.run("squeue", "--noheader") == ""
+
+
+@pytest.fixture
+def allocation(slurm: Slurm, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    """Put this process into an allocation, as salloc does."""
+    job = slurm.run("sbatch", "--parsable", "-n2", "-c2", "-o/dev/null", "--wrap=sleep 600")
+    slurm.wait_until(lambda: slurm.run("squeue", "-h", "-j", job, "-o%T") == "RUNNING")
+    monkeypatch.setenv("SLURM_JOB_ID", job)
+    monkeypatch.setenv("SLURM_JOB_CPUS_PER_NODE", "4")
+    yield job
+    slurm.run("scancel", job)
+
+
+@pytest.mark.usefixtures("allocation")
+class TestSrun(LauncherSuite):
+    options: ClassVar[dict[str, Any]] = {"engines": "srun"}
+
+    test_a_set_is_restarted_with_the_same_options = None  # type: ignore[assignment]
+    test_an_engine_that_is_killed_is_told_of = None  # type: ignore[assignment]
+
+
+@pytest.mark.filterwarnings("ignore:tasks wait")
+def test_tasks_end_with_their_allocation(allocation: str, tmp_path: Path) -> None:
+    with Cluster(n=1, engines="srun", profile_dir=tmp_path) as rc:
+        result = rc.load_balanced_view(retries=1).apply_async(time.sleep, TIMEOUT_S)
+        subprocess.run(["scancel", allocation], check=True)
+        with pytest.raises(EngineError, match="no job is left to start others: srun"):
+            result.get(TIMEOUT_S)
+
+
+def test_a_batch_script_fills_its_allocation_without_a_new_job(
+    slurm: Slurm, tmp_path: Path
+) -> None:
+    program = tmp_path / "overnight.py"
+    program.write_text(f"""#!{sys.executable}
+import json, os, parallelz
+options = {{"engines": "srun", "launcher_options": {{"cores": 2}}}}
+with parallelz.Cluster(profile_dir={str(tmp_path)!r}, **options) as rc:
+    names = ("SLURM_JOB_ID", "SLURMD_NODENAME", "OMP_NUM_THREADS")
+    print(json.dumps(rc[:].apply_sync(lambda: [os.environ[name] for name in names])))
+""")
+    output = tmp_path / "output"
+    sizes = ["--partition=both", "--nodes=2", "--ntasks-per-node=2", "--cpus-per-task=1"]
+    job = slurm.run("sbatch", "--parsable", *sizes, f"--output={output}", str(program))
+    slurm.wait_until(lambda: slurm.run("squeue", "--noheader") == "")
+    assert sorted(json.loads(output.read_text())) == [
+        [job, "localhost", "2"],
+        [job, "second", "2"],
+    ]
 
 
 IMPATIENT = (

@@ -14,7 +14,7 @@ from parallelz.controller.recording import Recording
 from parallelz.controller.sessions import Link, Session, Sessions
 from parallelz.controller.stack_requests import StackRequests
 from parallelz.controller.tasks import Tasks
-from parallelz.core.events import EnginesDismissed
+from parallelz.core.events import EnginesDismissed, EnginesMissed
 from parallelz.core.overview import overview
 from parallelz.core.scheduler import Scheduler
 from parallelz.core.story import (
@@ -30,6 +30,7 @@ from parallelz.ids import EngineId, SessionId, TaskId, session_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import (
     PROTOCOL_VERSION,
+    AbandonTasks,
     AbortTasks,
     AskHistory,
     AskQueues,
@@ -63,6 +64,7 @@ Request = (
     AbortTasks
     | CancelTasks
     | DrainEngines
+    | AbandonTasks
     | RunMeanwhile
     | InterruptEngines
     | SignalEngines
@@ -127,6 +129,10 @@ class Requests:
         match message:
             case AbortTasks() | CancelTasks() | DrainEngines():
                 self._tasks.handle(message, session.id, now_s)
+                self._reply(session, Reply(message.request_id))
+            case AbandonTasks():
+                outlook = f"no job is left to start others: {message.cause}\n"
+                self._tasks.handle(EnginesMissed(outlook, is_final=True), session.id, now_s)
                 self._reply(session, Reply(message.request_id))
             case RunMeanwhile():
                 self._tasks.handle(message, session.id, now_s)

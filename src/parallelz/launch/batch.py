@@ -12,6 +12,8 @@ import logging
 import os
 import shutil
 import signal
+import threading
+import time
 from collections import Counter
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -21,9 +23,10 @@ from parallelz import settings
 from parallelz.cores import thread_variables
 from parallelz.engine_options import NO_OPTIONS, EngineOptions
 from parallelz.errors import ClusterError
+from parallelz.launch.attempts import Attempts
 from parallelz.launch.batch_job import BatchOptions, JobNeeds, JobPlan, job_script, spread
 from parallelz.launch.batch_queue import UNSEEN, BatchQueue, QueueError
-from parallelz.launch.batch_system import BatchSystem, Job, JobSystem
+from parallelz.launch.batch_system import BatchSystem, Job, JobSystem, to_walltime_s
 from parallelz.launch.ending import Ending
 from parallelz.launch.job_environment import (
     check_variables,
@@ -39,7 +42,7 @@ from parallelz.launch.launcher import (
     last_lines,
 )
 from parallelz.launch.launcher_options import to_options
-from parallelz.launch.local import NO_LAUNCHER_OPTIONS
+from parallelz.launch.local import NO_LAUNCHER_OPTIONS, keep_previous
 from parallelz.launch.registry import engine_launcher
 from parallelz.option import as_variables
 
@@ -47,6 +50,8 @@ logger = logging.getLogger(__name__)
 
 CANCEL_TIMEOUT_S = 120.0  # for a system to end what it was told to
 REFUSAL_WAIT_S = 5.0  # to learn that jobs which cannot be cancelled have ended already
+EARLY_S = 60.0  # a job that fails so soon after its submission has done nothing useful
+CLOCK_MARGIN_S = 5.0  # between our clock and that of a job
 
 
 class BatchJobs:
@@ -61,6 +66,7 @@ class BatchJobs:
         self._log_dir = self._log.with_suffix("")
         self._variables_file = private_file(place.profile_dir, place.cluster_id, name)
         self._jobs: dict[str, Job] = {}
+        self._planned: list[tuple[JobPlan, str]] = []
         self._unseen: list[str] = []  # jobs that count as ended only because nothing lists them
         self._terminated = False
         self._ended = Ending()
@@ -91,23 +97,26 @@ class BatchJobs:
         variables = self._private_variables()
         # Invalid options are refused before anything is changed.
         check_variables(variables)
-        scripts = self._scripts(self._variables_file if variables else None)
+        self._planned = self._scripts(self._variables_file if variables else None)
         shutil.rmtree(self._log_dir, ignore_errors=True)
         self._hand_over(variables)
         job_ids: list[str] = []
         try:
-            for plan, script in scripts:
-                (self._log_dir / f"job-{plan.number}").mkdir(parents=True)
-                path = self._log_dir / f"job-{plan.number}{self.system.suffix}"
-                with open(path, "w", opener=settings.open_private) as file:
-                    file.write(script)
-                job_ids.append(self.queue.submit(script, str(path)))
+            for plan, script in self._planned:
+                job_ids.append(self._submit(plan, script))
         except BaseException as error:
             if job_ids:
                 self._cancel_after(error, job_ids)
             raise
         self._log.write_text(f"{self.system.name} jobs: {' '.join(job_ids)}\n")
         self._follow(job_ids)
+
+    def _submit(self, plan: JobPlan, script: str) -> str:
+        (self._log_dir / f"job-{plan.number}").mkdir(parents=True, exist_ok=True)
+        path = self._log_dir / f"job-{plan.number}{self.system.suffix}"
+        with open(path, "wb", opener=settings.open_private) as file:
+            file.write(script.encode(errors="surrogateescape"))
+        return self.queue.submit(script, str(path))
 
     def _hand_over(self, variables: Mapping[str, str]) -> None:
         """Store the private variables where only the jobs find them."""
@@ -265,17 +274,41 @@ class BatchJobs:
         how = describe_job_end(self._jobs[job_id])
         return f"{self.system.name} job {job_id} {how}. {self._last_words(job_id)}"
 
+    def _job_log(self, number: int) -> Path:
+        return self._log_dir / f"job-{number}.log"
+
     def _last_words(self, job_id: str) -> str:
-        log = self._log_dir / f"job-{list(self._jobs).index(job_id) + 1}.log"
+        log = self._job_log(list(self._jobs).index(job_id) + 1)
         said = last_lines(log)
         shown = f"Its last words:\n\n{said}\n\n" if said else "It printed nothing. "
         return f"{shown}Its output: {log}"
 
 
+class _Slot:
+    """The place of one job in a set, which its successors take in turn."""
+
+    def __init__(self) -> None:
+        self.attempts = Attempts()
+        self.occupy()
+
+    def occupy(self) -> None:
+        """Begin with a job that was just submitted."""
+        self.submitted_s = time.monotonic()
+        self.has_failed = False
+        self.is_lost = False  # its job has ended, and is not replaced yet
+        self.is_counted = False  # `attempts` knows of that
+        self.why_final = ""  # why its job is not replaced
+        self.refusal = ""  # of the last successor
+
+
 class JobEngines(BatchJobs):
-    """A set of engines in jobs; a subclass says what the jobs look like."""
+    """A set of engines in jobs; a subclass says what the jobs look like.
+
+    The process that has submitted the jobs can replace those that end (`Resubmitting`).
+    """
 
     Options: ClassVar[type[JobNeeds]]
+    runs_in_jobs = True
 
     def __init__(
         self,
@@ -291,6 +324,11 @@ class JobEngines(BatchJobs):
         for name in ("nodes", "engines_per_pod", "cores"):
             if getattr(self._batch, name, 1) < 1:
                 raise ClusterError(f"the option {name} must be 1 or more")
+        if self.resubmit_limit < 0:
+            raise ClusterError("the option resubmit_limit must be 0 or more")
+        self._slots: list[_Slot] = []  # in the order of the jobs; none if they were taken up
+        self._is_unwanted = False
+        self._changing = threading.RLock()  # held while a job ends or is replaced
         self.n = n
         self.options = options
         self.launcher_options = dict(launcher_options)
@@ -321,12 +359,139 @@ class JobEngines(BatchJobs):
         exported = chosen_variables(os.environ, self._batch.export)
         return threads | exported | self._batch.environment | as_variables(self.options)
 
+    # -- replacing jobs --------------------------------------------------------------------
+
+    def start(self) -> None:
+        """Submit the jobs; see `BatchJobs.start`."""
+        with self._changing:
+            super().start()
+            self._slots = self._slots or [_Slot() for _ in self._jobs]
+
+    def terminate(self) -> None:
+        """Cancel the jobs, and replace none from now on; see `BatchJobs.terminate`."""
+        with self._changing:  # either a successor exists by now, or there will be none
+            self._is_unwanted = True
+        super().terminate()
+
+    def take(self, job_id: str, job: Job) -> None:
+        """Store the state of a job. If it has ended, decide whether it may be replaced."""
+        with self._changing:
+            if job.state == "ended" and self._slots:
+                slot = self._slots[list(self._jobs).index(job_id)]
+                age_s = time.monotonic() - slot.submitted_s
+                # Other codes stand for signals, as at a preemption.
+                slot.has_failed = 0 < (job.exit_code or 0) < 128 and age_s < EARLY_S
+                slot.why_final = self._why_final(job, age_s)
+                slot.is_lost = True
+            super().take(job_id, job)
+
+    def _why_final(self, job: Job, age_s: float) -> str:
+        if not self.resubmit_limit:
+            return "resubmit_limit is 0"
+        if not self.options.restart:
+            return "restart is False"
+        if any(text in job.why for text in self.system.cancelled):
+            return "somebody has cancelled it"
+        walltime_s = to_walltime_s(self._batch.walltime)
+        drain_s = walltime_s - getattr(self._batch, "drain_s", 0)
+        may_have_drained = drain_s > 0 and age_s >= drain_s - CLOCK_MARGIN_S
+        if job.exit_code == 0 and not may_have_drained:
+            return "its engines were shut down"
+        return ""
+
+    @property
+    def resubmit_limit(self) -> int:
+        """How many jobs in a row may be submitted in vain."""
+        return getattr(self._batch, "resubmit_limit", 0)
+
+    @property
+    def may_resubmit(self) -> bool:
+        """Whether a job has ended that `resubmit` would try to replace."""
+        is_any_lost = any(slot.is_lost and not slot.why_final for slot in self._slots)
+        return is_any_lost and not self._is_unwanted
+
+    @property
+    def has_failed_early(self) -> bool:
+        """Whether a job has failed soon after its submission."""
+        return any(slot.has_failed for slot in self._slots)
+
+    def resubmit(self, finished_count: int, *, is_last_chance: bool) -> bool:
+        """Replace the jobs that have ended; see `Resubmitting.resubmit`."""
+        is_accepted = True
+        for index, slot in enumerate(self._slots):
+            with self._changing:
+                if self._is_unwanted or slot.why_final or not slot.is_lost:
+                    continue
+                if not slot.is_counted:
+                    slot.attempts.note_end(finished_count, has_failed=slot.has_failed)
+                    slot.is_counted = True
+                slot.why_final = slot.attempts.why_exhausted(self.resubmit_limit)
+                if slot.why_final:
+                    logger.warning("! %s", self._explained(list(self._jobs)[index]))
+                else:
+                    is_accepted &= self._replace(index, is_last_chance=is_last_chance)
+        return is_accepted
+
+    def _replace(self, index: int, *, is_last_chance: bool) -> bool:
+        slot, (job_id, job) = self._slots[index], list(self._jobs.items())[index]
+        loss = f"{self.system.name} job {job_id} {describe_job_end(job)}"
+        self._cancel_unseen()
+        try:
+            self._submit_successor(index)
+        except ClusterError as refusal:
+            logger.warning("! %s, and cannot be replaced yet: %s", loss, refusal)
+            slot.refusal = str(refusal)
+            with contextlib.suppress(QueueError):  # wait for a system that is down
+                if is_last_chance:
+                    self.queue.ask([job_id])
+                    slot.attempts.note_refusal()
+            return False
+        slot.occupy()
+        logger.warning("= %s; job %s replaces it", loss, list(self._jobs)[index])
+        return True
+
+    def _submit_successor(self, index: int) -> None:
+        """Submit the script of a job again, and put the new job in its place."""
+        log = self._job_log(index + 1)
+        keep_previous(log)
+        try:
+            job_id = self._submit(*self._planned[index])
+        except QueueError:
+            with contextlib.suppress(FileNotFoundError):  # errors show its last words
+                log.with_suffix(".log.previous").replace(log)
+            raise
+        jobs = list(self._jobs.items())
+        jobs[index] = job_id, Job("waiting")
+        self._reopen()
+        self._jobs = dict(jobs)
+        self.queue.watch(self)
+
+    def _reopen(self) -> None:
+        if self._ended.is_there:
+            self._ended = Ending()
+
+    # -- what to tell ----------------------------------------------------------------------
+
+    def _explained(self, job_id: str) -> str:
+        text = super()._explained(job_id)
+        slot = self._slots[list(self._jobs).index(job_id)] if self._slots else None
+        if slot is None or not slot.why_final or self._is_unwanted:
+            return text
+        refusal = f". The last one was refused: {slot.refusal}" if slot.refusal else ""
+        return f"{text}\nIt is not replaced, because {slot.why_final}{refusal}"
+
+    def explain_end(self) -> str:
+        """Return how the jobs ended and what they printed last, for an error."""
+        with self._changing:
+            return super().explain_end()
+
     def shortfall(self) -> str:
         """Return which jobs have ended while others run; "": none."""
         if self._terminated:
             return ""
-        over = [job_id for job_id, job in self._jobs.items() if job.state == "ended"]
-        return "\n".join(self._explained(job_id) for job_id in over)
+        with self._changing:
+            over = [job_id for job_id, job in self._jobs.items() if job.state == "ended"]
+            return "\n".join(self._explained(job_id) for job_id in over)
 
     def why_silent(self) -> str:
         """Return why engines that run may not join; "": unknown."""

@@ -20,13 +20,22 @@ from parallelz.launch.launcher import Place
 from parallelz.launch.template import fill
 from parallelz.option import Option, as_arguments
 from parallelz.option_values import to_size
+from parallelz.text_files import read_text
 
 OF_SYSTEM = "the default of the batch system"
 _PATH_FIELDS = ("log", "log_dir", "profile_dir")
+_GPU_REQUEST = re.compile(r"(?i)--gres|--gpus|(?-i:\s-G)|\s-gpu\s|gpu\w*\s*=")
 _WORD = re.compile(r"(?!-)[\w@*.,:/+=%-]*")  # such as gpu,long or *@@big
 
 DrainPeriod = Annotated[
     int, Option("seconds before the end of the walltime from which engines accept no new tasks")
+]
+ResubmitLimit = Annotated[
+    int,
+    Option(
+        "a job that ends while tasks wait is replaced, until this many replacements in a row"
+        " have failed or finished no task; with 0, no job is replaced"
+    ),
 ]
 
 
@@ -91,6 +100,7 @@ class BatchOptions(JobOptions, frozen=True):
 
     nodes: Annotated[int, Option("how many jobs to spread the engines over")] = 1
     drain_s: DrainPeriod = 60
+    resubmit_limit: ResubmitLimit = 3
 
 
 class BatchControllerOptions(JobOptions, frozen=True):
@@ -131,6 +141,11 @@ def job_script(
     """
     name = f"parallelz-{place.cluster_id or 'engines'}-{set_id}"
     request = request_of(system, options, name, log_dir / f"job-{plan.number}.log", plan.n)
+    # Sites name their GPUs in many ways, so a request by the user replaces ours.
+    if options.template or not any(map(_GPU_REQUEST.search, options.directives)):
+        request = request._replace(gpus=engine.gpu_count(plan.n))
+    if not options.template:  # many sites do not bind a job to its cores
+        engine = msgspec.structs.replace(engine, core_share=options.cores)
     command = _command(system, options, engine, plan, place, log_dir, request.walltime_s)
     fields: dict[str, str | int] = {
         "n": plan.n,
@@ -171,7 +186,9 @@ def request_of(
         options.cores * count,
         system.walltime_s(options.walltime),
         -(-memory // 1_000_000),
-        **words,
+        words["queue"],
+        words["account"],
+        words["parallel_environment"],
     )
 
 
@@ -224,7 +241,7 @@ def template_text(given: str) -> str:
     if "\n" in given:
         return given
     try:
-        return Path(given).expanduser().read_text()
+        return read_text(Path(given).expanduser())
     except OSError as error:
         raise ClusterError(f"the job template {given} cannot be read: {error}") from None
 

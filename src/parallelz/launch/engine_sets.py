@@ -11,8 +11,9 @@ from parallelz import settings
 from parallelz.engine_options import EngineOptions, check_engine_count
 from parallelz.errors import ClusterError
 from parallelz.gpus import usable_gpus
+from parallelz.launch.attempts import Resubmitting
 from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts
-from parallelz.launch.launcher import EngineSet, Place
+from parallelz.launch.launcher import EngineSet, LaunchedFacts, Place
 from parallelz.launch.local import LocalEngines
 from parallelz.launch.registry import engine_launcher
 from parallelz.transport.security import read_connection_file
@@ -31,6 +32,10 @@ class EngineSets:
 
     def __init__(self, changing_facts: ChangingFacts) -> None:
         self._sets: dict[str, EngineSet] = {}
+        self._own: dict[
+            str, EngineSet
+        ] = {}  # the latest set with each id that was started here
+        self._outdated: dict[str, LaunchedFacts] = {}  # facts before the last resubmission
         self._changing_facts = changing_facts
 
     def by_id(self) -> dict[str, EngineSet]:
@@ -51,7 +56,7 @@ class EngineSets:
         for set_id, launched in facts.engine_sets.items():
             known = self._sets.get(set_id)
             # Another process has restarted it.
-            if known is None or known.to_facts() != launched:
+            if known is None or launched not in (known.to_facts(), self._outdated.get(set_id)):
                 launcher = engine_launcher(launched.launcher)
                 self._sets[set_id] = launcher.from_facts(launched, place, set_id=set_id)
 
@@ -85,6 +90,7 @@ class EngineSets:
                 launcher_options=launcher_options,
             )
             self._sets[set_id] = engines  # first, so that an interrupt leaves nothing behind
+            self._own[set_id] = engines
             if isinstance(engines, LocalEngines):
                 engines.keep_up(self._changing_facts)
             try:
@@ -108,6 +114,7 @@ class EngineSets:
                 with _noted(errors, each_id):
                     engines.stop(engines.options.stop_grace_s)
                     self._sets.pop(each_id, None)  # another thread may have stopped it, too
+                    self._own.pop(each_id, None)
         with (
             # The cluster was stopped, or the disk is full; others will see that these engines
             # have ended.
@@ -120,14 +127,72 @@ class EngineSets:
                     del facts.engine_sets[each_id]
         return errors
 
+    # -- jobs that end -----------------------------------------------------------------------
+
+    @property
+    def has_running(self) -> bool:
+        """Whether any set has not ended."""
+        return any(engines.state != "after" for engines in self.by_id().values())
+
+    @property
+    def has_losses(self) -> bool:
+        """Whether a set, or a job that can be replaced, has ended without being stopped."""
+        sets = self.by_id().values()
+        has_ended = any(each.state == "after" and not each.is_stopping for each in sets)
+        return has_ended or bool(self.replaceable())
+
+    @property
+    def are_all_own(self) -> bool:
+        """Whether this process has started all sets."""
+        return self.by_id().items() <= dict(self._own).items()
+
+    def replaceable(self) -> dict[str, EngineSet]:
+        """Return the sets with jobs that have ended and can be replaced."""
+        return {
+            set_id: engines
+            for set_id, engines in self.by_id().items()
+            if isinstance(engines, Resubmitting) and engines.may_resubmit
+        }
+
+    def resubmit(self, set_id: str, finished_count: int, *, is_last_chance: bool) -> bool:
+        """Call `Resubmitting.resubmit` of a set, and note its new jobs in the cluster file."""
+        with self._changing_facts() as facts:
+            engines = self._sets.get(set_id)
+            if facts.is_stopping or not isinstance(engines, Resubmitting):
+                return True
+            if facts.engine_sets.get(set_id) not in (
+                engines.to_facts(),
+                self._outdated.get(set_id, engines.to_facts()),  # the disk was full
+            ):
+                self._sets.pop(set_id, None)  # another process has stopped or restarted it
+                return True
+            # Another thread may have just read these facts, and must not take them for news.
+            self._outdated[set_id] = facts.engine_sets[set_id]
+            is_accepted = engines.resubmit(finished_count, is_last_chance=is_last_chance)
+            facts.engine_sets[set_id] = engines.to_facts()
+        return is_accepted
+
+    def refresh(self, place: Place) -> bool:
+        """Learn which sets other processes have started or stopped; return whether any."""
+        with self._changing_facts() as facts:
+            before = self.by_id()
+            for set_id in before.keys() - facts.engine_sets.keys():
+                self._sets.pop(set_id, None)
+            self.take_up(facts, place)
+            return self.by_id() != before
+
+    # -- what to expect ----------------------------------------------------------------------
+
     def may_get_engines(self, present_count: int = 0) -> bool:
-        """Return whether the sets that have not ended have more engines than are present."""
+        """Return whether more engines may join, given how many are present."""
+        if any(not present_count or is_special(each) for each in self.replaceable().values()):
+            return True
         running = (engines for engines in self.by_id().values() if engines.state != "after")
         return sum(engines.n for engines in running) > present_count
 
     def why_no_engines(self) -> str:
-        """Return why all sets have ended, or "" if some engines may still join."""
-        if self.may_get_engines():
+        """Return why all sets have ended, or "" if one has not."""
+        if self.has_running:
             return ""
         return "\n".join(engines.explain_end() for engines in self.by_id().values())
 
@@ -148,6 +213,11 @@ class EngineSets:
                 raise ClusterError(f"some engines of set {set_id} will not come: {shortfall}")
 
 
+def is_special(engines: EngineSet) -> bool:
+    """Return whether the engines of a set may be able to run tasks that others cannot."""
+    return bool(engines.options.labels or engines.options.offered_resources)
+
+
 def check_request(
     place: Place,
     engine_count: int,
@@ -162,7 +232,7 @@ def check_request(
     """
     # A launcher checks its options when it is created, and does nothing else yet.
     engine_launcher(launcher)(
-        place, engine_count, options=options, launcher_options=launcher_options
+        place, engine_count, set_id="1", options=options, launcher_options=launcher_options
     )
     if launcher == LocalEngines.name:
         check_engine_count(engine_count)

@@ -115,8 +115,8 @@ def write_private(path: Path, variables: Mapping[str, str]) -> None:
     for directory in (path.parent.parent, path.parent):
         directory.mkdir(mode=0o700, exist_ok=True)
     path.unlink(missing_ok=True)
-    with open(path, "w", opener=settings.open_private) as file:
-        file.write(exporting(variables))
+    with open(path, "wb", opener=settings.open_private) as file:
+        file.write(exporting(variables).encode(errors="surrogateescape"))
 
 
 def exporting(variables: Mapping[str, str]) -> str:

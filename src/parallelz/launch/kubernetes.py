@@ -219,6 +219,18 @@ class KubernetesEngines(KubernetesJob, JobEngines):
         )
         return [(JobPlan(1, self.n), manifest)]
 
+    def _submit_successor(self, index: int) -> None:
+        """Create another Job and Secret. Kubernetes removes the old ones in an hour."""
+        name, ended = self._name, self._ended
+        self._reopen()
+        try:
+            self.start()
+        except ClusterError:
+            self._terminated = False
+            if name in self._jobs:  # otherwise the new Job was created, and is being deleted
+                self._name, self._ended = name, ended
+                raise
+
     def _files(self) -> dict[str, str]:
         place = self._place
         file = settings.connection_file(place.profile_dir, place.cluster_id, "engine")

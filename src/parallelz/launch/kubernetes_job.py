@@ -16,7 +16,7 @@ import msgspec
 from parallelz import settings
 from parallelz.controller_options import ControllerOptions
 from parallelz.engine_options import EngineOptions
-from parallelz.launch.batch_job import DrainPeriod, JobNeeds, template_text
+from parallelz.launch.batch_job import DrainPeriod, JobNeeds, ResubmitLimit, template_text
 from parallelz.launch.batch_system import to_walltime_s
 from parallelz.launch.launcher import Place
 from parallelz.launch.template import fill
@@ -108,6 +108,7 @@ class KubernetesOptions(PodOptions, frozen=True):
     engines_per_pod: Annotated[int, Option("how many engines share a pod")] = 1
     gpus: Annotated[int, Option("GPUs of NVIDIA for each engine")] = 0
     drain_s: DrainPeriod = 60
+    resubmit_limit: ResubmitLimit = 3
     controller_wait_s: Annotated[
         int,
         Option("seconds after which the engines end if their controller does not come back"),
@@ -173,7 +174,8 @@ def engines_manifest(
         # The walltime begins with the Job, and a pod may start later.
         drain_s = int(now_s) + walltime_s - options.drain_s
         words.append(f'--drain-after-s="$(({drain_s}-$(date +%s)))"')
-    gpus = {"nvidia.com/gpu": options.gpus * pods.engines_max} if options.gpus else {}
+    gpu_count = max(options.gpus * pods.engines_max, engine.gpu_count(pods.engines_max))
+    gpus = {"nvidia.com/gpu": gpu_count} if gpu_count else {}
     fields: dict[str, str | int] = {
         "pods": pods.pod_count,
         "n": n,

@@ -36,6 +36,7 @@ ENGINE_LAUNCHERS = {
     "mpi": "parallelz.launch.mpi:MPIEngines",
     "ssh": "parallelz.launch.ssh:SSHEngines",
     **{name: f"{path}Engines" for name, path in BATCH_SYSTEMS.items()},
+    "srun": "parallelz.launch.srun:SrunEngines",
     "kubernetes": "parallelz.launch.kubernetes:KubernetesEngines",
 }
 

@@ -554,6 +554,16 @@ class DrainEngines(Message, frozen=True):
     engine_ids: list[EngineId]
 
 
+class AbandonTasks(Message, frozen=True):
+    """Client to controller: no engine can join any more, so end the tasks that wait for one.
+
+    It has no effect while the cluster has an engine.
+    """
+
+    request_id: int
+    cause: str
+
+
 class AskState(Message, frozen=True):
     """Client to controller: a question about tasks or about the whole cluster.
 

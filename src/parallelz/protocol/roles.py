@@ -6,6 +6,7 @@ Decoding rejects every other message.
 from __future__ import annotations
 
 from parallelz.protocol.messages import (
+    AbandonTasks,
     AbortTasks,
     AskHistory,
     AskQueues,
@@ -80,6 +81,7 @@ FromClient = (
     | AbortTasks
     | CancelTasks
     | DrainEngines
+    | AbandonTasks
     | RunMeanwhile
     | AskState
     | AskStacks

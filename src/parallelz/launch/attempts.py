@@ -1,0 +1,71 @@
+"""Limits how often jobs that have ended are replaced. Does no I/O."""
+
+from __future__ import annotations
+
+from typing import Protocol, runtime_checkable
+
+
+class Attempts:
+    """Counts how many jobs in a row were wasted.
+
+    A job is wasted if it is refused, if it fails soon after its submission, or if the cluster
+    finishes no task in its lifetime. So long work gets any number of jobs, but a broken setup,
+    or a task that is longer than the walltime, gets only a few.
+    """
+
+    def __init__(self) -> None:
+        self.wasted_count = 0
+        self._finished_count = 0
+
+    def note_end(self, finished_count: int, *, has_failed: bool) -> None:
+        """Count a job that has ended, given how many tasks the cluster has finished so far."""
+        # Not "more": a controller that is restarted counts from 0.
+        is_useful = finished_count not in (0, self._finished_count) and not has_failed
+        self.wasted_count = 0 if is_useful else self.wasted_count + 1
+        self._finished_count = finished_count
+
+    def note_refusal(self) -> None:
+        """Count a job that was not accepted."""
+        self.wasted_count += 1
+
+    def why_exhausted(self, limit: int) -> str:
+        """Return why no further job may be submitted, or ""."""
+        if self.wasted_count <= limit:
+            return ""
+        return (
+            f"{self.wasted_count} jobs in a row have failed or finished no task"
+            f" (resubmit_limit={limit})"
+        )
+
+
+@runtime_checkable
+class Resubmitting(Protocol):
+    """A set of engines that can replace its jobs."""
+
+    @property
+    def resubmit_limit(self) -> int:
+        """How many jobs in a row may be submitted in vain."""
+        ...
+
+    @property
+    def may_resubmit(self) -> bool:
+        """Whether a job has ended that `resubmit` would try to replace."""
+        ...
+
+    @property
+    def has_failed_early(self) -> bool:
+        """Whether a job has failed soon after its submission."""
+        ...
+
+    def resubmit(self, finished_count: int, *, is_last_chance: bool) -> bool:
+        """Replace the jobs that have ended; return False if one was refused.
+
+        Parameters
+        ----------
+        finished_count
+            How many tasks the cluster has finished so far.
+        is_last_chance
+            Whether the cluster has no other engines or jobs. Only then does a refusal count,
+            because it costs nothing, and limits on the number of jobs pass.
+        """
+        ...

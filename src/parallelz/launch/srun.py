@@ -1,0 +1,199 @@
+"""Engines on all nodes of the Slurm allocation in which this process runs.
+
+They are one job step, with one supervisor on each node. No job is submitted.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import heapq
+import os
+import re
+import shlex
+import shutil
+import signal
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Any
+
+import msgspec
+
+from parallelz import settings
+from parallelz.engine_options import NO_OPTIONS, EngineOptions
+from parallelz.errors import ClusterError
+from parallelz.launch.batch_queue import QueueError
+from parallelz.launch.job_environment import chosen_variables, without_variables
+from parallelz.launch.launcher import Place, last_lines
+from parallelz.launch.launcher_options import to_options
+from parallelz.launch.local import ANOTHER_BEGINS, NO_LAUNCHER_OPTIONS, LocalEngines
+from parallelz.launch.slurm import SlurmEngines
+from parallelz.option import Option, as_arguments
+
+STEP_MARK = "= engines run in the job step "
+# srun reads most other SLURM_* variables as options, which were meant for other steps.
+_KEPT_VARIABLES = (
+    *("SLURM_CONF*", "SLURM_JWT", "SLURM_CLUSTER*", "SLURM_WORKING_CLUSTER", "SLURM_JOB*"),
+    *("SLURM_NODE_ALIASES", "SLURM_ARRAY_*", "SLURM_SUBMIT_*", "SLURM_SPANK_*"),
+)
+_STEP_OPTIONS = (
+    *("--ntasks-per-node=1", "--distribution=block", "--whole", "--cpu-bind=none"),
+    "--overlap",  # other steps, and other sets of engines, can start beside this one
+    *("--kill-on-bad-exit=0", "--wait=0", "--no-kill"),  # nodes do not depend on each other
+    *("--export=ALL", "--mpi=none", "--unbuffered", "--job-name=parallelz"),
+)
+
+
+class SrunOptions(msgspec.Struct, frozen=True):
+    """How engines are started inside an allocation of Slurm."""
+
+    cores: Annotated[
+        int,
+        Option("cores for each engine", default_means="1, or an equal share if you give `n`"),
+    ] = 0
+    args: Annotated[list[str], Option('more arguments for srun, such as ["--gres=gpu:4"]')] = []
+    python: Annotated[
+        str, Option("Python interpreter of the engines", default_means="that of this process")
+    ] = ""
+
+
+def allocated_cores(environ: Mapping[str, str]) -> list[int]:
+    """Return how many cores the allocation has on each node.
+
+    >>> allocated_cores({"SLURM_JOB_ID": "7", "SLURM_JOB_CPUS_PER_NODE": "72(x2),36"})
+    [72, 72, 36]
+
+    Raises
+    ------
+    ClusterError
+        Outside an allocation.
+    """
+    parts = re.findall(r"(\d+)(?:\(x(\d+)\))?", environ.get("SLURM_JOB_CPUS_PER_NODE", ""))
+    if "SLURM_JOB_ID" not in environ or not parts:
+        raise ClusterError(
+            "the launcher srun needs an allocation of Slurm, but SLURM_JOB_ID or"
+            " SLURM_JOB_CPUS_PER_NODE is not set: run this program with sbatch or in salloc, or"
+            ' use engines="slurm" to submit new jobs'
+        )
+    return [int(cores) for cores, repeats in parts for _ in range(int(repeats or 1))]
+
+
+def engines_by_node(n: int, cores: Sequence[int]) -> list[int]:
+    """Divide engines between nodes, so that each engine has as many cores as possible.
+
+    >>> engines_by_node(5, [8, 8, 4])
+    [2, 2, 1]
+    """
+    counts = [0] * len(cores)
+    shares = [(-float(each), node) for node, each in enumerate(cores)]  # with one more engine
+    heapq.heapify(shares)
+    for _ in range(n):
+        node = shares[0][1]
+        counts[node] += 1
+        heapq.heapreplace(shares, (-cores[node] / (counts[node] + 1), node))
+    return counts
+
+
+class SrunEngines(LocalEngines):
+    """A set of engines as a step of the enclosing job."""
+
+    name = "srun"
+    patience_s = 0.0
+    runs_in_jobs = True
+    Options = SrunOptions
+
+    def __init__(
+        self,
+        place: Place,
+        n: int,
+        *,
+        set_id: str = "1",
+        options: EngineOptions = NO_OPTIONS,
+        launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
+    ) -> None:
+        self._srun = _to_options(launcher_options)
+        super().__init__(place, n, set_id=set_id, options=options)
+        self.launcher_options = dict(launcher_options)
+        self._name = f"srun of engine set {set_id}"
+
+    @staticmethod
+    def needs_network(launcher_options: Mapping[str, Any]) -> bool:
+        """Return True: even with one node, salloc may run this process on another."""
+        return True
+
+    @staticmethod
+    def default_count(launcher_options: Mapping[str, Any]) -> int:
+        """Return how many engines fill the allocation."""
+        each = _to_options(launcher_options).cores or 1
+        return max(sum(cores // each for cores in allocated_cores(os.environ)), 1)
+
+    def _command(self, log_dir: str) -> list[str]:
+        cores = allocated_cores(os.environ)
+        if shutil.which("srun") is None:
+            raise ClusterError("there is no program 'srun' on this host: add it to PATH")
+        # We do not know the GPUs of other nodes, but they are usually alike.
+        weights = [1] * len(cores) if self.options.gpus_per_engine else cores
+        counts = " ".join(map(str, engines_by_node(self.n, weights)))
+        script = (
+            f'[ "$SLURM_NODEID" = 0 ] && echo "{STEP_MARK}$SLURM_JOB_ID.$SLURM_STEP_ID"\n'
+            f'set -- {counts}; shift "$SLURM_NODEID"; [ "$1" = 0 ] && exit\n'
+            f'logs={shlex.quote(log_dir)}/node-$SLURM_NODEID; mkdir -p "$logs"\n'
+            f'exec {shlex.join(self._supervisor_command())} -n "$1" --log-dir "$logs"'
+        )
+        of_slurm = chosen_variables(os.environ, ("SLURM_*", "SRUN_*"))
+        unset = [f"-u{name}" for name in without_variables(of_slurm, _KEPT_VARIABLES)]
+        sizes = [f"--nodes={len(cores)}", f"--ntasks={len(cores)}"]
+        srun = ["srun", *sizes, *_STEP_OPTIONS, *self._srun.args]
+        return ["env", *unset, *srun, "sh", "-c", script]
+
+    def _supervisor_command(self) -> list[str]:
+        place = self._place
+        file = settings.connection_file(place.profile_dir, place.cluster_id, "engine")
+        options = msgspec.structs.replace(self.options, core_share=self._srun.cores)
+        command = [self._srun.python or sys.executable, "-m", "parallelz.engine.process"]
+        command += ["--file", str(file), "--wait-s", f"{options.file_wait_s:g}"]
+        return [*command, "--leave-signals", *as_arguments(options)]
+
+    def _output(self) -> str:
+        """Return what the latest srun has printed."""
+        with contextlib.suppress(OSError):
+            return self._log.read_text(errors="replace").rpartition(ANOTHER_BEGINS)[2]
+        return ""
+
+    def signal(self, signum: int) -> None:
+        """Send a signal to the processes of the step; raise ClusterError if Slurm refuses."""
+        if self.state != "running":
+            return
+        # Not through srun, which takes SIGINT for a question, and turns SIGTERM into SIGKILL.
+        steps = re.findall(rf"{STEP_MARK}(\d+\.\d+)", self._output())
+        is_end = signum in (signal.SIGTERM, signal.SIGKILL)
+        if steps:
+            name = signal.Signals(signum).name.removeprefix("SIG")
+            try:
+                SlurmEngines.queue.run(["scancel", f"--signal={name}", steps[0]])
+                return
+            except QueueError:
+                if not is_end:
+                    raise
+        if is_end:
+            super().signal(signum)
+
+    def shortfall(self) -> str:
+        """Return which nodes have lost their engines for good, or ""."""
+        if self.is_stopping or not re.search(
+            r"(?m)^srun: error: .*: tasks? \d", self._output()
+        ):
+            return ""
+        return f"{self._name} has lost a node:\n\n{last_lines(self._log)}"
+
+    def why_waiting(self) -> str:
+        """Return why Slurm has not started the step, or ""."""
+        if self.state != "running" or STEP_MARK in self._output():
+            return ""
+        return f"srun has not started the engines yet. {last_lines(self._log)}"
+
+
+def _to_options(launcher_options: Mapping[str, Any]) -> SrunOptions:
+    options = to_options(SrunOptions, launcher_options, "srun")
+    if options.cores < 0:
+        raise ClusterError("the option cores must be 1 or more")
+    return options
