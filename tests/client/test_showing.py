@@ -42,7 +42,14 @@ def test_a_client_shows_who_is_there_and_what_is_unfinished(
     shown = rc._repr_html_()
     assert "1 of &lt;lambda&gt;" in shown
     heading, *engines = cells(shown)
-    assert heading == ["engine", "host", "pid", "your direct tasks"]
+    assert heading == [
+        "engine",
+        "host",
+        "pid",
+        "host cores",
+        "host memory",
+        "your direct tasks",
+    ]
     assert [(row[0], row[-1]) for row in engines] == [("0", ""), ("1", "1")]
     for engine in cluster.engines:
         engine.go_on()

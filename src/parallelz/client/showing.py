@@ -18,6 +18,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.ledger import Ledger
 from parallelz.client.wire.notebook import is_notebook
 from parallelz.ids import EngineId
+from parallelz.option_values import size_text
 from parallelz.protocol.texts import brief_repr
 
 FUNCTIONS_COUNT_MAX = 3
@@ -84,6 +85,8 @@ def _engine_rows(ledger: Ledger, engine_ids: Sequence[EngineId]) -> list[dict[st
             row |= {
                 "host": engine.peer.host,
                 "pid": engine.peer.pid,
+                "host cores": engine.peer.core_count or "",
+                "host memory": size_text(size) if (size := engine.peer.memory_bytes) else "",
                 "labels": ", ".join(engine.labels),
                 "resources": ", ".join(f"{k}={v:g}" for k, v in engine.resources.items()),
             }

@@ -67,6 +67,8 @@ class PeerInfo(Value, frozen=True):
     pid: int
     user: str = ""
     python: str = ""  # such as "3.11"; functions by value need equal versions
+    core_count: int = 0  # that it may use; 0: unknown
+    memory_bytes: int = 0  # of its host; 0: unknown
 
 
 class EngineInfo(Value, frozen=True):

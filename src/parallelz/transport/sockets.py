@@ -17,6 +17,7 @@ from pathlib import Path
 
 import zmq
 
+from parallelz.cores import usable_core_count
 from parallelz.ids import PROGRAM_LENGTH, SessionId, program_of
 from parallelz.protocol.connection import Heartbeat
 from parallelz.protocol.messages import PeerInfo
@@ -108,7 +109,13 @@ def peer_info() -> PeerInfo:
         user = str(os.getuid()) if hasattr(os, "getuid") else ""
     version = f"{sys.version_info.major}.{sys.version_info.minor}"
     return PeerInfo(
-        host=platform.node(), host_id=host_id(), pid=os.getpid(), user=user, python=version
+        host=platform.node(),
+        host_id=host_id(),
+        pid=os.getpid(),
+        user=user,
+        python=version,
+        core_count=usable_core_count(),
+        memory_bytes=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
     )
 
 
