@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import datetime
-from collections.abc import Iterable, Mapping, Sequence
+import itertools
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import cast
 
 from parallelz.client.engines import Targets, present_or_past
@@ -22,9 +23,22 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.questions import Record, ask_recorder, find_records, statuses_of
 from parallelz.ids import TaskId, session_of
 from parallelz.protocol.texts import plain
-from parallelz.store.query import KEYS, Kind, check_keys, parse
+from parallelz.store.query import (
+    COMPARISONS_COUNT_MAX,
+    DEPTH_MAX,
+    KEYS,
+    Kind,
+    QueryError,
+    check_keys,
+    parse,
+)
 
 ALL = "all"
+# No valid query has more. One that repeats a part on each level has billions.
+DICTIONARIES_MAX = 2 * DEPTH_MAX * COMPARISONS_COUNT_MAX
+
+ResultIds = Jobs | DetachedResult
+"""Tasks whose results are wanted."""
 
 # -- queries ------------------------------------------------------------------------------
 
@@ -48,23 +62,27 @@ def recorded_ids(connection: Connection) -> list[TaskId]:
 
 def plain_query(query: Mapping[str, object]) -> Mapping[str, object]:
     """Check a query, and convert it for msgpack."""
-    plainer = cast("Mapping[str, object]", _plain(query))
+    plainer = cast("Mapping[str, object]", _plain(query, 0, itertools.count()))
     parse(plainer)
     return plainer
 
 
-def _plain(query: object) -> object:
+def _plain(query: object, depth: int, dictionaries: Iterator[int]) -> object:
     """Convert a query for msgpack: datetimes to Unix times, sets and arrays to lists.
 
     Values that msgpack does not support are not changed, and `parse` rejects them.
     """
+    if depth > 2 * DEPTH_MAX + 4:  # each level of a query is a dictionary and a list
+        raise QueryError(f"a query is nested at most {DEPTH_MAX} deep; does it contain itself?")
     match query:
         case datetime.datetime():
             return query.timestamp()
         case Mapping():
-            return {key: _plain(value) for key, value in query.items()}
+            if next(dictionaries) > DICTIONARIES_MAX:
+                raise QueryError(f"a query has at most {COMPARISONS_COUNT_MAX} comparisons")
+            return {key: _plain(value, depth + 1, dictionaries) for key, value in query.items()}
         case Iterable() if not isinstance(query, str | bytes):
-            return [_plain(value) for value in query]
+            return [_plain(value, depth + 1, dictionaries) for value in query]
         case None | bool() | bytes():
             return query
         case _:
@@ -87,7 +105,7 @@ def _with_moments(record: Record) -> Record:
 # -- results ------------------------------------------------------------------------------
 
 
-def get_result(connection: Connection, ids: Jobs) -> AsyncResult:
+def get_result(connection: Connection, ids: ResultIds) -> AsyncResult:
     """Return the AsyncResult of tasks of any client; see `Client.get_result`."""
     chosen = -1 if ids is None else ids
     task_ids = ids_of(connection, chosen)
