@@ -18,9 +18,15 @@ from helpers_releases import (
     restored_profile,
 )
 
-from parallelz import Cluster, NotRecorded
+from parallelz import Cluster, ClusterError, NotRecorded
 from parallelz.cli.ipclusterz import main as ipclusterz
+from parallelz.launch import cluster_file
+from parallelz.store.choice import HistoryOptions
+from parallelz.store.interface import Run
+from parallelz.store.query import KEYS
 from parallelz.store.sqlite import SqliteStore
+from parallelz.store.sqlite_reader import EndedTasks, SqliteReader
+from parallelz.transport.security import read_secrets
 
 pytestmark = for_each_release
 
@@ -44,6 +50,52 @@ def test_migrated_tables_are_those_of_a_new_history(release: Path, tmp_path: Pat
 
     old = restored_profile(release, tmp_path) / "parallelz.sqlite"
     assert tables(old) == tables(tmp_path / "new")
+
+
+def test_readers_need_no_migration(release: Path, tmp_path: Path) -> None:
+    profile = restored_profile(release, tmp_path)
+    before = (profile / "parallelz.sqlite").read_bytes()
+    reader = SqliteReader(profile / "parallelz.sqlite")
+    _, stopped = reader.runs()
+    assert reader.query({"label": "night"}, list(KEYS), run=stopped)
+    assert EndedTasks(reader, stopped, ["msg_id", "started"], 1000).read()
+    for run in ("1", "2"):  # the tasks of the latest run are all in the journal
+        trace = tmp_path / f"{run}.json"
+        assert (
+            ipclusterz(["timeline", str(trace), "--run", run, f"--profile-dir={profile}"]) == 0
+        )
+        assert "fibonacci" in trace.read_text()
+    assert (profile / "parallelz.sqlite").read_bytes() == before
+
+
+def test_a_history_keeps_the_size_limit_of_its_release(release: Path, tmp_path: Path) -> None:
+    path = restored_profile(release, tmp_path) / "parallelz.sqlite"
+    with contextlib.closing(SqliteStore(path)) as store:
+        store.begin_run(Run("today", "cluster"), 0.0)
+        limit = store.settle_limits(HistoryOptions()).bytes_max
+    assert limit == (None if release.name == "f510ac2" else 10**9)
+
+
+def test_connection_files(release: Path, tmp_path: Path) -> None:
+    for file in release.glob("profile/security/ipcontrollerz-*.json"):
+        copy_private(file, tmp_path / "security")
+    secrets = read_secrets(tmp_path, "")
+    for role in ("client", "engine"):
+        written = json.loads((tmp_path / f"security/ipcontrollerz-{role}.json").read_text())
+        assert secrets.infos[role].token == written["token"]
+
+
+def test_cluster_file(release: Path, tmp_path: Path) -> None:
+    path = copy_private(release / "profile/security/cluster.json", tmp_path)
+    facts = cluster_file.read(path)
+    (engines,) = facts.engine_sets.values()
+    assert (engines.options.labels, engines.options.memory_limit) == (("kept",), 4 * 10**9)
+    assert (facts.store, facts.version) == ("sqlite", cluster_file.VERSION)
+
+    newer = {"version": cluster_file.VERSION + 1, "owner": "something else"}
+    path.write_text(json.dumps(json.loads(path.read_text()) | newer))
+    with pytest.raises(ClusterError, match="a newer parallelz has written"):
+        cluster_file.read(path)
 
 
 @pytest.mark.service

@@ -19,6 +19,7 @@ from parallelz.client.showing import counted
 from parallelz.errors import ParallelzError
 from parallelz.launch import cluster_file
 from parallelz.store.sqlite_reader import SqliteReader
+from parallelz.store.sqlite_snapshot import up_to_date
 
 
 def timeline(args: argparse.Namespace) -> int:
@@ -39,7 +40,8 @@ def timeline(args: argparse.Namespace) -> int:
             history = SqliteReader(database) if is_here else AskedHistory(client.connection)
             run = _read(history, args.run)
     else:
-        run = _read(SqliteReader(database), args.run)
+        with up_to_date(database) as readable:
+            run = _read(SqliteReader(readable), args.run)
     path = Path(args.file)
     (write_report if path.suffix in (".html", ".htm") else write_trace)(run, path)
     print(f"Wrote {counted(len(run.tasks), 'task')} to {path}")
