@@ -1,14 +1,17 @@
 """Make the README's picture of the dashboard, from a real run on four engines.
 
-Run ``python docs/make_screenshot.py``. It takes about a minute, and needs Chromium.
+Run ``python docs/make_screenshot.py``. It takes about a minute, and needs Chromium and Pillow.
 """
 
 from __future__ import annotations
 
+import io
 import sys
 import tempfile
 import time
 from pathlib import Path
+
+from PIL import Image
 
 from parallelz import Cluster
 
@@ -37,6 +40,13 @@ def simulate(seed: int) -> None:
     time.sleep(9 + 4 * seed)
 
 
+def save(picture: bytes) -> None:
+    """Write the picture with 256 colours, which more than halves its size."""
+    image = Image.open(io.BytesIO(picture)).convert("RGB")
+    small = image.quantize(256, Image.Quantize.MAXCOVERAGE, dither=Image.Dither.NONE)
+    small.save(DOCS / "dashboard.png", optimize=True)
+
+
 def main() -> None:
     """Start the run, and take the picture while it is under way."""
     sys.path.insert(0, str(DOCS.parent / "tests"))
@@ -59,7 +69,7 @@ def main() -> None:
         picture = page.picture()
         rc.cancel([north, south])
         north.get()
-    (DOCS / "dashboard.png").write_bytes(picture)
+    save(picture)
 
 
 if __name__ == "__main__":

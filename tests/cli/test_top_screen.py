@@ -70,7 +70,7 @@ def test_all_of_it_on_one_screen() -> None:
         "     2  node1  1002  idle      -       -       0         0        -",
         "",
         "PROGRESS",
-        "  simulate 'night run'  [#####.....] 600 of 1,200, 1 failed, 38.0 s left",
+        "  simulate 'night run'  [#####.....] 599 of 1,200 done, 1 failed, 38.0 s left",
         "",
         "QUEUED AND WAITING",
         "  1,200 of simulate: engine 0 is busy (from ann@login pid 5)",

@@ -175,7 +175,7 @@ def test_the_first_page_shows_how_far_a_run_is(page: Page, tmp_path: Path) -> No
         assert page.run("document.documentElement.scrollWidth") <= 1400
         page.keep_picture("now")
         ground = "document.querySelector('.strip canvas').getContext('2d')"
-        ground += ".getImageData(60, 20, 1, 1).data[0]"
+        ground += ".getImageData(60, 0, 1, 50).data.filter((_, n) => n % 4 === 0).sort()[25]"
         assert page.run(ground) > 128
         page.use_dark()
         page.wait_for(f"{ground} < 128")

@@ -82,7 +82,7 @@ def _head(overview: Overview, rates: Rates) -> list[str]:
 
 
 def _engine_lines(now: Moment, rates: Rates, room: int | None, width: int | None) -> list[str]:
-    engines = now.overview.engines
+    engines = sorted(now.overview.engines, key=lambda each: each.engine_id)
     hidden_count = 0
     if room is not None and len(engines) > room - 1:
         kept = sorted(engines, key=lambda each: (each.state == "idle", each.engine_id))
@@ -133,7 +133,7 @@ def _progress_lines(overview: Overview) -> list[str]:
 
 def _bar(progress: Progress) -> str:
     filled = "#" * (BAR_WIDTH * progress.finished // progress.total)
-    parts = [f"[{filled:.<{BAR_WIDTH}}] {progress.finished:,} of {progress.total:,}"]
+    parts = [f"[{filled:.<{BAR_WIDTH}}] {progress.done:,} of {progress.total:,} done"]
     if progress.failed:
         parts.append(f"{progress.failed:,} failed")
     if progress.left_s is not None:
