@@ -33,16 +33,14 @@ from parallelz import settings
 from parallelz.client.client import Client
 from parallelz.client.guesses import OF_CLUSTERS, explaining
 from parallelz.client.last_tasks import CLUSTER_STOPPED, LastTasks, warn_of_unfinished
-from parallelz.client.magics.activation import current_shell
+from parallelz.client.magics.activation import is_interactive
 from parallelz.client.results.html_table import html_table
-from parallelz.client.showing import counted
+from parallelz.client.showing import earlier_clusters_text
 from parallelz.client.wire import streams
 from parallelz.client.wire.connection import Connection
 from parallelz.core.demand import Demand
-from parallelz.cores import usable_core_count
 from parallelz.engine_options import EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.gpus import usable_gpus
 from parallelz.greenlets import check_threads
 from parallelz.job_watch import JobWatch
 from parallelz.launch import cluster_file
@@ -56,7 +54,8 @@ from parallelz.launch.configured import (
     launcher_options_for,
     with_arguments,
 )
-from parallelz.launch.engine_sets import EngineSets, check_request
+from parallelz.launch.engine_request import check_request, default_count, with_room_for
+from parallelz.launch.engine_sets import EngineSets
 from parallelz.launch.imports import refuse_in_imports
 from parallelz.launch.launcher import (
     EngineSet,
@@ -68,10 +67,7 @@ from parallelz.launch.launcher import (
 )
 from parallelz.launch.local import LocalWatcher, has_ended
 from parallelz.launch.names import ClusterOptions
-from parallelz.launch.registry import (
-    controller_launcher,
-    engine_launcher,
-)
+from parallelz.launch.registry import controller_launcher, engine_launcher
 from parallelz.option import changed
 from parallelz.option_values import named, suggesting, to_count, to_flag, to_mapping, to_text
 from parallelz.protocol.left_behind import stays
@@ -409,13 +405,8 @@ class Cluster:
     def start_cluster_sync(self, n: int | None = None) -> Self:
         """Start the controller and `n` engines, and wait until the controller is ready."""
         count = self._engine_count(n)
-        check_request(
-            self._place(),
-            max(count, self._count_max or 0),
-            self._engine_options,
-            launcher=self._engines,
-            launcher_options=self._launcher_options,
-        )
+        options, most = self._engine_options, max(count, self._count_max or 0)
+        check_request(self._place(), most, options, self._engines, self._launcher_options)
         with self._stopped_on_failure():
             controller = self._launch_controller()
             if controller.makes_files:
@@ -472,35 +463,29 @@ class Cluster:
         str
             The id of the new set of engines, for `stop_engines`.
         """
-        options = changed(self._engine_options, locals())
+        options, name = changed(self._engine_options, locals()), engines or self._engines
         if launcher_options is None and engines in (None, self._engines):
             launcher_options = self._launcher_options
         else:
-            launcher_options = launcher_options_for(
-                self._configured, engines or self._engines, launcher_options
-            )
+            launcher_options = launcher_options_for(self._configured, name, launcher_options)
         if n is None and engines is not None:
-            n = _default_count(engines, launcher_options, options)
-        if self._count_max is not None and (engines or self._engines) == "local":
-            # Leave cores for the engines that may follow.
-            share = max(usable_core_count() // self._count_max, 1)
-            options = msgspec.structs.replace(options, core_share=share)
+            n = default_count(engines, launcher_options, options)
+        options = with_room_for(self._count_max, name, options)
         if self._controller is None:
             raise ClusterError("start the controller before its engines: start_cluster_sync()")
+        place, count = self._place(), self._engine_count(n, options)
         set_id = self._engine_sets.launch(
-            self._place(),
-            self._engine_count(n, options),
+            place,
+            count,
             engine_set_id,
             options,
-            launcher=engines or self._engines,
+            launcher=name,
             launcher_options=launcher_options,
         )
-        runs_in_jobs = getattr(engine_launcher(engines or self._engines), "runs_in_jobs", False)
+        runs_in_jobs = getattr(engine_launcher(name), "runs_in_jobs", False)
         if runs_in_jobs and self._job_watch is None and self._count_max is None:
             # With `n_max`, `Scaling` submits jobs for the tasks that wait.
-            self._job_watch = JobWatch(
-                self._engine_sets, self._place(), self.connect_client_sync
-            )
+            self._job_watch = JobWatch(self._engine_sets, place, self.connect_client_sync)
         return set_id
 
     def connect_client_sync(self) -> Client:
@@ -673,15 +658,7 @@ class Cluster:
         self._take_up_others()
         before = self._engine_sets.chosen(engine_set_id)
         self.stop_engines_sync(engine_set_id)
-        for set_id, engines in before.items():
-            self._engine_sets.launch(
-                self._place(),
-                engines.n,
-                set_id,
-                engines.options,
-                launcher=engines.to_facts().launcher,
-                launcher_options=engines.launcher_options,
-            )
+        self._engine_sets.launch_again(self._place(), before)
 
     def signal_engines_sync(self, signum: int, engine_set_id: str | None = None) -> None:
         """Send a signal to each engine of one set or of all sets."""
@@ -823,7 +800,7 @@ class Cluster:
         # hook runs first, and ours needs open clients.
         weakref.finalize(self, bool).detach()
         atexit.register(self._at_exit)
-        if self._may_rename and _is_interactive():
+        if self._may_rename and is_interactive():
             self._tell_of_earlier()
         _started[self._socket_dir] = self
         self._controller = launcher(
@@ -842,27 +819,16 @@ class Cluster:
 
     def _tell_of_earlier(self) -> None:
         """Tell the user which clusters of this process go on, because a cell may run twice."""
-        running = [
-            each
+        running = {
+            each.cluster_id: sum(one.n for one in each.engine_sets.values())
             for each in list(_started.values())
             if each.profile_dir == self.profile_dir
             and each._controller is not None
             and each._controller.state != "after"
-        ]
-        if not running:
-            return
-        ordinal = "a second" if len(running) == 1 else "another"
-        lines = [f"Starting {ordinal} cluster, with the id {self.cluster_id!r}."]
-        for each in running:
-            name = f"Cluster {each.cluster_id!r}" if each.cluster_id else "The default cluster"
-            engines = counted(sum(one.n for one in each.engine_sets.values()), "engine")
-            which = settings.profile_argument(each.profile_dir)
-            which += f", cluster_id={each.cluster_id!r}"
-            lines.append(
-                f"{name} keeps running with {engines}; stop it with"
-                f" Cluster.from_file({which}).stop_cluster_sync()"
-            )
-        streams.write("stderr", "\n".join(lines) + "\n")
+        }
+        if running:
+            text = earlier_clusters_text(self.profile_dir, self.cluster_id, running)
+            streams.write("stderr", text)
 
     def _place(self) -> Place:
         parent_pid = os.getpid() if self.shutdown_atexit else None
@@ -874,7 +840,7 @@ class Cluster:
             return 1
         if chosen is None:
             options = options or self._engine_options
-            return _default_count(self._engines, self._launcher_options, options)
+            return default_count(self._engines, self._launcher_options, options)
         return named("n", to_count, chosen)
 
     def _facts(self) -> cluster_file.ClusterFacts | None:
@@ -919,7 +885,8 @@ class Cluster:
             return  # in a forked process
         if self.shutdown_atexit:
             try:
-                if _is_end_of_script():
+                # Only a script that ends without an exception waits for its tasks.
+                if not is_interactive() and getattr(sys, "last_value", None) is None:
                     with contextlib.suppress(KeyboardInterrupt):  # it only ends the wait
                         self._last_tasks().wait()
             finally:
@@ -941,28 +908,6 @@ class Cluster:
         # Engines of other processes may be replaced, which cannot be known here.
         if self._controller is not None and not self._controller.is_taken_up:
             yield self._controller
-
-
-def _default_count(
-    launcher: str, launcher_options: Mapping[str, Any], options: EngineOptions
-) -> int:
-    """Return how many engines to start if the user does not say."""
-    if launcher in ("local", "srun") and options.gpus_per_engine:
-        from parallelz.launch.srun import allocated_cores  # slow, and rarely needed
-
-        served = len(usable_gpus().devices) * options.engines_per_gpu // options.gpu_count(1)
-        return max(served, 1) * (len(allocated_cores(os.environ)) if launcher == "srun" else 1)
-    return engine_launcher(launcher).default_count(launcher_options)
-
-
-def _is_interactive() -> bool:
-    """Return whether this process is a prompt or a notebook."""
-    return hasattr(sys, "ps1") or current_shell() is not None
-
-
-def _is_end_of_script() -> bool:
-    """Return whether a script ends without an exception, and not a prompt or a notebook."""
-    return not _is_interactive() and getattr(sys, "last_value", None) is None
 
 
 def _tell_loss(controller: LaunchedController, of_client: weakref.ref[Connection]) -> None:

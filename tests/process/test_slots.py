@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from parallelz import Cluster, EngineError
+from parallelz import Cluster, ClusterError, EngineError
 from parallelz.cores import THREAD_VARIABLES, usable_core_count
 
 pytestmark = pytest.mark.process
@@ -27,6 +27,8 @@ def test_gpus_stay_distinct_across_sets_and_replacements(tmp_path, monkeypatch):
         cluster.wait_for_engines_sync(rc, 3)
         expected = [("0", "3"), ("1", "5"), ("2", "5")]
         assert seats(rc) == expected
+        with pytest.raises(ClusterError, match="other engines use 2"):
+            cluster.start_engines_sync(1)
         whole = rc.load_balanced_view(resources={"gpu": 1})
         assert set(whole.map_sync(os.getenv, ["CUDA_VISIBLE_DEVICES"] * 8)) == {"3"}
         with pytest.raises(EngineError):

@@ -10,8 +10,10 @@ import os
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from html import escape
+from pathlib import Path
 from urllib.parse import quote
 
+from parallelz import settings
 from parallelz.client.results.display import show_bundle
 from parallelz.client.results.html_table import html_table
 from parallelz.client.wire.connection import Connection
@@ -116,6 +118,20 @@ def _functions(ledger: Ledger) -> str:
     shown = [f"{count} of {name}" for name, count in counts.most_common(FUNCTIONS_COUNT_MAX)]
     more = ["..."] if len(counts) > len(shown) else []
     return f": {', '.join(shown + more)}" if shown else ""
+
+
+def earlier_clusters_text(profile_dir: Path, new_id: str, running: Mapping[str, int]) -> str:
+    """Say which clusters keep running beside a new one, given their engine counts by id."""
+    ordinal = "a second" if len(running) == 1 else "another"
+    lines = [f"Starting {ordinal} cluster, with the id {new_id!r}."]
+    for cluster_id, engine_count in running.items():
+        name = f"Cluster {cluster_id!r}" if cluster_id else "The default cluster"
+        which = f"{settings.profile_argument(profile_dir)}, cluster_id={cluster_id!r}"
+        lines.append(
+            f"{name} keeps running with {counted(engine_count, 'engine')}; stop it with"
+            f" Cluster.from_file({which}).stop_cluster_sync()"
+        )
+    return "\n".join(lines) + "\n"
 
 
 def counted(count: int, noun: str) -> str:

@@ -8,11 +8,11 @@ from itertools import count
 from typing import Any
 
 from parallelz import settings
-from parallelz.engine_options import EngineOptions, check_engine_count
+from parallelz.engine_options import EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.gpus import usable_gpus
 from parallelz.launch.attempts import Resubmitting
 from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts
+from parallelz.launch.engine_request import check_request
 from parallelz.launch.launcher import EngineSet, LaunchedFacts, Place
 from parallelz.launch.local import LocalEngines
 from parallelz.launch.registry import engine_launcher
@@ -71,9 +71,7 @@ class EngineSets:
         launcher_options: Mapping[str, Any],
     ) -> str:
         """Start engines without waiting until they are ready; return the id of their set."""
-        check_request(
-            place, engine_count, options, launcher=launcher, launcher_options=launcher_options
-        )
+        check_request(place, engine_count, options, launcher, launcher_options)
         _check_is_reachable(place, launcher, launcher_options)
         with self._changing_facts() as facts:
             if facts.is_stopping:
@@ -101,6 +99,18 @@ class EngineSets:
                 raise
             facts.engine_sets[set_id] = engines.to_facts()
         return set_id
+
+    def launch_again(self, place: Place, stopped: Mapping[str, EngineSet]) -> None:
+        """Start sets that are like these, under the same ids."""
+        for set_id, engines in stopped.items():
+            self.launch(
+                place,
+                engines.n,
+                set_id,
+                engines.options,
+                launcher=engines.to_facts().launcher,
+                launcher_options=engines.launcher_options,
+            )
 
     def stop(self, set_id: str | None) -> dict[str, ClusterError]:
         """Stop one set or all sets; return the errors of those that cannot be stopped."""
@@ -216,30 +226,6 @@ class EngineSets:
 def is_special(engines: EngineSet) -> bool:
     """Return whether the engines of a set may be able to run tasks that others cannot."""
     return bool(engines.options.labels or engines.options.offered_resources)
-
-
-def check_request(
-    place: Place,
-    engine_count: int,
-    options: EngineOptions,
-    *,
-    launcher: str,
-    launcher_options: Mapping[str, Any],
-) -> None:
-    """Raise ClusterError if such a set cannot start, as far as that is known beforehand.
-
-    Supervisors check the rest: their own hosts, and which GPUs earlier sets have taken.
-    """
-    # A launcher checks its options when it is created, and does nothing else yet.
-    engine_launcher(launcher)(
-        place, engine_count, set_id="1", options=options, launcher_options=launcher_options
-    )
-    if launcher == LocalEngines.name:
-        check_engine_count(engine_count)
-        if options.gpus_per_engine:
-            gpus = usable_gpus()
-            if options.gpu_count(engine_count) > len(gpus.devices):
-                raise gpus.shortage(engine_count, options.gpus_per_engine)
 
 
 def _check_is_reachable(

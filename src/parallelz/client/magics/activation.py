@@ -24,6 +24,11 @@ FindClients = Callable[[], Sequence[ViewMaker]]
 """Returns the open clients of this process."""
 
 
+def is_interactive() -> bool:
+    """Return whether this process is a prompt or a notebook."""
+    return hasattr(sys, "ps1") or current_shell() is not None
+
+
 def current_shell() -> Shell | None:
     """Return the shell of IPython that runs here; None if there is none."""
     ipython = sys.modules.get("IPython")

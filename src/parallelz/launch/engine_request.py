@@ -1,0 +1,60 @@
+"""What is decided about a set of engines before it starts: how many, and whether they fit."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from parallelz.cores import usable_core_count
+from parallelz.engine_options import EngineOptions, check_engine_count
+from parallelz.gpus import usable_gpus
+from parallelz.launch.launcher import Place
+from parallelz.launch.local import LocalEngines
+from parallelz.launch.registry import engine_launcher
+from parallelz.slots import Slots
+
+
+def default_count(
+    launcher: str, launcher_options: Mapping[str, Any], options: EngineOptions
+) -> int:
+    """Return how many engines to start if the user does not say."""
+    if launcher in ("local", "srun") and options.gpus_per_engine:
+        from parallelz.launch.srun import allocated_cores  # slow, and rarely needed
+
+        served = len(usable_gpus().devices) * options.engines_per_gpu // options.gpu_count(1)
+        return max(served, 1) * (len(allocated_cores(os.environ)) if launcher == "srun" else 1)
+    return engine_launcher(launcher).default_count(launcher_options)
+
+
+def with_room_for(
+    count_max: int | None, launcher: str, options: EngineOptions
+) -> EngineOptions:
+    """Return options with which local engines leave cores for those that may follow."""
+    if count_max is None or launcher != LocalEngines.name:
+        return options
+    return msgspec.structs.replace(options, core_share=max(usable_core_count() // count_max, 1))
+
+
+def check_request(
+    place: Place,
+    engine_count: int,
+    options: EngineOptions,
+    launcher: str,
+    launcher_options: Mapping[str, Any],
+) -> None:
+    """Raise ClusterError if such a set cannot start. Only supervisors can check other hosts."""
+    # A launcher checks its options when it is created, and does nothing else yet.
+    engine_launcher(launcher)(
+        place, engine_count, set_id="1", options=options, launcher_options=launcher_options
+    )
+    if launcher == LocalEngines.name:
+        check_engine_count(engine_count)
+        if options.gpus_per_engine:
+            directory = Path(place.socket_dir) if place.socket_dir else None
+            with contextlib.closing(Slots(directory, only_looks=True)) as slots:
+                slots.take(engine_count, options)
