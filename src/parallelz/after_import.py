@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Sequence
-from importlib.abc import MetaPathFinder
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
 
-class _Finder(MetaPathFinder):
+class _Finder:  # no MetaPathFinder, because importlib.abc is slow to import
     """Finds modules through the other finders, and calls functions after their import."""
 
     def __init__(self) -> None:

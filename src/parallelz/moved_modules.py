@@ -14,7 +14,6 @@ import importlib
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
-from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
@@ -70,7 +69,7 @@ class _OldModule(ModuleType):
         return getattr(self, self.__name__.rpartition(".")[2])(*args, **kwargs)
 
 
-class _Importer(MetaPathFinder, Loader):
+class _Importer:
     """Creates the old modules. It is asked last, when no file was found."""
 
     def find_spec(
@@ -81,7 +80,7 @@ class _Importer(MetaPathFinder, Loader):
         if package != _PACKAGE or old not in MOVED:
             return None
         is_package = any(each.startswith(f"{old}.") for each in MOVED)
-        return ModuleSpec(fullname, _Importer(), is_package=is_package)
+        return ModuleSpec(fullname, _Importer(), is_package=is_package)  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
         """Return an empty module."""
