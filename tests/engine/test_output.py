@@ -7,9 +7,10 @@ import io
 import msgspec
 import pytest
 
-from parallelz.engine.output import TaskOutput, TaskStream
+from parallelz.engine.output import DISPLAYS_BYTES_MAX, TaskOutput, TaskStream
 from parallelz.engine.workqueue import QueuedTask
 from parallelz.ids import SessionId
+from parallelz.protocol.executed import ExecuteReply
 from parallelz.protocol.outputs import STREAM_LENGTH_MAX
 
 
@@ -131,7 +132,48 @@ def test_of_a_progress_bar_only_the_last_state_is_kept(output: TaskOutput) -> No
     print("\nend", file=output.stderr)
     assert [output.take_live().stderr for _ in range(2)] == ["", "99%\nend\n"]
     assert output.take_live() is None
-    assert output.end().stderr == "begin\n99%\nend\n"
+    assert output.end().shown == ("", "begin\n99%\nend\n")
+
+
+@pytest.mark.parametrize("text", ["a,b\r\nc,d\r\n", "MSH|1\rPID|2\r", "ab\bc \n", "\r1\x1b[A2"])
+def test_the_text_is_kept_as_it_was_written(output: TaskOutput, text: str) -> None:
+    output.begin(TASK)
+    for character in text:
+        output.stdout.write(character)
+        output.take_live()
+    assert output.end().stdout == text
+
+
+def test_too_much_overwritten_text_is_cut_with_a_mark(output: TaskOutput) -> None:
+    output.begin(TASK)
+    for _ in range(2 * STREAM_LENGTH_MAX // 1000):
+        output.stdout.write("\r" + "x" * 999)
+    outputs = output.end()
+    assert " characters ..." in outputs.stdout
+    assert outputs.shown == ("x" * 999, "")
+
+
+def test_displays_beyond_their_size_limit_become_notes(output: TaskOutput) -> None:
+    def display(size: int) -> dict[str, object]:
+        return {"data": {"text/plain": "x" * size}, "metadata": {}}
+
+    output.begin(TASK)
+    large = DISPLAYS_BYTES_MAX * 2 // 3
+    output.add_display(display(large), "frame")
+    output.change_display(display(large + 1), "frame")  # takes the room of the old one
+    output.add_display(display(large))
+    output.add_display(display(1))
+    output.execute_result = display(2 * large) | {"execution_count": 3}
+    outputs = output.end()
+    texts = [each["data"]["text/plain"] for each in msgspec.msgpack.decode(outputs.displays)]
+    assert (len(texts[0]), texts[2]) == (large + 1, "x")
+    assert "32 MiB in total" in texts[1]
+    assert "left out" in ExecuteReply(outputs).text
+    assert ExecuteReply(outputs).execution_count == 3
+
+    output.begin(TASK)
+    output.add_display(display(large))
+    assert len(output.end().displays) > large
 
 
 def test_a_display_can_take_the_place_of_others(output: TaskOutput) -> None:

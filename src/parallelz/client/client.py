@@ -34,7 +34,7 @@ from parallelz.client.results.held import HeldResults
 from parallelz.client.results.outcomes import is_told_by_its_text
 from parallelz.client.results.task_group import CANCEL_GRACE_S, limit_of
 from parallelz.client.showing import client_html, client_text
-from parallelz.client.tasks import Jobs
+from parallelz.client.tasks import Awaited, Jobs
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.views.broadcast import BroadcastView
 from parallelz.client.views.direct import DirectView
@@ -81,7 +81,8 @@ class Client:
         Path of the client's connection file, or its content. None: the file of the profile's
         cluster. ``"tcp://host:port"``: the same file, but another address of the controller.
     profile, profile_dir, cluster_id
-        The cluster, if no file is given.
+        The cluster, if no file is given. Without any of these, a client in a task connects to
+        the cluster of that task.
     timeout
         How many seconds to wait for the cluster to exist and to answer.
     sshserver, sshkey
@@ -764,14 +765,15 @@ class Client:
         """Handle messages that have arrived. This also happens automatically."""
         self.connection.spin()
 
-    def wait(self, jobs: Jobs = None, timeout: float | None = None) -> bool:
+    def wait(self, jobs: Awaited = None, timeout: float | None = None) -> bool:
         """Wait until tasks have ended; return whether all have.
 
         Parameters
         ----------
         jobs
-            Ids, indices of `history`, AsyncResults, futures of executors, or collections of
-            these. They may belong to other clients. None: all unfinished tasks of this client.
+            Ids, indices of `history`, AsyncResults, any `concurrent.futures.Future`, or
+            collections of these. Tasks may belong to other clients. None: all unfinished tasks
+            of this client.
         timeout
             Seconds. None or a negative number: no limit.
 
@@ -784,12 +786,12 @@ class Client:
         """
         return tasks.wait(self.connection, jobs, timeout)
 
-    def barrier(self, jobs: Jobs = None, timeout: float | None = None) -> bool:
+    def barrier(self, jobs: Awaited = None, timeout: float | None = None) -> bool:
         """The same as `wait`, for older programs."""
         return self.wait(jobs, timeout)
 
     def wait_interactive(
-        self, jobs: Jobs = None, interval: float = 0.1, timeout: float | None = None
+        self, jobs: Awaited = None, interval: float = 0.1, timeout: float | None = None
     ) -> None:
         """Wait as `wait` does, with a progress bar that is updated every `interval` s."""
         tasks.wait_with_bar(self.connection, jobs, interval, timeout)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Sequence
-from typing import Protocol, SupportsIndex
+from concurrent.futures import Future
+from concurrent.futures import wait as wait_for_futures
+from typing import Any, Protocol, SupportsIndex, cast
 
 from parallelz.client.engines import Targets, resolve_to_list
 from parallelz.client.results.async_result import AsyncResult
@@ -32,6 +34,7 @@ class HasTasks(Protocol):
 
 Named = str | HasTasks
 Jobs = SupportsIndex | Named | Iterable["SupportsIndex | Named"] | None
+Awaited = Jobs | Future[Any] | Iterable["SupportsIndex | Named | Future[Any]"]
 
 
 def named_tasks(value: object) -> list[TaskId] | None:
@@ -114,15 +117,16 @@ def cancel(connection: Connection, jobs: Jobs, grace_s: float) -> None:
 # -- waiting ------------------------------------------------------------------------------
 
 
-def wait(connection: Connection, jobs: Jobs, timeout: float | None) -> bool:
+def wait(connection: Connection, jobs: Awaited, timeout: float | None) -> bool:
     """Wait until tasks have ended; return whether all have. See `Client.wait`."""
     until_s = _end_of(timeout)
     numbers: list[int] = []
     others: list[TaskId] = []
+    futures: list[Future[Any]] = []
     if jobs is None:
         numbers = list(connection.ledger.awaited)
     else:
-        for task_id in ids_of(connection, jobs):
+        for task_id in ids_of(connection, _without_futures(jobs, futures)):
             session_id, number = parse_task_id(task_id) or ("", 0)
             if session_id != connection.session_id:
                 others.append(task_id)
@@ -139,7 +143,21 @@ def wait(connection: Connection, jobs: Jobs, timeout: float | None) -> bool:
             numbers.pop()
         return not numbers
 
-    return connection.wait(is_done, _left_s(until_s))
+    if not connection.wait(is_done, _left_s(until_s)):
+        return False
+    return not futures or not wait_for_futures(futures, _left_s(until_s)).not_done
+
+
+def _without_futures(jobs: Awaited, futures: list[Future[Any]]) -> list[TaskId | SupportsIndex]:
+    """Return the tasks among `jobs`, and append the futures that are no tasks to `futures`."""
+    if (named := named_tasks(jobs)) is not None:
+        return [*named]
+    if isinstance(jobs, Future):
+        futures += [] if jobs.done() else [jobs]
+        return []
+    if isinstance(jobs, Iterable) and integer_of(jobs) is None:
+        return [task for job in jobs for task in _without_futures(job, futures)]
+    return [cast("SupportsIndex", jobs)]  # `ids_of` refuses anything else
 
 
 def _wait_for_others(
@@ -166,7 +184,7 @@ def _wait_for_others(
 
 
 def wait_with_bar(
-    connection: Connection, jobs: Jobs, interval_s: float, timeout: float | None
+    connection: Connection, jobs: Awaited, interval_s: float, timeout: float | None
 ) -> None:
     """The same as `wait`, with a progress bar; see `Client.wait_interactive`."""
     until_s = _end_of(timeout)
@@ -175,7 +193,10 @@ def wait_with_bar(
         awaited = sorted(ledger.awaited.copy().items())
         places = [(task, number - task.first_number) for number, task in awaited]
     else:
-        found = map(ledger.find, ids_of(connection, jobs))
+        futures: list[Future[Any]] = []
+        named = _without_futures(jobs, futures)
+        jobs = [*named, *futures]  # it may have been an iterator
+        found = map(ledger.find, ids_of(connection, named))
         places = [place for place in found if place is not None]
     tasks = AsyncResult(connection, places, "tasks", is_single=False)
     if places:

@@ -10,24 +10,25 @@ import contextlib
 import io
 import sys
 import threading
-from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, Protocol, TextIO
 
 import msgspec
 
+from parallelz.engine.kept_text import KeptText
 from parallelz.ids import TaskId
 from parallelz.protocol import payload
 from parallelz.protocol.changing_lines import ChangingLines
 from parallelz.protocol.messages import LiveOutput
-from parallelz.protocol.outputs import STREAM_LENGTH_MAX, Outputs, Published, cut_mark
+from parallelz.protocol.outputs import Outputs, Published
 from parallelz.protocol.shared import view_of
 from parallelz.protocol.texts import sendable_text, text_of
 
 _NEW_LENGTH_MAX = 4096  # characters that `write` collects before it sorts them
 LIVE_LENGTH_MAX = 64 * 1024  # characters of one stream per live update
 DISPLAYS_COUNT_MAX = 1000
+DISPLAYS_BYTES_MAX = 32 * 1024 * 1024  # per task; the value of a cell may be as large again
 PUBLISHED_BYTES_MAX = 1024 * 1024  # per task
 
 
@@ -65,11 +66,8 @@ class TaskStream(io.TextIOBase):
         self._live: list[str] = []  # not yet taken by `take_live`
         self._live_length = self._live_cut_length = 0
         self.length = 0  # of everything that this task has written, and that stays
-        self._head: list[str] = []
-        self._head_length = 0
-        self._tail: deque[str] = deque()
-        self._tail_length = 0
-        self._cut_length = 0
+        self._written = KeptText()
+        self._shown = KeptText()  # as on a terminal, with the last state of progress bars
         self.is_catching = False
         self.is_used = False
 
@@ -128,10 +126,11 @@ class TaskStream(io.TextIOBase):
         text = "".join(self._new)
         self._new.clear()
         self._new_length = 0
+        self._written.add(text)
         self._keep(self._changing.feed(text))
 
     def _keep(self, text: str) -> None:
-        """Distribute text between live output, head and tail."""
+        """Add text that can no longer change to the live output and the shown text."""
         if not text:
             return
         self.length += len(text)
@@ -140,28 +139,7 @@ class TaskStream(io.TextIOBase):
             self._live.append(text[:live_room])
             self._live_length += len(self._live[-1])
         self._live_cut_length += max(len(text) - max(live_room, 0), 0)
-        room = STREAM_LENGTH_MAX // 2 - self._head_length
-        if room > 0:
-            self._head.append(text[:room])
-            self._head_length += len(self._head[-1])
-        if len(text) > room:
-            self._write_tail(text[room:] if room > 0 else text)
-
-    def _write_tail(self, text: str) -> None:
-        self._tail.append(text)
-        self._tail_length += len(text)
-        surplus = self._tail_length - STREAM_LENGTH_MAX // 2
-        while surplus >= len(self._tail[0]):
-            surplus -= self._drop(self._tail.popleft())
-        if surplus > len(self._tail[0]) // 2:  # cut rarely, not for each short line
-            rest = self._tail[0][surplus:]
-            self._drop(self._tail.popleft()[:surplus])
-            self._tail.appendleft(rest)
-
-    def _drop(self, text: str) -> int:
-        self._tail_length -= len(text)
-        self._cut_length += len(text)
-        return len(text)
+        self._shown.add(text)
 
     def disown(self, lock: threading.RLock) -> None:
         """Write to the log from now on, with a new lock."""
@@ -193,21 +171,17 @@ class TaskStream(io.TextIOBase):
             self._live_length = self._live_cut_length = 0
         return text
 
-    def take(self) -> tuple[str, int]:
-        """Return the text of the task and the number of characters cut; then reset."""
+    def take(self) -> tuple[str, str, int]:
+        """Return the text as written and as shown, and the length cut from that; reset."""
         with self._lock:
             self._sort_in()
             self._keep(self._changing.finish())
-            cut_length = self._cut_length
-            middle = cut_mark(cut_length) if cut_length else ""
-            text = "".join(self._head) + middle + "".join(self._tail)
-            self._head.clear()
-            self._tail.clear()
-            self._head_length = self._tail_length = self._cut_length = self.length = 0
+            texts = self._written.text(), self._shown.text(), self._shown.cut_length
+            self._written, self._shown = KeptText(), KeptText()
             self._live.clear()
-            self._live_length = self._live_cut_length = 0
+            self._live_length = self._live_cut_length = self.length = 0
             self.is_used = False
-        return text, cut_length
+        return texts
 
 
 class _BytesStream(io.BufferedIOBase):
@@ -223,15 +197,27 @@ class _BytesStream(io.BufferedIOBase):
         return len(data)
 
 
-def _encode_shown(item: dict[str, object]) -> msgspec.Raw:
-    """Encode a displayed object as msgpack; if that fails, encode a note about the error."""
+def _encode_shown(item: dict[str, object], room: int = DISPLAYS_BYTES_MAX) -> bytes:
+    """Encode a displayed object as msgpack, or a note if that fails or exceeds `room` bytes."""
     try:
-        return msgspec.Raw(msgspec.msgpack.encode(item, enc_hook=repr))
+        encoded = msgspec.msgpack.encode(item, enc_hook=repr)
     except BaseException as error:  # noqa: BLE001 - the user's __repr__ may raise SystemExit
-        text = sendable_text(f"<a display that cannot be sent: {text_of(error)}>")
-        return msgspec.Raw(
-            msgspec.msgpack.encode({"data": {"text/plain": text}, "metadata": {}})
-        )
+        return _encode_note(f"<a display that cannot be sent: {text_of(error)}>", item)
+    if len(encoded) <= room:
+        return encoded
+    return _encode_note(
+        f"<a display of {len(encoded):,} bytes was left out: a task may display"
+        f" {DISPLAYS_BYTES_MAX >> 20} MiB in total. Return large data, or save it to a file>",
+        item,
+    )
+
+
+def _encode_note(text: str, item: Mapping[str, object]) -> bytes:
+    """Encode a text that replaces a displayed object."""
+    note: dict[str, object] = {"data": {"text/plain": sendable_text(text)}, "metadata": {}}
+    if "execution_count" in item:
+        note["execution_count"] = item["execution_count"]
+    return msgspec.msgpack.encode(note)
 
 
 class RunningTask(Protocol):
@@ -268,7 +254,8 @@ class TaskOutput:
         self._begin()
 
     def _begin(self) -> None:
-        self.displays: list[dict[str, object]] = []
+        self.displays: list[bytes] = []  # each as msgpack
+        self._displays_bytes = 0
         self.execute_result: dict[str, object] | None = None
         self._task: RunningTask | None = None
         self._has_news = False
@@ -351,6 +338,8 @@ class TaskOutput:
     def add_display(self, item: dict[str, object], display_id: str = "") -> None:
         """Keep a displayed object; after `DISPLAYS_COUNT_MAX` only count them.
 
+        A note replaces one that does not fit into `DISPLAYS_BYTES_MAX`.
+
         Parameters
         ----------
         display_id
@@ -365,7 +354,8 @@ class TaskOutput:
             if len(self.displays) < DISPLAYS_COUNT_MAX:
                 if display_id:
                     self._display_places[display_id] = len(self.displays)
-                self.displays.append(item)
+                self.displays.append(b"")
+                self._put_display(item, len(self.displays) - 1)
                 self._note_news()
             else:
                 self._displays_cut += 1
@@ -375,9 +365,14 @@ class TaskOutput:
         with self._lock:
             place = self._display_places.get(display_id)
             if place is not None:
-                self.displays[place] = item
+                self._put_display(item, place)
                 self._displays_shown = min(self._displays_shown, place)
                 self._note_news()
+
+    def _put_display(self, item: dict[str, object], place: int) -> None:
+        others_bytes = self._displays_bytes - len(self.displays[place])
+        self.displays[place] = _encode_shown(item, DISPLAYS_BYTES_MAX - others_bytes)
+        self._displays_bytes = others_bytes + len(self.displays[place])
 
     @property
     def task_id(self) -> TaskId | None:
@@ -399,6 +394,7 @@ class TaskOutput:
 
     def _forget_displays(self) -> None:
         self.displays.clear()
+        self._displays_bytes = 0
         self._displays_shown = 0
         self._display_places.clear()
         self._is_to_clear = False
@@ -475,27 +471,29 @@ class TaskOutput:
         with self._lock:
             if self._displays_cut:
                 text = f"... {self._displays_cut} more displays ..."
-                self.displays.append({"data": {"text/plain": text}, "metadata": {}})
+                self.displays.append(_encode_note(text, {}))
             displays, self.displays = self.displays, []
             published, self._published = self._published, []
             self._displays_cut = 0
             self._forget_displays()
             self._published_shown = self._published_bytes = 0
             result, self.execute_result = self.execute_result, None
-            out, out_cut = stdout.take()
-            err, err_cut = stderr.take()
+            out, out_shown, out_cut = stdout.take()
+            err, err_shown, err_cut = stderr.take()
+        has_changed = (out, err) != (out_shown, err_shown)
         return Outputs(
             sendable_text(out),
             sendable_text(err),
             _encode_displays(displays),
-            bytes(_encode_shown(result)) if result else b"",
+            _encode_shown(result) if result else b"",
             published,
             (out_cut, err_cut),
+            (sendable_text(out_shown), sendable_text(err_shown)) if has_changed else None,
         )
 
 
-def _encode_displays(displays: list[dict[str, object]]) -> bytes:
-    return msgspec.msgpack.encode(list(map(_encode_shown, displays))) if displays else b""
+def _encode_displays(displays: list[bytes]) -> bytes:
+    return msgspec.msgpack.encode(list(map(msgspec.Raw, displays))) if displays else b""
 
 
 output = TaskOutput()

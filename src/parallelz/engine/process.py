@@ -27,6 +27,7 @@ from parallelz.option import from_arguments
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.transport.security import read_connection_file
 from parallelz.transport.sockets import new_session_id
+from parallelz.transport.task_cluster import note_cluster
 
 FILE_CHECK_PERIOD_S = 0.01
 OWN_LOGGERS = ("parallelz.engine", "parallelz.transport")
@@ -140,6 +141,8 @@ def _run(args: argparse.Namespace, info: ConnectionInfo, orders: Orders | None) 
         sys.path.insert(0, "")  # to import modules from the working directory, as at a prompt
     plan = Plan(info, args.log_dir, options, log_file=args.log_file, engine_count=args.n)
     check_engine_count(args.n)
+    if not args.session_id:  # otherwise its supervisor has done so, which knows the file
+        note_cluster(info, args.file)
     if args.replacement:
         note_replacement()
     if args.session_id:

@@ -1,8 +1,8 @@
 """Makes sure that engines draw different random numbers, unless the user wants equal ones.
 
-The functions of `random` share one generator, and so do those of `numpy.random`. Two events
-would make these generators equal in several processes: a fork, and a module that seeds them
-when it is imported, as many modules do for their own script.
+The functions of `random` share one generator, and so do those of `numpy.random` and of torch.
+Two events would make these generators equal in several processes: a fork, and a module that
+seeds them when it is imported, as many modules do for their own script.
 """
 
 from __future__ import annotations
@@ -15,11 +15,14 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any
 
+from parallelz.after_import import call_after_import
 from parallelz.protocol.module_files import is_own_file
+
+_own_seeds: list[int] = []  # torch's seed, unless the user has chosen it
 
 
 def draw_other_numbers(*, unless_seeded: bool = False) -> None:
-    """Renew numpy's generator in a forked process; `random` does this by itself.
+    """Renew the generators of numpy and torch after a fork; `random` does this by itself.
 
     Parameters
     ----------
@@ -29,6 +32,20 @@ def draw_other_numbers(*, unless_seeded: bool = False) -> None:
     numpy_random: Any = sys.modules.get("numpy.random")
     if numpy_random is not None and not (unless_seeded and _is_seeded(numpy_random)):
         _renew(numpy_random)
+    torch = _torch()
+    if torch is not None and (not unless_seeded or torch.initial_seed() in _own_seeds):
+        _own_seeds[:] = [torch.seed()]
+
+
+def _torch() -> Any:  # noqa: ANN401 - a module
+    """Return torch if its import has finished, otherwise None."""
+    torch = sys.modules.get("torch")
+    return torch if hasattr(torch, "initial_seed") else None
+
+
+def _note_torch() -> None:
+    if (torch := _torch()) is not None:
+        _own_seeds[:] = [torch.initial_seed()]
 
 
 def _is_seeded(numpy_random: Any) -> bool:  # noqa: ANN401 - a module
@@ -48,6 +65,7 @@ def _renew(numpy_random: Any) -> None:  # noqa: ANN401 - a module
 def keep_numbers_at_imports() -> None:
     """Prevent the user's own modules from seeding the generators when they are imported."""
     sys.meta_path.insert(sys.meta_path.index(PathFinder), _Finder())
+    call_after_import("torch", _note_torch)
 
 
 class _Finder(MetaPathFinder):
@@ -74,6 +92,8 @@ def _execute(execute: Callable[[ModuleType], object], module: ModuleType) -> Non
     numpy_random: Any = modules.get("numpy.random")
     numpy_state = None if numpy_random is None else numpy_random.get_state()
     was_seeded = numpy_random is not None and _is_seeded(numpy_random)
+    torch = _torch()
+    torch_state = None if torch is None else torch.get_rng_state()
     try:
         execute(module)
     finally:
@@ -81,6 +101,23 @@ def _execute(execute: Callable[[ModuleType], object], module: ModuleType) -> Non
             modules["random"].setstate(python_state)
         elif "random" in modules:
             modules["random"].seed()
-        draw_other_numbers(unless_seeded=was_seeded)
+        if "numpy.random" in modules and not was_seeded:
+            _renew(modules["numpy.random"])
         if numpy_random is not None:
             numpy_random.set_state(numpy_state)
+        _restore_torch(torch_state)
+
+
+def _restore_torch(state: Any) -> None:  # noqa: ANN401 - a tensor
+    """Undo what an import has done to torch's generators. None: it has imported torch."""
+    torch = _torch()
+    if torch is None:
+        return
+    if state is None:
+        _own_seeds[:] = [torch.seed()]
+        return
+    seed = torch.initial_seed()
+    torch.set_rng_state(state)
+    if seed != torch.initial_seed():  # `manual_seed` has seeded the GPUs, too
+        torch.manual_seed(torch.initial_seed())
+        torch.set_rng_state(state)

@@ -45,6 +45,7 @@ from parallelz.protocol.references import (
 from parallelz.protocol.sent_modules import importable
 from parallelz.protocol.supplies import current_supplies
 from parallelz.protocol.texts import sendable_text
+from parallelz.protocol.writable import WRITABLE, with_writable_arrays
 from parallelz.transport.sockets import belong_to
 
 INTERRUPTS_COUNT_MAX = 1000
@@ -236,6 +237,8 @@ class Runner:
             self._serve(task.session_id)
         function = task.function.resolve()  # first, because it may bring modules
         kind, args, kwargs = load_call(task, task.function)
+        if kwargs and kwargs.pop(WRITABLE, False):
+            args, kwargs = cast("Any", with_writable_arrays((args, kwargs)))
         if task.inputs:  # results bring classes and variables as they were when their task ran
             task.function.supply()
         may_refer = (

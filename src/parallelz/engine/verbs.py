@@ -64,16 +64,18 @@ def execute(
     A `silent` cell does not keep its value. The client fills in the reply.
     """
     current_supplies().uncover()
+    number = None
     try:
         if filename:
             lines = code.splitlines(keepends=True)
             linecache.cache[filename] = (len(code), None, lines, filename)
             exec(compile(code, filename, "exec"), _main[0].names)
         else:
+            number = shell().execution_count - silent  # a silent cell gets no number of its own
             shell().run(code, silent=silent)
     finally:
         current_supplies().forget_replaced()
-    return ExecuteReply()
+    return ExecuteReply(execution_count=number)
 
 
 def names(namespace: Namespace) -> list[str]:

@@ -12,6 +12,14 @@ _GOES_BACK = re.compile(r"[\r\b]|\x1b\[\d*[AFGH]")
 _PARTS = re.compile(r"\x1b\[([\d;?]*)([@-~])|[\r\n\b]|[^\r\n\b\x1b]+|\x1b")
 
 
+def as_shown(text: str) -> str:
+    """Return a complete text as a terminal shows it, with the last state of progress bars."""
+    if "\r" not in text and "\b" not in text:
+        return text
+    lines = ChangingLines()
+    return lines.feed(text) + lines.finish()
+
+
 class ChangingLines:
     """Separates the text of a stream into lines that stay and lines that may still change.
 

@@ -13,31 +13,36 @@ from collections.abc import Iterable
 from types import ModuleType
 from typing import Any
 
-from parallelz.protocol.generators import is_of_python, replacement_for
+from parallelz.protocol.generators import generators_among, library_of, replacement_for
 from parallelz.protocol.module_values import ModuleValue
 from parallelz.protocol.own_modules import is_own
-from parallelz.protocol.reducers import is_copied_generator
 from parallelz.protocol.warn_user import warn_user
 
 _RANDOM_ENTROPY_MIN = 2**64  # without a seed, numpy uses 128 random bits
+_RANDOM_SEED_MIN = 2**48
 
 
 def warn_of_module_generators(function_name: str, values: Iterable[ModuleValue]) -> None:
     """Warn about generators among these values that draw the same numbers on all engines."""
     for module, name, value, _ in values:
-        if is_copied_generator(value) and _is_seeded(value):
+        # Not those in other objects, because the code that uses them is unknown here.
+        for _, generator, source in generators_among({name: value}):
+            if source is not value or not _is_seeded(generator):
+                continue
             warn_user(
                 f"{function_name} uses the random generator '{module}.{name}', which its module"
                 " makes from a fixed seed. Each engine does so when it imports the module, so"
                 " all draw the same numbers. Make a generator in the task instead, from a seed"
-                f" that is an argument: {replacement_for(value)}"
+                f" that is an argument: {replacement_for(generator)}"
             )
 
 
-def _is_seeded(generator: Any) -> bool:  # noqa: ANN401 - of `random` or numpy
+def _is_seeded(generator: Any) -> bool:  # noqa: ANN401 - of any library
     """Return whether a generator seems to have a fixed seed."""
-    if is_of_python(generator):
+    if library_of(generator) == "random":
         return not _is_made_without_seed(generator)
+    if library_of(generator) == "torch":  # a new one has a fixed seed; `seed()` draws 64 bits
+        return bool(generator.initial_seed() < _RANDOM_SEED_MIN)
     bits = getattr(generator, "bit_generator", None) or getattr(
         generator, "_bit_generator", None
     )

@@ -28,4 +28,6 @@ class Outputs(msgspec.Struct, frozen=True, array_like=True, gc=False):
     displays: bytes = b""  # msgpack: list of {"data": mimebundle, "metadata": ...}
     execute_result: bytes = b""  # msgpack: {"data": mimebundle, ...}; b"": none
     data: list[Published] = []  # in order of publication
-    left_out: tuple[int, int] = (0, 0)  # omitted characters of stdout and stderr
+    left_out: tuple[int, int] = (0, 0)  # omitted characters of the two texts as they are shown
+    # stdout and stderr as a terminal shows them, if the task has overwritten any of it.
+    shown: tuple[str, str] | None = None

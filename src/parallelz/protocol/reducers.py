@@ -36,7 +36,11 @@ MAIN_MODULES = (None, "__main__", "__mp_main__", RUN_PATH)
 serializers: dict[type, tuple[Callable[..., object], Callable[..., object]]] = {}
 """By exact type: how to convert an object for sending, and back."""
 
-_HIDDEN_GENERATORS = (("random", "_inst"), ("numpy.random.mtrand", "_rand"))
+_HIDDEN_GENERATORS = (
+    ("random", "_inst"),
+    ("numpy.random.mtrand", "_rand"),
+    ("torch", "default_generator"),
+)
 copied_generators: deque[object] = deque(maxlen=16)
 """The latest ones that were pickled by their state."""
 
@@ -44,6 +48,7 @@ _GENERATORS = (
     ("random", "Random"),
     ("numpy.random", "RandomState"),
     ("numpy.random", "Generator"),
+    ("torch", "Generator"),
 )
 
 
@@ -148,7 +153,7 @@ def import_attribute(module: str, name: str) -> object:
 
 
 def _hidden_generators() -> list[object]:
-    """Return the generators behind the functions of `random` and `numpy.random`, or None."""
+    """Return the generators behind the functions of `random`, numpy and torch, or None."""
     modules = sys.modules
     return [getattr(modules.get(module), name, None) for module, name in _HIDDEN_GENERATORS]
 
@@ -171,7 +176,7 @@ def _reduce_stateless(generator: object) -> object:
 
 def is_copied_generator(value: object) -> bool:
     """Return whether this is a random generator whose copy would draw the same numbers."""
-    is_generator = isinstance(value, tuple(_types_of_generators()))
+    is_generator = issubclass(type(value), tuple(_types_of_generators()))
     return is_generator and type(value) is not _system_random() and by_name(value) is None
 
 

@@ -271,14 +271,13 @@ class AsyncResult(Future[Any]):
 
         return self._wait_until(is_done, timeout_s)
 
-    def _wait_for_first(self, return_when: ReturnWhen, timeout_s: float | None) -> None:
+    def _wait_for_first(self, return_when: ReturnWhen, timeout_s: float | None) -> bool:
         if return_when not in get_args(ReturnWhen):
             raise ValueError(
                 f"return_when is one of {', '.join(get_args(ReturnWhen))}, not {return_when!r}"
             )
         if return_when == "ALL_COMPLETED":
-            self._wait_for_all(timeout_s)
-            return
+            return self._wait_for_all(timeout_s)
         with noted_ends(self._places) as ended:
 
             def has_come() -> bool:
@@ -288,7 +287,7 @@ class AsyncResult(Future[Any]):
                     ended.popleft()
                 return self.ready()
 
-            self._wait_until(has_come, timeout_s)
+            return self._wait_until(has_come, timeout_s)
 
     def _wait_until(self, is_done: Callable[[], bool], timeout_s: float | None = None) -> bool:
         """Wait until `is_done` returns True; return whether it did in time."""
@@ -300,7 +299,13 @@ class AsyncResult(Future[Any]):
             interrupt.add_note(CONTINUING_NOTE)
             raise interrupt.with_traceback(None)  # noqa: B904 - it is the same
 
-    def wait_interactive(self, interval: float = 0.1, timeout: float | None = None) -> None:
+    def wait_interactive(
+        self,
+        interval: float = 0.1,
+        timeout: float | None = None,
+        *,
+        return_when: ReturnWhen = "ALL_COMPLETED",
+    ) -> None:
         """Wait as `wait` does, and show a progress bar.
 
         The bar counts failures, too. Its rate is that of the tasks that end while it is shown.
@@ -312,6 +317,8 @@ class AsyncResult(Future[Any]):
         ----------
         interval
             Seconds from one update of the bar to the next.
+        return_when
+            As in `wait`.
         """
         limit_s = limit_of(timeout)
         until_s = None if limit_s is None else time.monotonic() + limit_s
@@ -325,7 +332,7 @@ class AsyncResult(Future[Any]):
         ):
             is_done = False
             while not is_done:
-                is_done = self.wait(interval)
+                is_done = self._wait_for_first(return_when, limit_of(interval))
                 failed_count, counts = self._unsuccessful()
                 bar.set_postfix_str(", ".join(counts), refresh=False)
                 if failed_count:

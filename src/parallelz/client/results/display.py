@@ -9,6 +9,7 @@ from typing import Literal
 from parallelz.client.results.outcomes import Metadata
 from parallelz.client.wire import streams
 from parallelz.client.wire.notebook import is_notebook, is_open
+from parallelz.protocol.changing_lines import as_shown
 
 WIDGET_VIEW = "application/vnd.jupyter.widget-view+json"
 
@@ -40,7 +41,7 @@ def show_outputs(tasks: Sequence[Metadata], groupby: GroupBy, *, result_only: bo
 
 
 def _show_stream(task: Metadata, kind: str, has_headings: bool) -> None:  # noqa: FBT001
-    text = str(task[kind] or "")
+    text = as_shown(str(task[kind] or ""))
     if text:
         heading = f"[{kind}:{task['engine_id']}] " if has_headings else ""
         streams.write(kind, heading + text + ("" if text.endswith("\n") else "\n"))

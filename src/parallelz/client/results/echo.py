@@ -58,7 +58,8 @@ class OutputEcho:
     ) -> None:
         """Write the output of a task, unless equal text has appeared."""
         is_equal = is_cut = False
-        for kind, text in (("stdout", outputs.stdout), ("stderr", outputs.stderr)):
+        stdout, stderr = outputs.shown or (outputs.stdout, outputs.stderr)
+        for kind, text in (("stdout", stdout), ("stderr", stderr)):
             if not text:
                 continue
             if (kind, text) in self._shown:

@@ -174,7 +174,10 @@ def value_of(ledger: Ledger, submission: Submission, index: int, method: str = "
         if type(value) is list and any(type(item) is FailedItem for item in value):
             return _with_exceptions(ledger, answer, value, method)
         if type(value) is ExecuteReply:
-            return ExecuteReply(answer.outputs, answer.engine_id)
+            metadata = metadata_of(ledger, submission, index)
+            return ExecuteReply(
+                answer.outputs, answer.engine_id, metadata, value.execution_count
+            )
         return value
     raise _failure_of(ledger, answer, submission.task_id(index), method)
 

@@ -40,9 +40,10 @@ class OutputReader:
         if answer is not None and live is None:
             outputs = answer.outputs or Outputs()
             engine_id = answer.engine_id
+            stdout, stderr = outputs.shown or (outputs.stdout, outputs.stderr)
             texts = (
-                _rest_of(outputs.stdout, outputs.left_out[0], self._lengths[0]),
-                _rest_of(outputs.stderr, outputs.left_out[1], self._lengths[1]),
+                _rest_of(stdout, outputs.left_out[0], self._lengths[0]),
+                _rest_of(stderr, outputs.left_out[1], self._lengths[1]),
             )
             displays = msgspec.msgpack.decode(outputs.displays) if outputs.displays else []
             changing = ("", "")

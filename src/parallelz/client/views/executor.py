@@ -6,7 +6,7 @@ import contextlib
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sized
 from concurrent.futures import BrokenExecutor, Executor, Future
 from functools import partial
 from itertools import islice
@@ -29,6 +29,7 @@ from parallelz.ids import TaskId
 from parallelz.option_values import integer_of
 from parallelz.protocol.left_behind import stays
 from parallelz.protocol.payload import PLAIN, Call
+from parallelz.protocol.writable import wanting_writable, with_writable_arrays
 
 T = TypeVar("T")
 V = TypeVar("V")  # the class of a view
@@ -178,7 +179,7 @@ class TaskFuture(Future[T]):
         with self.reading:
             if self._outcome is _UNREAD:
                 ledger = self._executor.connection.ledger
-                self._outcome = outcome_of(ledger, self._submission, 0)
+                self._outcome = with_writable_arrays(outcome_of(ledger, self._submission, 0))
         signal_delay.call_whole(partial(self._settle, self._outcome))
 
     def fail(self, error: Exception) -> None:
@@ -217,7 +218,8 @@ class TaskFuture(Future[T]):
 class ViewExecutor(Executor, Generic[V]):
     """Runs calls on the engines of a view: ``view.executor`` and ``rc.executor()``.
 
-    `shutdown` ends the executor, but not the engines, which belong to the cluster.
+    `shutdown` ends the executor, but not the engines, which belong to the cluster. Arrays
+    among arguments and results are writable copies, as with `ProcessPoolExecutor`.
 
     Parameters
     ----------
@@ -257,6 +259,13 @@ class ViewExecutor(Executor, Generic[V]):
         self._pending: dict[TaskId, TaskFuture[Any]] = {}
         connection.pump.end_watchers.add(self)
 
+    @property
+    def size(self) -> int:
+        """The number of its engines, for libraries that ask a pool for its size."""
+        return len(cast("Sized", self.view))
+
+    _max_workers = size  # which dask reads from executors of the standard library
+
     def submit(
         self, fn: Callable[..., T], /, *args: Arguments, **kwargs: Arguments
     ) -> TaskFuture[T]:
@@ -277,7 +286,7 @@ class ViewExecutor(Executor, Generic[V]):
         if self.is_shut_down:
             raise RuntimeError("cannot schedule new futures after shutdown")
         try:
-            submission = self._submit(fn, call)
+            submission = self._submit(fn, wanting_writable(call))
         except ClientClosed as error:
             raise BrokenExecutor(str(error)) from error
         future: TaskFuture[Any] = TaskFuture(self, submission)

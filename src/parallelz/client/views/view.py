@@ -22,7 +22,7 @@ from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.outcomes import is_told_by_its_text
 from parallelz.client.results.task_group import CANCEL_GRACE_S
 from parallelz.client.showing import view_html
-from parallelz.client.tasks import Jobs
+from parallelz.client.tasks import Awaited, Jobs
 from parallelz.client.views.executor import ViewExecutor
 from parallelz.client.views.imap import (
     LazyMapIterator,
@@ -140,6 +140,11 @@ class View(ABC):
         if self._targets is None or isinstance(self._targets, str):
             return len(engines.present_ids(self._connection))
         return len(self._targets)
+
+    @property
+    def size(self) -> int:
+        """The number of its engines, for libraries that ask a pool for its size."""
+        return len(self)
 
     @property
     def client(self) -> Value:
@@ -724,12 +729,12 @@ class View(ABC):
         """Results of finished tasks of the client by id; see `Client.results`."""
         return HeldResults(self._connection.ledger, is_metadata=False)
 
-    def wait(self, jobs: Jobs = None, timeout: float | None = None) -> bool:
+    def wait(self, jobs: Awaited = None, timeout: float | None = None) -> bool:
         """Wait for tasks, by default those of this view; return whether all have ended."""
         chosen = self.outstanding if jobs is None else jobs
         return tasks.wait(self._connection, chosen, timeout)
 
-    def barrier(self, jobs: Jobs = None, timeout: float | None = None) -> bool:
+    def barrier(self, jobs: Awaited = None, timeout: float | None = None) -> bool:
         """The same as `wait`, for older programs."""
         return self.wait(jobs, timeout)
 

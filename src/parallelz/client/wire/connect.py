@@ -16,6 +16,7 @@ from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.greenlets import check_threads
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.transport.security import check_role, read_connection_file
+from parallelz.transport.task_cluster import client_file_of_task
 from parallelz.transport.tunnel import SSHServer, Tunnel
 
 _ADDRESS = re.compile(r"tcp://([^:/\s]+|\[[0-9a-fA-F:]+\]):\d{1,5}")
@@ -61,6 +62,8 @@ def connect(
         if connection_info is None or url:
             directory = settings.profile_dir(profile, profile_dir)
             path = settings.connection_file(directory, cluster_id, "client")
+            if not (url or profile or profile_dir or cluster_id or server):
+                path = client_file_of_task() or path
         else:
             path = Path(connection_info).expanduser()
         info, origin = _read(path, until_s, timeout_s), url or str(path)
