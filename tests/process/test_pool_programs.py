@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import multiprocessing
 import os
+import signal
+import time
 from concurrent.futures import FIRST_COMPLETED, FIRST_EXCEPTION, Future
 from functools import partial
 from types import SimpleNamespace
@@ -53,6 +56,17 @@ def test_an_executor_keeps_shared_arrays_shared(rc):
 def test_arrays_of_views_stay_read_only(lv):
     with pytest.raises(ValueError, match="read-only"):
         lv.apply_sync(shifted, np.zeros(3))
+
+
+def test_a_process_that_a_task_has_just_forked_can_be_terminated(lv):
+    def exit_code():
+        child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(30,))
+        child.start()
+        child.terminate()
+        child.join()
+        return child.exitcode
+
+    assert lv.apply_sync(exit_code) == -signal.SIGTERM
 
 
 def test_pools_know_their_size(rc):

@@ -34,6 +34,7 @@ from parallelz.engine import verbs
 from parallelz.engine.batch_runner import BatchRunner
 from parallelz.engine.comm_relay import relay
 from parallelz.engine.debugging import debugging
+from parallelz.engine.forked import call_in_children
 from parallelz.engine.imports import watch_imports
 from parallelz.engine.left_handlers import LeftHandlers
 from parallelz.engine.left_timers import stop_alarm, without_alarm
@@ -226,7 +227,7 @@ class Engine:
         for number, (handler, _) in self._handlers.items():
             signal.signal(number, handler)
         if hasattr(os, "register_at_fork"):
-            os.register_at_fork(after_in_child=self.disown)
+            call_in_children(self.disown)
         lenders[:] = [self]
         output.on_news = relay.on_news = self._note_news
         output.install()

@@ -12,6 +12,7 @@ import os
 import signal
 import sys
 import threading
+from collections.abc import Callable
 from types import TracebackType
 from typing import NoReturn
 
@@ -65,3 +66,21 @@ def _without_own_frames(frames: TracebackType | None) -> TracebackType | None:
     while frames and frames.tb_frame.f_code.co_filename.startswith(OWN_FILES):
         frames = frames.tb_next
     return frames
+
+
+def call_in_children(function: Callable[[], object]) -> None:
+    """Call a function in each forked process, before SIGTERM can reach that process.
+
+    Otherwise the engine's handler would swallow an early SIGTERM, such as that of a
+    `multiprocessing.Pool` which ends, and the pool would wait forever for its new worker.
+    """
+    before = threading.local()
+
+    def block() -> None:
+        before.mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+
+    def unblock() -> None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before.mask)
+
+    os.register_at_fork(after_in_child=function)
+    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=unblock)
