@@ -68,6 +68,8 @@ from parallelz.text_files import read_text
 
 __tracebackhide__ = is_told_by_its_text
 
+_TO_CALL = ". To call a function, use apply_sync(f, *args)"
+
 
 @functools.cache
 def verb(name: str) -> Definition:
@@ -369,6 +371,8 @@ class View(ABC):
             the printed text. A blocking call waits for the end of the tasks and raises their
             errors.
         """
+        if not isinstance(code, str):
+            raise TypeError(f"execute needs a string of code, not {code!r:.80}{_TO_CALL}")
         view = self._at(targets).marked(label, tags)
         return view._execute(code, "", silent, block=block)
 
@@ -382,6 +386,8 @@ class View(ABC):
         tags: Mapping[str, TagValue] | None = None,
     ) -> AsyncResult:
         """Run a Python file of this host in the namespace of the engines."""
+        if callable(filename):
+            raise TypeError(f"run needs the path of a file, not {filename!r:.80}{_TO_CALL}")
         path = Path(filename).expanduser()
         code = read_text(path) + "\n"
         view = self._at(targets).marked(label, tags)
