@@ -22,6 +22,7 @@ from parallelz.client import debugging, engines, history, resubmission, state, t
 from parallelz.client.dashboard import Dashboard, open_dashboard
 from parallelz.client.dask_cluster import DaskCluster
 from parallelz.client.engines import SomeTargets, Targets, is_all
+from parallelz.client.guesses import OF_CLIENTS, explaining
 from parallelz.client.hints import give_hints
 from parallelz.client.initializers import add_initializer
 from parallelz.client.magics.activation import activate_for_first
@@ -33,7 +34,7 @@ from parallelz.client.results.async_result import AsyncResult, Value
 from parallelz.client.results.held import HeldResults
 from parallelz.client.results.outcomes import is_told_by_its_text
 from parallelz.client.results.task_group import CANCEL_GRACE_S, limit_of
-from parallelz.client.showing import client_html, client_text
+from parallelz.client.showing import client_html, client_text, show_link
 from parallelz.client.tasks import Awaited, Jobs
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.views.broadcast import BroadcastView
@@ -70,6 +71,7 @@ _numbers = itertools.count()
 _clients: weakref.WeakValueDictionary[int, Client] = weakref.WeakValueDictionary()
 
 
+@explaining(OF_CLIENTS)
 @advising
 @stays
 class Client:
@@ -152,7 +154,9 @@ class Client:
 
     def _repr_html_(self) -> str:
         """Return what notebooks show: the engines, and what this client awaits."""
-        return client_html(self.connection)
+        dashboard = self._dashboard
+        link = "" if dashboard is None or dashboard.is_closed else dashboard._repr_html_()
+        return client_html(self.connection, link)
 
     def close(self) -> None:
         """Deliver submitted tasks and close. Tasks continue. Closing again does nothing."""
@@ -1031,6 +1035,7 @@ class Client:
         ledger = self.connection.ledger
         engines = [*ledger.engines.values(), *ledger.past_engines.values()]
         write_report(read_run(self.connection, tasks), path, engines, is_own=True)
+        show_link("Report", path)
 
     # -- other libraries on the same hosts --------------------------------------------------
 
