@@ -30,6 +30,9 @@ def set_scale(value):
     global scale
     scale = value
 
+def set_all(**values):
+    globals().update(values)
+
 def set_offset(value):
     options["offset"] = value
 
@@ -205,6 +208,9 @@ def test_names_that_a_new_engine_lacks_cause_one_warning_each(fresh, main):
         lambda dv: dv.execute("%time 1\nscale = 5", block=True),
         lambda dv: dv.push({"scale": 5}, block=True),
         lambda dv: dv.push({"scale": 5}, block=True, persist=True),
+        lambda dv: dv.apply_sync(sys.modules["__main__"].set_all, scale=5),
+        lambda dv: dv.apply_sync_bound(lambda ns: setattr(ns, "scale", 5)),
+        lambda dv: dv.map_sync(sys.modules["__main__"].set_scale, [5, 5]),
         lambda dv: dv.scatter("scale", [5, 5], flatten=True, block=True),
     ],
 )

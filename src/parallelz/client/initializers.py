@@ -34,7 +34,7 @@ def add_initializer(connection: Connection, function: UserFunction, call: Call) 
                 connection.initializers.remove(number)
                 error.add_note("The initializer was not added, because it succeeded nowhere.")
             raise
-    connection.engine_names.note_call(function, is_persistent=True)
+    connection.engine_names.note_call(function, call, is_persistent=True)
 
 
 def add_step(

@@ -6,7 +6,7 @@ import dis
 import functools
 import re
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from types import CodeType, FunctionType
 from typing import NamedTuple
@@ -15,6 +15,8 @@ from parallelz.protocol.pickling import global_names
 
 _LOADS = ("LOAD_GLOBAL", "LOAD_NAME")
 _CHANGING_METHODS = frozenset(["add", "append", "extend", "insert", "setdefault", "update"])
+_STORING = ("update", "setattr")
+_KEYS_MAX = 1000
 _IPYTHON_LINE = re.compile(r"^([ \t]*)(?:([\w, ]+=[ \t]*)?[%!].*)$", re.MULTILINE)
 
 
@@ -70,11 +72,23 @@ def _assigned(code: CodeType, store: str) -> Assigned:
         for before, step in pairwise(steps)
         if step.opname in (store, "STORE_GLOBAL") and not before.opname.startswith("IMPORT_")
     )
-    found = Assigned(frozenset(bound), frozenset(_changed(steps)))
-    if "globals" in code.co_names:  # as in ``globals()["x"] = 1``
-        texts = (each for each in code.co_consts if isinstance(each, str))
-        found = found.union(Assigned(frozenset(filter(str.isidentifier, texts))))
-    return found
+    return Assigned(frozenset(bound), frozenset(_changed(steps)))
+
+
+def assigned_in_namespace(code: CodeType, arguments: Iterable[object]) -> Assigned:
+    """Guess the names that a function sets in ``globals()``, or in a namespace that it gets.
+
+    These are the attributes that it assigns, and, if it stores items, the strings and keys in
+    its code and its arguments.
+    """
+    steps = list(dis.get_instructions(code))
+    names = {step.argval for step in steps if step.opname == "STORE_ATTR"}
+    if any(step.opname == "STORE_SUBSCR" or step.argval in _STORING for step in steps):
+        for each in (*code.co_consts, *arguments):
+            is_collection = type(each) in (dict, tuple) and len(each) <= _KEYS_MAX  # type: ignore[arg-type]
+            keys: Iterable[object] = each if is_collection else [each]  # type: ignore[assignment]
+            names.update(key for key in keys if type(key) is str and key.isidentifier())
+    return Assigned(frozenset(names))
 
 
 def _changed(steps: list[dis.Instruction]) -> Iterator[str]:

@@ -95,7 +95,7 @@ class DirectView(View):
         if function is verb("execute"):
             self._connection.engine_names.note_assigned(assigned_by_cell(str(args[0])))
         else:
-            self._connection.engine_names.note_call(function)
+            self._connection.engine_names.note_call(function, call)
         submission = self._connection.submit_direct(
             function, call, self._engine_ids(), self._options()
         )
@@ -186,6 +186,7 @@ class DirectView(View):
         calls: list[Call] = [
             (kind, tuple(cut(col, part) for col in cols), kwargs) for part in parts
         ]
+        self._connection.engine_names.note_call(f, (PLAIN, (), {}))
         with items_named(3, lambda call, place: parts[call].start + place):
             submission = self.marked(label, tags)._submit_parts(f, calls, engine_ids)
         return AsyncMapResult(

@@ -19,8 +19,14 @@ from typing import NamedTuple
 
 from parallelz.client.wire.ledger import Ledger
 from parallelz.protocol import shipped_globals
-from parallelz.protocol.assigned_names import Assigned, assigned_by_code, assigned_by_function
+from parallelz.protocol.assigned_names import (
+    Assigned,
+    assigned_by_code,
+    assigned_by_function,
+    assigned_in_namespace,
+)
 from parallelz.protocol.own_modules import is_own
+from parallelz.protocol.payload import BOUND, Call
 from parallelz.protocol.pickling import global_names
 from parallelz.protocol.warn_user import warn_user
 
@@ -85,22 +91,27 @@ class EngineNames:
         self._note(changed, None, is_bound=False, is_persistent=is_persistent)
         self._note(assigned.bound, None, is_bound=True, is_persistent=is_persistent)
 
-    def note_call(self, function: object, *, is_persistent: bool = False) -> None:
-        """Note that all engines of a view call this function."""
+    def note_call(self, function: object, call: Call, *, is_persistent: bool = False) -> None:
+        """Note that all engines of a view make this call."""
         while type(function) is partial:
             function = function.func
-        if type(function) is not FunctionType or function.__code__ is self._harmless:
+        if type(function) is not FunctionType:
             return
-        home = function.__globals__
+        code, home = function.__code__, function.__globals__
+        if call[0] == BOUND or "globals" in code.co_names:
+            guessed = assigned_in_namespace(code, (*call[1], call[2]))
+            self.note_assigned(guessed, is_persistent=is_persistent)
+        if code is self._harmless:
+            return
         if home is _program():
             assigned = assigned_by_function(function)
-            self._harmless = None if any(assigned) else function.__code__
+            self._harmless = None if any(assigned) else code
             self.note_assigned(assigned, is_persistent=is_persistent)
         elif is_own(module := str(home.get("__name__"))) and not is_persistent:
             # Functions of modules are shipped by name, so their readers are unknown. One that
             # reads what it sets probably fills a cache, and does so on any engine.
-            names = assigned_by_code(function.__code__).bound
-            if names and names.isdisjoint(global_names(function.__code__)):
+            names = assigned_by_code(code).bound
+            if names and names.isdisjoint(global_names(code)):
                 self._readers |= {f"{module}.{name}": f"the module {module}" for name in names}
                 dotted = [f"{module}.{name}" for name in names]
                 self._note(dotted, None, is_bound=False, is_persistent=False)
