@@ -345,3 +345,9 @@ print(rc.stacks(0))
 ar.cancel(); ar.wait();"""
     (shown,), _ = notebook.run(cell)
     assert re.search(r'File "Cell In\[\d+\]", line 3, in wait', shown), shown
+
+
+def test_a_report_shows_a_link(notebook: Notebook, tmp_path: Path) -> None:
+    notebook.run(f"rc.report({str(tmp_path / 'my run.html')!r}, rc[0].apply_async(abs, 1))")
+    (display,) = notebook.displays
+    assert re.search(r'<a href="[^"]*my%20run.html"', display["text/html"])

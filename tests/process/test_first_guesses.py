@@ -1,0 +1,44 @@
+"""Calls that users of other libraries try first name the call that works."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from parallelz import Client, Cluster
+
+
+@pytest.mark.parametrize(
+    ("guess", "advice"),
+    [
+        ("Client(cluster)", "cluster.connect_client_sync()"),
+        ("Client(4)", "Cluster(n=4)"),
+        ("cluster.load_balanced_view()", "cluster.connect_client_sync()"),
+        ("cluster.close()", "stop_cluster_sync"),
+        ("rc.submit(abs, 1)", "lv.apply_async"),
+        ("rc.map_sync(abs, [1])", "rc.load_balanced_view(), then lv.map_sync"),
+        ("lv.submit(abs, 1)", "apply_async"),
+        ("dv.starmap(pow, [(1, 2)])", "map_sync(f, *zip(*pairs))"),
+        ("lv.push({'a': 1})", "rc[:].push"),
+        ("lv.map_sync(abs, [1], retries=2)", "lv.with_flags(retries=...).map_sync"),
+        ("lv.imap(abs, [1], priority=2)", "lv.with_flags(priority=...).imap"),
+        ("lv.map_sync(int, ['f'], base=16)", "functools.partial(f, base=...)"),
+        ("dv.execute(abs)", "apply_sync"),
+        ("rc.run(abs)", "apply_sync"),
+    ],
+)
+def test_a_guess_names_the_right_call(
+    rc: Client, tmp_path: Path, guess: str, advice: str
+) -> None:
+    names = {"rc": rc, "lv": rc.load_balanced_view(), "dv": rc[:], "Client": Client}
+    with pytest.raises((AttributeError, TypeError)) as raised:
+        eval(guess, {**names, "cluster": Cluster(n=1, profile_dir=tmp_path)})
+    assert advice in str(raised.value)
+
+
+def test_guessed_names_do_not_seem_to_exist(rc: Client) -> None:
+    for each in (rc, rc[:], rc.load_balanced_view()):
+        assert not hasattr(each, "submit")
+        assert "submit" not in dir(each)
+        assert "apply" in dir(each)
