@@ -14,6 +14,7 @@ from typing import Any, NoReturn, Self
 
 from parallelz.engine.spawning import MainName
 from parallelz.protocol.initializers import forget_steps
+from parallelz.protocol.open_files import close_files_in
 from parallelz.protocol.supplies import current_supplies
 
 Names = dict[str, object]
@@ -135,6 +136,7 @@ class Main:
         self.namespace = Namespace(self.names)
         self.before_clear: list[Callable[[], object]] = []
         self.after_task: list[Callable[[], object]] = []
+        close_files_in(self.after_task)
         self._initial = dict(self.names)
         sys.modules["__main__"] = self.module
 

@@ -1,4 +1,4 @@
-"""Pickles functions that are decorated with `functools`.
+"""Pickles functions that are decorated with `functools` or numba.
 
 The objects that ``lru_cache``, ``cache`` and ``singledispatch`` return have parts that cannot
 be pickled. So they are created again on the receiving side, with an empty cache. The decorated
@@ -9,9 +9,13 @@ afterwards.
 from __future__ import annotations
 
 import functools
+import pickle
+import sys
 from collections.abc import Callable, Mapping
 from types import FunctionType
 from typing import Any
+
+import cloudpickle
 
 CACHED = type(functools.lru_cache(lambda: None))
 """The type of objects that `functools.lru_cache` and `functools.cache` return."""
@@ -68,6 +72,25 @@ def _set_cached(cached: Any, values: tuple[Any, ...]) -> None:  # noqa: ANN401 -
     set_state(inside, state)
     functools.update_wrapper(cached, inside)
     vars(cached).update(attributes)
+
+
+def reducers_of_compiled() -> dict[type, Callable[[Any], object]]:
+    """Return how to pickle the ufuncs of numba, which would be compiled at each arrival."""
+    kinds = (
+        getattr(sys.modules.get(f"numba.np.ufunc.{name.lower()}"), name, None)
+        for name in ("DUFunc", "GUFunc")
+    )
+    return {kind: _reduce_compiled for kind in kinds if kind is not None}
+
+
+def _reduce_compiled(ufunc: Any) -> Reduced:  # noqa: ANN401 - of numba
+    return (_compiled, (cloudpickle.dumps(ufunc.__reduce__()),))
+
+
+@functools.lru_cache(maxsize=64)
+def _compiled(pickled: bytes) -> object:
+    make, made_of = pickle.loads(pickled)
+    return make(*made_of)
 
 
 def is_dispatcher(function: FunctionType) -> bool:

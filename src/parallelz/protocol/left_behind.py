@@ -5,7 +5,7 @@ So an object can submit its own methods: ``self.view.map(self.simulate, seeds)``
 
 from __future__ import annotations
 
-from typing import NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 Kind = TypeVar("Kind", bound=type)
 
@@ -24,7 +24,7 @@ def stays(kind: Kind) -> Kind:
 
 
 class LeftBehind:
-    """Takes the place of a client or view in an object that was sent with a function."""
+    """Replaces a client, a view or one of their methods in an object that was sent."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -38,6 +38,10 @@ class LeftBehind:
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(f"this {self._name} was not sent with its object: {NOT_SENT}")
 
+    def __call__(self, *_args: object, **_kwargs: object) -> NoReturn:
+        """Raise AttributeError, as any use does."""
+        self.__getattr__("__call__")
+
     def __getitem__(self, key: object) -> NoReturn:
         """Raise AttributeError, as any use does."""
         self.__getattr__("__getitem__")
@@ -50,3 +54,9 @@ class LeftBehind:
 def reduce_left(obj: object) -> tuple[object, ...]:
     """Return how to create what takes the place of a client or view."""
     return (LeftBehind, (type(obj).__name__,))
+
+
+def reduce_method_of_left(method: Any) -> tuple[object, ...] | None:  # noqa: ANN401 - bound
+    """Return the same for a method such as ``view.map``; None for other methods."""
+    kind = type(method.__self__)
+    return (LeftBehind, (f"{kind.__name__}.{method.__name__}",)) if kind in kinds else None

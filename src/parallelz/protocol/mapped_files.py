@@ -45,7 +45,8 @@ def _reduce_mapped(array: Array) -> tuple[object, ...]:
     before = -sum(min(0, step) for step in steps)  # bytes in front of the first item
     length = before + sum(max(0, step) for step in steps) + array.itemsize
     start = array.offset - array.offset % mmap.ALLOCATIONGRANULARITY  # that of the map
-    start += _address(array) - before - _address(sys.modules["numpy"].frombuffer(array._mmap))
+    mapped = sys.modules["numpy"].frombuffer(array._mmap, "u1")
+    start += _address(array) - before - _address(mapped)
     where = (array.filename, inode, start, length)
     return (_map_again, (*where, array.dtype, array.shape, before, array.strides))
 

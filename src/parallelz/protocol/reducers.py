@@ -23,8 +23,11 @@ from parallelz.protocol.arrays import (
     reduce_inner_array,
     reducers_of_subclasses,
 )
+from parallelz.protocol.decorated import reducers_of_compiled
 from parallelz.protocol.mapped_files import reducers_of_mapped_files
+from parallelz.protocol.open_files import reducers_of_open_files
 from parallelz.protocol.sentinels import reduce_sentinel
+from parallelz.protocol.tensors import reducers_of_tensors
 
 Reducer = Callable[[Any], object]
 
@@ -63,7 +66,7 @@ def reducers(*, is_bare: bool) -> dict[type, Reducer]:
     global _tables
     # Every call needs the table, so rebuild it only after an import or a registration.
     made_of = (array_type(), _hidden_generators(), copyreg.dispatch_table, serializers)
-    if _tables.made_of != made_of:
+    if _tables.made_of != made_of or _tables.module_count != len(sys.modules):
         _tables = _make_tables(*made_of)
     return _tables.bare if is_bare else _tables.inner
 
@@ -72,6 +75,7 @@ class _Tables(NamedTuple):
     made_of: tuple[object, ...]
     bare: dict[type, Reducer]
     inner: dict[type, Reducer]
+    module_count: int = 0
 
 
 _tables = _Tables((), {}, {})
@@ -91,6 +95,9 @@ def _make_tables(
         _system_random(): _reduce_stateless,
         **reducers_of_subclasses(),
         **reducers_of_mapped_files(),
+        **reducers_of_open_files(),
+        **reducers_of_tensors(),
+        **reducers_of_compiled(),
         **general,
         **dict.fromkeys(registered, reduce_registered),
     }
@@ -98,7 +105,8 @@ def _make_tables(
         table if array is None else {array: reducer, **table}
         for reducer in (reduce_bare_array, reduce_inner_array)
     )
-    return _Tables((array, hidden, dict(general), dict(registered)), bare, inner)
+    made_of = (array, hidden, dict(general), dict(registered))
+    return _Tables(made_of, bare, inner, len(sys.modules))
 
 
 def reduce_registered(obj: object) -> tuple[object, ...]:

@@ -1,4 +1,4 @@
-"""Cuts and joins frames, series, tables and labelled arrays, and `array.array`. Pure.
+"""Cuts and joins frames, series, tables, tensors, labelled arrays and `array.array`. Pure.
 
 The libraries are not imported here, because whoever has one of their objects has done so.
 """
@@ -98,6 +98,7 @@ _KINDS = {
     "polars.DataFrame": Kind(_join_polars, cut, has_items=False),
     "polars.Series": Kind(_join_polars, cut),
     "xarray.DataArray": Kind(_join_labelled, cut),
+    "torch.Tensor": Kind(lambda parts: sys.modules["torch"].cat(list(parts)), cut),
     "pyarrow.Table": Kind(
         lambda parts: sys.modules["pyarrow"].concat_tables(parts), _take, has_items=False
     ),
