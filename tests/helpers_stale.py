@@ -18,9 +18,7 @@ from typing import Any, NamedTuple
 import cloudpickle
 import numpy as np
 
-from parallelz.client.wire.arguments import dump_call
 from parallelz.client.wire.definitions import Definitions
-from parallelz.client.wire.ledger import Ledger
 from parallelz.ids import Digest, SessionId
 from parallelz.protocol import class_states, payload, pickled_classes, sentinels
 from parallelz.protocol.functions import FunctionTable
@@ -133,7 +131,7 @@ class Program:
     def _pickled(self, definitions: Definitions, function: Any, args: Any) -> Message:
         definition = definitions.of(function)
         classes: Classes = {}
-        (data, buffers), _ = dump_call((payload.PLAIN, args, {}), Ledger(self._name), classes)
+        data, buffers = payload.dump((payload.PLAIN, args, {}), classes=classes)
         definition = definitions.with_classes(definition, classes)
         needed: list[Any] = list(definitions.needed(definition))
         made = [(m.digest, m.name, m.data, _bytes_of(them), m.parts) for m, them in needed]

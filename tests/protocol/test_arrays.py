@@ -74,7 +74,8 @@ def test_a_model_beside_its_weights_can_go_on_learning() -> None:
     arrived, weights, first = travel((model, model.weights, model.weights[0]))
     arrived.weights[0] += 1
     assert weights[0][0] == first[0] == 2
-    assert not weights[0].flags.writeable
+    assert weights is arrived.weights
+    assert not first.flags.writeable
 
 
 @pytest.mark.parametrize("dtype", ["M8[ns]", "m8[s]", [("when", "M8[D]"), ("x", "f4")], ">f8"])

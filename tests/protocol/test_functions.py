@@ -33,7 +33,6 @@ from parallelz.protocol.failures import describe
 from parallelz.protocol.functions import DefinitionCache, FunctionTable, Named, named_definition
 from parallelz.protocol.known_definitions import KnownDefinitions, SentDefinitions
 from parallelz.protocol.own_modules import is_own
-from parallelz.protocol.parts import ARGUMENT
 from parallelz.protocol.references import Reference, resolve_references
 from parallelz.protocol.supplies import Supplies, current_supplies, use_supplies
 
@@ -1003,7 +1002,7 @@ def test_each_task_has_its_own_copy_of_an_argument_that_came_over_a_socket(
     elif missing == "memory":
         open_nothing = functools.partial(os.open, os.devnull + "/missing", os.O_RDONLY)
         monkeypatch.setattr(os, "memfd_create", lambda _: open_nothing(), raising=False)
-    data, buffers = payload.dump((ARGUMENT, np.ones(200_000)))
+    data, buffers = payload.dump(np.ones(200_000))
     engine.table.define(Digest(b"a"), "a", data, [bytes(memoryview(each)) for each in buffers])
     argument = engine.table.find(Digest(b"a"))
     for _ in range(3):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from parallelz.ids import Digest
 from parallelz.protocol.parts import REMEMBERED_COUNT_MAX, LargeValues
-from parallelz.protocol.payload import Payload
+from parallelz.protocol.payload import Payload, dump
 
 
 def test_a_value_may_be_forgotten_while_it_is_compared_with_its_copy() -> None:
@@ -13,11 +13,14 @@ def test_a_value_may_be_forgotten_while_it_is_compared_with_its_copy() -> None:
 
     def copy_of(digest: Digest) -> Payload | None:
         while others:  # as another thread would send them at this moment
-            values.of_global(others.pop())
+            send(others.pop())
         return copies.get(digest)
+
+    def send(value):
+        return values.of_global(value, dump(value))
 
     values = LargeValues(copy_of)
     value = b"large"
-    sent = values.of_global(value)
+    sent = send(value)
     copies[sent.digest] = sent.payload
-    assert values.of_global(value) == sent
+    assert send(value) == sent

@@ -203,6 +203,14 @@ def test_changes_of_the_object_of_a_builtin_method_are_noticed(program: Program)
     assert not program.has_definition()
 
 
+def test_functions_in_a_list_are_watched(program: Program) -> None:
+    program.run("steps = [lambda: 1]\ndef f(): return steps")
+    program.cache.definition_of(program.names["f"])
+    assert program.has_definition()
+    program.run("steps[0] = lambda: 2")
+    assert not program.has_definition()
+
+
 def test_what_a_closure_contains_is_watched(program: Program) -> None:
     program.run("""
         def make():
@@ -221,7 +229,6 @@ def test_what_a_closure_contains_is_watched(program: Program) -> None:
     [
         "(x for x in [1])",  # cannot be pickled
         "np.zeros(5_000_000)",  # looking at it each time would take long
-        "[lambda: 1]",
         "types.ModuleType('made_here')",
     ],
 )

@@ -163,6 +163,7 @@ class Engine:
         uploaded_files.keep_in(self.runtime_dir)
         run_startup(self._main, options)
         self._functions = FunctionTable(self._main.names)
+        self._main.before_clear.append(self._functions.clear)
         self._queue = WorkQueue()
         self._started = started
         self._runner = Runner(self._main)

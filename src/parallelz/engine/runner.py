@@ -36,7 +36,7 @@ from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.failures import FailedItem, describe
 from parallelz.protocol.functions import DefinedFunction
 from parallelz.protocol.messages import ErrorInfo, TaskFinished
-from parallelz.protocol.payload import BOUND_CHUNK, CHUNK, PLAIN, Call
+from parallelz.protocol.payload import BOUND_CHUNK, CHUNK, JOINT, PLAIN, Call
 from parallelz.protocol.references import (
     column_may_refer,
     may_mention_reference,
@@ -239,6 +239,9 @@ class Runner:
         kind, args, kwargs = load_call(task, task.function)
         if kwargs and kwargs.pop(WRITABLE, False):
             args, kwargs = cast("Any", with_writable_arrays((args, kwargs)))
+        if kind == JOINT:
+            kind, args, kwargs, function = cast("tuple[Any, ...]", args)
+            task.function.adopt_globals()
         if task.inputs:  # results bring classes and variables as they were when their task ran
             task.function.supply()
         may_refer = (

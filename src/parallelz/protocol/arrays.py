@@ -167,35 +167,50 @@ def _is_alone(memory: Array) -> bool:
     return is_of_owner and sys.getrefcount(memory.base) <= _ONE_REFERENCE
 
 
-def with_fixed_arrays(obj: object) -> object:
+def with_fixed_arrays(obj: object, holders: int = 0) -> object:
     """Make the bare arrays in an object read-only after it was unpickled.
 
     An array may also belong to a neighbour, as in ``(model, model.weights)``. The neighbour
     keeps its writable array, and the bare array becomes a read-only view of the same memory.
+    A list or dict that a neighbour refers to as well stays as it is.
+
+    Parameters
+    ----------
+    holders
+        How many references to each container do not count, such as that of pickle's memo.
     """
     array = array_type()
-    return obj if array is None else _fixed(obj, _CONTAINERS | {array}, {})
-
-
-def _fixed(obj: Any, wanted: frozenset[type], seen: dict[int, object]) -> object:  # noqa: ANN401 - any object
-    kind = type(obj)
-    if kind not in wanted:
+    if array is None:
         return obj
-    if id(obj) in seen:
-        return seen[id(obj)]
-    seen[id(obj)] = obj  # an object that contains itself stays unchanged
+    return _fixed(obj, _CONTAINERS | {array}, _ONE_REFERENCE + holders, {})
+
+
+def _fixed(obj: Any, wanted: frozenset[type], alone: int, views: dict[int, Array]) -> object:  # noqa: ANN401 - any object
+    kind = type(obj)
     if kind not in _CONTAINERS:
-        if not obj.flags.writeable:
+        if kind not in wanted or not obj.flags.writeable:
             return obj
-        view = seen[id(obj)] = obj.view()
-        view.flags.writeable = False
-        return view
+        if id(obj) not in views:
+            views[id(obj)] = obj.view()
+            views[id(obj)].flags.writeable = False
+        return views[id(obj)]
     items = obj.values() if kind is dict else obj
     if wanted.isdisjoint(map(type, items)):
         return obj
-    fixed = [_fixed(item, wanted, seen) for item in items]
-    if any(map(operator.is_not, fixed, items)):
-        made = dict(zip(obj, fixed, strict=True)) if kind is dict else kind(fixed)
-        seen[id(obj)] = made
-        return made
+    counts = list(map(sys.getrefcount, items))
+    views[id(obj)] = obj  # it may contain itself
+    fixed = [
+        item
+        if type(item) in _CONTAINERS and (count > alone or id(item) in views)
+        else _fixed(item, wanted, alone, views)
+        for item, count in zip(items, counts, strict=True)
+    ]
+    if not any(map(operator.is_not, fixed, items)):
+        return obj
+    if kind is tuple:
+        return tuple(fixed)
+    if kind is dict:
+        obj.update(zip(list(obj), fixed, strict=True))
+    else:
+        obj[:] = fixed
     return obj

@@ -31,7 +31,7 @@ import contextlib
 import importlib
 import sys
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from functools import partial
 from inspect import CO_COROUTINE
 from types import FunctionType, MethodType, ModuleType
@@ -43,10 +43,19 @@ from parallelz.errors import SerializationError, UnknownFunction
 from parallelz.ids import Digest, digest_of
 from parallelz.protocol import own_modules, payload
 from parallelz.protocol.bundles import NO_MODULES, Modules
-from parallelz.protocol.carried import has_own_parts, may_change, own_parts
+from parallelz.protocol.carried import (
+    data_carried_by,
+    has_own_parts,
+    may_change,
+    members_of,
+    own_parts,
+)
+from parallelz.protocol.decorated import CACHED
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.generators import held_by, warn_of_generators
+from parallelz.protocol.graphs import Graph, Splitter
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX, KnownDefinitions
+from parallelz.protocol.members import Members
 from parallelz.protocol.module_generators import warn_of_module_generators
 from parallelz.protocol.module_values import (
     FunctionName,
@@ -69,9 +78,9 @@ from parallelz.protocol.references import Reference
 from parallelz.protocol.sent_modules import importable
 from parallelz.protocol.shared import for_many_readers, own_views_of, view_of
 from parallelz.protocol.supplies import Globals, Supplies, set_namespace, use_supplies
-from parallelz.protocol.variables import SentTogether, SentVariables, Variable
+from parallelz.protocol.texts import printable
+from parallelz.protocol.variables import COPY, SentTogether, SentVariables, Variable
 from parallelz.protocol.watch import Watch
-from parallelz.protocol.writers import writers_in
 
 _CACHED_BYTES_MAX = 1024 * 1024  # the client does not keep larger definitions
 _WATCHED_BYTES_MAX = 32 * 1024 * 1024  # of what a function reads; larger data is pickled anew
@@ -106,14 +115,28 @@ class Part:
         return (_part, (self._digest,))
 
 
-class Argument(Part):
-    """Replaces, in a pickled call, a large argument that was sent earlier.
+class GraphPart(NamedTuple):
+    """Replaces the pickle of a `Graph` that was sent earlier."""
 
-    Each task gets its own copy, which it may change.
-    """
+    definition: Definition
+    is_copy: bool
+
+    @property
+    def digest(self) -> Digest:
+        """The digest of the part."""
+        return self.definition.digest
 
     def __reduce__(self) -> tuple[object, ...]:
-        return (_argument, (self._digest,))
+        return (_loader, (self.digest, self.is_copy))
+
+
+def parts_of(graphs: Iterable[Graph]) -> list[Definition]:
+    """Return the parts that must be sent before these graphs."""
+    return [each.part.definition for each in graphs if isinstance(each.part, GraphPart)]
+
+
+def _loader(digest: Digest, is_copy: bool) -> Callable[[], object]:  # noqa: FBT001
+    return _find_part(digest).copy if is_copy else _find_part(digest).value
 
 
 def _part(digest: Digest) -> object:
@@ -121,7 +144,8 @@ def _part(digest: Digest) -> object:
 
 
 def _argument(digest: Digest) -> object:
-    return _find_part(digest).copy()
+    """Unpickle a large argument of a call that an earlier release has stored."""
+    return cast("tuple[str, object]", _find_part(digest).copy())[1]
 
 
 def _find_part(digest: Digest) -> DefinedFunction:
@@ -175,22 +199,28 @@ class DefinitionCache:
         Returns the definition of a large global value in its current state.
     owner
         Distinguishes this program from others that use the same engines.
+
+    Attributes
+    ----------
+    variables
+        Marks the global values.
     """
 
     def __init__(
         self,
-        define_value: Callable[[object], Definition] = lambda value: define(
-            "data", payload.dump(value)
+        define_value: Callable[[object, Payload], Definition] = lambda _, pickled: define(
+            "data", pickled
         ),
         owner: str = "",
     ) -> None:
         self._define_value = define_value
-        self._variables = SentVariables(owner)
+        self.variables = SentVariables(owner)
         # By the id of the code, or of the function itself if it is pickled by name.
         self._kept: OrderedDict[int, _ByValue | _ByName] = OrderedDict()
         self._kept_bytes = 0
         self._objects: OrderedDict[tuple[int, ...], _Held] = OrderedDict()
         self._own_modules = own_modules.current()
+        self._latest_ids: tuple[object, Set[int]] = (None, set())  # see `ids_reached_by`
         self._run_there: set[FunctionName] = set()
         self._with_modules: dict[tuple[Digest, int], Definition] = {}
         self._modules_alone: dict[int, Definition] = {}  # by the id of `Modules`
@@ -207,6 +237,18 @@ class DefinitionCache:
             return held.definition if held is not None and held.is_unchanged() else None
         kept = self._kept.get(id(function.__code__)) or self._kept.get(id(function))
         return kept.definition if kept is not None and kept.holds(function) else None
+
+    def ids_reached_by(self, function: object) -> Set[int]:
+        """Return at least the ids of a function's members, just after its definition."""
+        kept: _ByValue | _ByName | _Held | None
+        if type(function) is FunctionType:
+            kept = self._kept.get(id(function.__code__)) or self._kept.get(id(function))
+            if kept is not None and kept.is_for(function):
+                return kept.members.keys()
+        elif (kept := self._objects.get(_key_of(function))) is not None:
+            return kept.watch.members.keys()
+        key, ids = self._latest_ids
+        return ids if key == _key_of(function) else members_of(function).keys()
 
     def definition_of(self, function: Callable[..., object] | Reference) -> Definition:
         """Return the definition of a callable or a `Reference` in its current state.
@@ -245,6 +287,7 @@ class DefinitionCache:
             return definition
         # First, because another thread may change something now.
         watch = Watch(function, _WATCHED_BYTES_MAX)
+        self._forget(id(function.__code__))
         definition, variables = self._pickled(function)
         if own_modules.want(watch.imports):
             definition, variables = self._pickled(function)  # which brings them along
@@ -256,6 +299,7 @@ class DefinitionCache:
     def _of_object(self, function: Callable[..., object]) -> Definition:
         """Return the definition of anything else that can be called, such as a method."""
         watch = Watch(function)  # first, because another thread may change something now
+        self._objects.pop(_key_of(function), None)
         definition, variables = self._pickled(function)
         if watch.is_complete and definition.payload.nbytes <= _CACHED_BYTES_MAX:
             self._objects[_key_of(function)] = _Held(function, watch, variables, definition)
@@ -267,17 +311,25 @@ class DefinitionCache:
         self, function: Callable[..., object] | Reference
     ) -> tuple[Definition, SentTogether]:
         """Return a new definition, and the variables that are in it."""
-        name = _name_of(function)
+        name = printable(_name_of(function))
         if type(function) is not FunctionType:
-            warn_of_generators(name, held_by(function))
-        self._variables.writers = writers_in(function)
-        shared = _Shared(self._define_value, self._variables)
+            warn_of_generators(name, held_by(function), function)
         try:
-            pickled = payload.dump(function, shared)
-            definition = self.with_modules(define(name, pickled, shared.parts))
-            return definition, SentTogether(self._variables, shared.variables)
+            splitter = Splitter(self.variables, self.place)
+            pickled, graphs = splitter.dump(function, data_carried_by(function))
+            definition = self.with_modules(define(name, pickled, parts_of(graphs)))
+            self._latest_ids = (_key_of(function), set[int]().union(*splitter.members))
+            marked = (each for each in graphs if each.mark not in ("", COPY) and not each.part)
+            variables = [Variable(each.mark, each.value) for each in marked]
+            return definition, SentTogether(self.variables, variables)
         except SerializationError as error:
             raise SerializationError(f"function {name}, {error}") from error
+
+    def place(self, graph: Graph) -> GraphPart | None:
+        """Return the part for a global value if it is large."""
+        if not graph.is_large:
+            return None
+        return GraphPart(self._define_value(graph.value, graph.pickled), graph.mark == COPY)
 
     def with_modules(self, definition: Definition) -> Definition:
         """Return a definition that brings along the user's own modules that it may need."""
@@ -321,9 +373,13 @@ class DefinitionCache:
         self._with_modules.clear()
         self._modules_alone.clear()
 
+    def _forget(self, key: int) -> None:
+        if (before := self._kept.pop(key, None)) is not None:
+            self._kept_bytes -= before.nbytes
+
     def _keep(self, key: int, kept: _ByValue | _ByName) -> None:
-        before = self._kept.pop(key, None)
-        self._kept_bytes += kept.nbytes - (0 if before is None else before.nbytes)
+        self._forget(key)
+        self._kept_bytes += kept.nbytes
         self._kept[key] = kept
         while len(self._kept) > DEFINITIONS_MAX or (
             self._kept_bytes > _KEPT_BYTES_MAX and len(self._kept) > 1
@@ -348,26 +404,6 @@ class _Held(NamedTuple):
 
     def is_unchanged(self) -> bool:
         return self.watch.is_unchanged() and self.variables.are_latest()
-
-
-class _Shared:
-    """The global values of a function that is being pickled; a `Share`."""
-
-    def __init__(
-        self, define_value: Callable[[object], Definition], variables: SentVariables
-    ) -> None:
-        self.parts: list[Definition] = []
-        self.variables: list[Variable] = []
-        self._define_value = define_value
-        self._variables = variables
-
-    def mark(self, value: object, digest: bytes) -> Variable:
-        self.variables.append(self._variables.of(value, digest))
-        return self.variables[-1]
-
-    def place(self, value: object) -> Part:
-        self.parts.append(self._define_value(value))
-        return Part(self.parts[-1].digest)
 
 
 def _name_of(function: Callable[..., object] | Reference) -> str:
@@ -434,6 +470,10 @@ class _ByName:
         self._function = function
         self._constants = constants
         self._module = sys.modules[function.__module__]
+        self.members: Members = {}
+
+    def is_for(self, function: FunctionType) -> bool:
+        return function is self._function
 
     def holds(self, function: FunctionType) -> bool:
         if function is not self._function or not _are_unchanged(self._constants):
@@ -469,10 +509,11 @@ class _ByValue:
         self._name = (function.__qualname__, function.__module__)
         self._own = own_parts(function)
         self._watch = watch
+        self.members = watch.members
         self._constants = constants
         self._is_by_choice = goes_by_value(function.__module__)
 
-    def holds(self, function: FunctionType) -> bool:
+    def is_for(self, function: FunctionType) -> bool:
         if (
             function.__code__ is not self._code
             or function.__globals__ is not self._globals
@@ -486,8 +527,12 @@ class _ByValue:
                 now is not then for now, then in zip(parts, self._own, strict=True)
             ):
                 return False
+        return True
+
+    def holds(self, function: FunctionType) -> bool:
         return (
-            self._watch.is_unchanged()
+            self.is_for(function)
+            and self._watch.is_unchanged()
             and self._variables.are_latest()
             and _are_unchanged(self._constants)
         )
@@ -527,10 +572,10 @@ class DefinedFunction:
         self._pickled: Payload | None = Payload(data, tuple(frames))
         self._is_for_many = False
         self._loaded: object = None
-        self._globals = Globals({}, {})
+        self._globals = self._present = Globals({}, {})  # as loaded, and for the present task
         self._modules = NO_MODULES
         self._classes: list[BroughtClass] = []  # keeps them for the arguments of calls
-        self._inner: Payload | None = None  # without its modules
+        self._inner: Payload | None = None  # of a function: without its modules and classes
         self._again: Payload | None = None  # to unpickle for each further task
 
     def value(self) -> object:
@@ -540,15 +585,14 @@ class DefinedFunction:
         return self._loaded
 
     def copy(self) -> object:
-        """Return a new copy of a large argument; for other parts use `value`."""
+        """Return a new copy of a part that is never used with `value`."""
         assert self._pickled is not None
         data, frames = self._pickled
         if not self._is_for_many:
             frames = for_many_readers(frames)
             self._pickled, self._is_for_many = Payload(data, frames), True
         own = own_views_of(frames, are_ours=False)
-        _, argument = cast("tuple[str, object]", payload.load(data, own, are_ours=True))
-        return argument
+        return payload.load(data, own, are_ours=True)
 
     def load_call(self, data: bytes, buffers: Sequence[Buffer]) -> object:
         """Unpickle the arguments of a call."""
@@ -566,6 +610,7 @@ class DefinedFunction:
         """
         if importable.modules is not self._modules:
             importable.use(self._modules)
+        self._present = self._globals
         if self._pickled is not None:
             self._load(self._pickled, is_function=True)
         elif self._again is not None:
@@ -578,15 +623,36 @@ class DefinedFunction:
 
     def supply(self) -> None:
         """Assign the values that came with it, because another function may have others."""
-        supplied, withheld = self._globals
+        supplied, withheld = self._present
         if supplied:
             self._supplies.supply(supplied)
         if withheld:
             self._supplies.withhold(withheld)
 
+    def adopt_globals(self) -> None:
+        """Use the global values of a copy that was just unpickled, for the present task.
+
+        Only the functions of `functools.cache` stay, with the results that they have kept.
+        """
+        supplied, withheld = self._globals
+        namespace = self._supplies.namespace
+        copies = {
+            name: namespace[name]
+            for name, value in supplied.items()
+            if type(value) is not CACHED and name in namespace
+        }
+        self._present = Globals(supplied | copies, withheld)
+        self.supply()
+
     def unload(self) -> None:
         """Forget the function, whose modules are dropped; the next call unpickles it again."""
         self._loaded, self._pickled, self._again = None, self._inner, None
+
+    def clear(self) -> None:
+        """Forget the function and its global values, if it can be unpickled again."""
+        if self._inner is not None:
+            self.unload()
+            self._globals = self._present = Globals({}, {})
 
     def _load(self, pickled: Payload, *, is_function: bool = False) -> None:
         with self._loading(self._globals):
@@ -607,12 +673,17 @@ class DefinedFunction:
         elif is_function and _is_small(pickled) and may_change(loaded):
             self._again = pickled
         self._loaded, self._pickled = loaded, None
+        if is_function and _is_small(pickled):
+            self._inner = pickled
 
     def _load_again(self, pickled: Payload) -> None:
-        """Unpickle the function as it was sent. The global values that came with it stay."""
+        """Unpickle the function as it was sent. Global values stay, unless it carries some."""
         self._loaded = None  # frees its memory first
         with self._loading(None):
             self._loaded = payload.load(*pickled)
+        supplied = self._globals.supplied.values()
+        if any(type(each) is Variable and each.mark == COPY for each in supplied):
+            self.adopt_globals()
 
     @contextlib.contextmanager
     def _loading(self, collected: Globals | None) -> Iterator[None]:
@@ -659,6 +730,12 @@ class FunctionTable:
         known = {part: self._known.look_up(part) for part in parts if part in self._known}
         defined = DefinedFunction(self._supplies, name, data, frames, known)
         self._known.put(digest, defined, Payload(data, frames).nbytes, parts)
+
+    def clear(self) -> None:
+        """Free the objects that came with functions, which may keep files open."""
+        for digest in list(self._known):
+            with contextlib.suppress(KeyError):  # the I/O thread has dropped it
+                self._known.look_up(digest).clear()
 
     def find(self, digest: Digest) -> DefinedFunction:
         """Return the definition for a task that arrives. Call its `resolve` when the task runs.

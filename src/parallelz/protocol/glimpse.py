@@ -16,7 +16,7 @@ import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from parallelz.protocol.payload import CHUNK, pickle_in
+from parallelz.protocol.payload import CHUNK, JOINT, pickle_in
 
 ITEMS_COUNT_MAX = 20  # of each container
 TEXT_LENGTH_MAX = 500  # of each text
@@ -110,6 +110,9 @@ def describe_call(data: bytes, frames: Sequence[bytes] = ()) -> list[tuple[str, 
     the list of its items.
     """
     value, trouble = _read(data, frames)
+    match value:
+        case (int(kind), (*call, _), _) if kind == JOINT:
+            value = call
     match value:
         case (int(kind), tuple(args), dict(kwargs)) if not trouble:
             names = [*("" for _ in args), *map(str, kwargs)]

@@ -14,6 +14,7 @@ from types import FunctionType, ModuleType
 from typing import NamedTuple
 
 from parallelz.protocol import own_modules
+from parallelz.protocol.carried import walk
 from parallelz.protocol.imported_names import imports_of
 from parallelz.protocol.module_constants import (
     Constant,
@@ -77,7 +78,11 @@ class ModuleConstant(NamedTuple):
 def values_read_by(function: FunctionType) -> Iterator[ModuleValue]:
     """Yield what a function and its helpers read from modules, and what is not sent along."""
     seen: set[int] = set()
-    waiting: list[tuple[object, frozenset[str]]] = [(function, frozenset())]
+    sent = (each for each in walk(function) if type(each) is FunctionType)
+    helpers = (each for each in sent if is_own(each.__module__))
+    waiting: list[tuple[object, frozenset[str]]] = [
+        (each, frozenset()) for each in (*helpers, function)
+    ]
     while waiting:
         found, readers = waiting.pop()
         if id(found) in seen:
@@ -85,8 +90,9 @@ def values_read_by(function: FunctionType) -> Iterator[ModuleValue]:
         seen.add(id(found))
         if isinstance(found, type):
             for name, value in list(vars(found).items()):
-                if type(value) is FunctionType:
-                    waiting.append((value, readers))
+                methods = [m for m in walk(value, is_carried=True) if type(m) is FunctionType]
+                if methods:
+                    waiting += ((method, readers) for method in methods)
                 elif found.__module__ not in MAIN_MODULES:
                     where = f"{found.__qualname__}.{name}"
                     yield ModuleValue(found.__module__, where, value, readers)

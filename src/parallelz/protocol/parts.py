@@ -12,7 +12,6 @@ from collections.abc import Callable
 
 from parallelz.errors import SerializationError
 from parallelz.ids import Digest
-from parallelz.protocol import payload
 from parallelz.protocol.functions import Definition, define
 from parallelz.protocol.payload import Payload
 
@@ -36,32 +35,26 @@ class LargeValues:
         # By kind and id. The id may belong to another object now, so the bytes are compared.
         self._sent: OrderedDict[tuple[str, int], Digest] = OrderedDict()
 
-    def of_global(self, value: object) -> Definition:
+    def of_global(self, value: object, pickled: Payload) -> Definition:
         """Return the definition of a global value in its current state."""
-        pickled = payload.dump(value)
         key = ("data", id(value))
         return self._unchanged(key, pickled) or self._new(key, pickled)
 
-    def of_argument(
-        self, value: object, pickled: Payload, *, if_unchanged: bool
-    ) -> Definition | None:
-        """Return the definition of an argument in its current state.
+    def of_argument(self, value: object, pickled: Payload) -> Definition:
+        """Return the definition of an argument in its current state."""
+        key = (ARGUMENT, id(value))
+        return self._unchanged(key, pickled) or self._new(key, pickled)
 
-        Parameters
-        ----------
-        pickled
-            ``(ARGUMENT, value)``. So an argument never has the digest of a global value, which
-            all tasks of an engine share.
-        if_unchanged
-            Return None if the argument has changed since it was last sent. A program that
-            changes an array between calls will probably do so again, and then a copy is
-            useless.
+    def of_unchanged_argument(self, value: object, pickled: Payload) -> Definition | None:
+        """Return the definition of an argument, or None if it has changed since it was sent.
+
+        A program that changes an array between calls will probably do so again, and then a copy
+        is useless.
         """
         key = (ARGUMENT, id(value))
-        unchanged = self._unchanged(key, pickled)
-        if unchanged is None and if_unchanged and self._copy(key) is not None:
-            return None
-        return unchanged or self._new(key, pickled)
+        if self._copy(key) is None:
+            return self._new(key, pickled)
+        return self._unchanged(key, pickled)
 
     def forget_argument(self, value: object) -> None:
         """Forget the state of another object that had the same id."""

@@ -35,9 +35,10 @@ from parallelz.errors import SerializationError
 from parallelz.ids import Digest
 from parallelz.protocol.arrays import array_type, with_fixed_arrays
 from parallelz.protocol.last_resort import dump_otherwise
+from parallelz.protocol.members import Memo
 from parallelz.protocol.no_memory import check_present
 from parallelz.protocol.pickled_classes import Classes, PickledClasses, arrived_class
-from parallelz.protocol.pickling import ByValuePickler, Raw, Share
+from parallelz.protocol.pickling import ByValuePickler, Link, Raw, Share, dump_linked
 from parallelz.protocol.reducers import RUN_PATH, reducers, serializers
 from parallelz.protocol.shared import (
     INLINE_BYTES_MAX,
@@ -72,8 +73,12 @@ _SEARCHED_DEPTH = 3  # (kind, arguments, keyword arguments) and what is right in
 Call = tuple[int, tuple[object, ...], dict[str, object]]
 """The content of a task's payload: kind, arguments, keyword arguments."""
 
-PLAIN, BOUND, CHUNK, BOUND_CHUNK = range(4)
-"""Kinds of tasks: ``f(*args)``, ``f(namespace, *args)``, and the same for each of a chunk."""
+PLAIN, BOUND, CHUNK, BOUND_CHUNK, JOINT = range(5)
+"""Kinds of tasks: ``f(*args)``, ``f(namespace, *args)``, and the same for each of a chunk.
+
+The arguments of a joint call are ``(kind, args, kwargs, f)``: a call that shares objects with
+its function, and a copy of the function that is pickled together with it.
+"""
 
 
 class Payload(NamedTuple):
@@ -132,17 +137,28 @@ def register_serializer(
     serializers[kind] = (serialize, deserialize)
 
 
-def dump(obj: object, share: Share | None = None, classes: Classes | None = None) -> Payload:
+def dump(
+    obj: object,
+    share: Share | None = None,
+    classes: Classes | None = None,
+    *,
+    links: Sequence[Link] = (),
+    memo: Memo | None = None,
+) -> Payload:
     """Pickle an object. Large buffers are not copied, so do not change them before sending.
 
     Parameters
     ----------
     share
-        Returns a placeholder for a large global value of a function. None: pickle the value
-        with the function.
+        Returns placeholders for the global values of functions. None: pickle the values with
+        the functions.
     classes
         Gets the classes of the program that the object needs, and that the receiver must have
         (`BroughtClass`). None: include them.
+    links
+        Objects in it for which placeholders are pickled.
+    memo
+        Gets the objects that were pickled.
 
     Raises
     ------
@@ -154,15 +170,14 @@ def dump(obj: object, share: Share | None = None, classes: Classes | None = None
         return _dump_simple(obj)
     buffers: list[pickle.PickleBuffer] = []
     found = _survey((obj,), _SEARCHED_DEPTH)
-    is_bare = not found & _OTHERS
-    lean = _expose(obj, {}, _SEARCHED_DEPTH) if found & _RAW else obj
+    links = [*links, *raw_links(obj)] if found & _RAW else links
     by_value = classes is not None and _classes.has_objects_in(cast("Call", obj)[1])
     try:
         if not by_value:
-            if found or serializers:
-                stream = _dump(lean, buffers, is_bare=is_bare)
+            if found or serializers or links or memo is not None:
+                stream = _dump_by_name(obj, buffers, found, links, memo)
             else:
-                stream = pickle.dumps(lean, 5)
+                stream = pickle.dumps(obj, 5)
             by_value = any(mark in stream for mark in _MAIN_MARKS) or _names_by_value(stream)
     except Exception as error:  # noqa: BLE001 - the user's own __reduce__ may raise anything
         pass_on_signal_error(error)
@@ -170,12 +185,12 @@ def dump(obj: object, share: Share | None = None, classes: Classes | None = None
     if by_value:
         buffers.clear()
         try:
-            stream = _dump_by_value(lean, buffers, share, classes)
+            stream = _dump_by_value(obj, buffers, share, classes, links, memo)
         except Exception as error:
             pass_on_signal_error(error)
             buffers.clear()
             try:
-                otherwise = dump_otherwise(lean)
+                otherwise = dump_otherwise(obj)
             except Exception as last:
                 raise _explained(obj, last) from last
             if otherwise is None:
@@ -183,7 +198,7 @@ def dump(obj: object, share: Share | None = None, classes: Classes | None = None
             stream = otherwise
     if not buffers and len(stream) < INLINE_BYTES_MAX:
         return Payload(stream, ())
-    return _lay_out(stream, buffers)
+    return lay_out(stream, buffers)
 
 
 def dump_simple_call(call: Call) -> bytes | None:
@@ -223,7 +238,7 @@ def dump_small(obj: object) -> bytes | None:
 
 def _dump_simple(obj: object) -> Payload:
     stream = pickle.dumps(obj, 5)
-    return Payload(stream, ()) if len(stream) < INLINE_BYTES_MAX else _lay_out(stream, ())
+    return Payload(stream, ()) if len(stream) < INLINE_BYTES_MAX else lay_out(stream, ())
 
 
 def load(data: bytes, frames: Sequence[Buffer] = (), *, are_ours: bool = False) -> object:
@@ -281,7 +296,8 @@ def _take_apart(
     return block[position:], buffers
 
 
-def _lay_out(stream: bytes, buffers: Sequence[pickle.PickleBuffer]) -> Payload:
+def lay_out(stream: bytes, buffers: Sequence[pickle.PickleBuffer]) -> Payload:
+    """Return the payload for a pickle and its buffers."""
     views = [buffer.raw() for buffer in buffers]
     large = [view for view in views if view.nbytes >= INLINE_BYTES_MAX]
     if len(large) < len(views) or not all(view.readonly for view in large):
@@ -308,12 +324,31 @@ def _names_by_value(stream: bytes) -> bool:
     return bool(registered) and any(name.encode() in stream for name in registered)
 
 
-def _dump(obj: object, buffers: list[pickle.PickleBuffer], *, is_bare: bool) -> bytes:
+def _dump(
+    pickler: pickle.Pickler,
+    file: io.BytesIO,
+    obj: object,
+    links: Sequence[Link],
+    memo: Memo | None,
+) -> bytes:
+    dump_linked(pickler, file, obj, links)
+    if memo is not None:
+        memo.update(pickler.memo.copy())
+    return file.getvalue()
+
+
+def _dump_by_name(
+    obj: object,
+    buffers: list[pickle.PickleBuffer],
+    found: int,
+    links: Sequence[Link],
+    memo: Memo | None,
+) -> bytes:
     file = io.BytesIO()
     pickler = pickle.Pickler(file, 5, buffer_callback=buffers.append)
-    pickler.dispatch_table = reducers(is_bare=is_bare)  # type: ignore[assignment]
-    pickler.dump(obj)
-    return file.getvalue()
+    if found or serializers or links:
+        pickler.dispatch_table = reducers(is_bare=not found & _OTHERS)  # type: ignore[assignment]
+    return _dump(pickler, file, obj, links, memo)
 
 
 def _dump_by_value(
@@ -321,6 +356,8 @@ def _dump_by_value(
     buffers: list[pickle.PickleBuffer],
     share: Share | None = None,
     classes: Classes | None = None,
+    links: Sequence[Link] = (),
+    memo: Memo | None = None,
 ) -> bytes:
     def reduce_class(kind: type) -> object:
         if classes is not None and (known := classes.get(id(kind))) is not None:
@@ -336,11 +373,10 @@ def _dump_by_value(
     file = io.BytesIO()
     pickler = ByValuePickler(file, buffers.append, share, reduce_class)
     try:
-        pickler.dump(obj)
+        return _dump(pickler, file, obj, links, memo)
     finally:
         # It and `reduce_class` refer to each other, and would keep large data for a while.
         del pickler
-    return file.getvalue()
 
 
 def _dump_class(kind: type) -> bytes | None:
@@ -352,7 +388,7 @@ def _dump_class(kind: type) -> bytes | None:
     except Exception as error:  # noqa: BLE001 - the user's own __reduce__ may raise anything
         pass_on_signal_error(error)
         return None
-    pickled = _lay_out(file.getvalue(), buffers)
+    pickled = lay_out(file.getvalue(), buffers)
     return None if pickled.buffers else pickled.data
 
 
@@ -444,17 +480,25 @@ def _survey_inside(container: Any, depth: int) -> int:  # noqa: ANN401 - a tuple
     return _OTHERS
 
 
-def _expose(obj: object, seen: dict[int, Raw], depth: int) -> object:
-    """Replace large bytes and similar objects by `Raw`."""
-    if isinstance(obj, bytes | bytearray | array.array):
-        if type(obj) in _RAW_TYPES and memoryview(obj).nbytes >= INLINE_BYTES_MAX:
-            return seen.setdefault(id(obj), Raw(obj))
-    elif depth and type(obj) in _SEARCHED_TYPES and len(obj) <= _SEARCHED_LENGTH_MAX:  # type: ignore[arg-type]
-        if isinstance(obj, dict):
-            return {key: _expose(value, seen, depth - 1) for key, value in obj.items()}
-        if isinstance(obj, tuple | list):
-            return type(obj)(_expose(item, seen, depth - 1) for item in obj)
-    return obj
+def is_bare(obj: object) -> bool:
+    """Return whether all arrays in an object are certainly bare; see `arrays`."""
+    return not _survey((obj,), _SEARCHED_DEPTH) & _OTHERS
+
+
+def may_have_bare_arrays(obj: object) -> bool:
+    """Return whether an object is an array, or a container that may have some."""
+    is_container = type(obj) in _SEARCHED_TYPES or type(obj) is array_type()
+    return is_container and bool(_survey((obj,), _SEARCHED_DEPTH) & (_ARRAYS | _OTHERS))
+
+
+def raw_links(obj: Any, depth: int = _SEARCHED_DEPTH) -> list[Link]:  # noqa: ANN401 - any object
+    """Return links that replace large bytes and similar objects by `Raw`."""
+    if type(obj) in _RAW_TYPES:
+        return [(obj, Raw(obj))] if memoryview(obj).nbytes >= INLINE_BYTES_MAX else []
+    if not depth or type(obj) not in _SEARCHED_TYPES or len(obj) > _SEARCHED_LENGTH_MAX:
+        return []
+    items = obj.values() if type(obj) is dict else obj
+    return [link for item in items for link in raw_links(item, depth - 1)]
 
 
 # -- which part cannot be pickled ---------------------------------------------------------

@@ -15,9 +15,10 @@ from weakref import WeakSet, WeakValueDictionary
 from parallelz.ids import Digest, digest_of
 from parallelz.protocol import class_states
 from parallelz.protocol.bundles import Modules
+from parallelz.protocol.pickling import is_sent_by_value
 from parallelz.protocol.sent_modules import importable
 from parallelz.protocol.supplies import Globals, Supplies, current_supplies
-from parallelz.protocol.watch import Watch, is_sent_by_value
+from parallelz.protocol.watch import Watch
 
 KEPT_COUNT_MAX = 256
 

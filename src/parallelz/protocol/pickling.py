@@ -9,7 +9,8 @@ and the values of the global names that its code reads. On the receiving side,
   them. A later function can supply another value for a supplied name, but never for a name that
   the user has set;
 * a function from another module, such as a lambda in a library, has separate globals, so that
-  names of users do not affect libraries.
+  names of users do not affect libraries. So has a generated function, whose globals are a
+  dictionary that was passed to `exec` or `eval`.
 
 A global value that cannot be pickled is not sent. If the function then raises a `NameError` on
 the engine, a hint explains why.
@@ -29,7 +30,7 @@ import io
 import math
 import pickle
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from types import (
     BuiltinFunctionType,
     CellType,
@@ -58,7 +59,7 @@ from parallelz.protocol.decorated import (
     reduce_dispatching_method,
 )
 from parallelz.protocol.generators import warn_of_generators
-from parallelz.protocol.left_behind import reduce_left
+from parallelz.protocol.left_behind import reduce_left, reduce_method_of_left
 from parallelz.protocol.own_modules import is_own
 from parallelz.protocol.reducers import (
     MAIN_MODULES,
@@ -71,7 +72,7 @@ from parallelz.protocol.reducers import (
 from parallelz.protocol.shipped_globals import note_shipped
 from parallelz.protocol.source_lines import show_source, source_of
 from parallelz.protocol.supplies import MISSING, Globals, current_supplies
-from parallelz.protocol.variables import Variable, can_change, plain
+from parallelz.protocol.variables import Variable, plain
 from parallelz.signal_errors import pass_on_signal_error
 
 VALUE_BYTES_MAX = 1024 * 1024
@@ -81,16 +82,21 @@ VALUE_BYTES_MAX = 1024 * 1024
 class Share(Protocol):
     """How functions share the global values that are sent with them."""
 
-    def place(self, value: object) -> object:
-        """Return a placeholder for a large value, which is sent once and separately."""
+    def note(self, function: FunctionType) -> bool:
+        """Note a function that is pickled by value; return whether it is new."""
         ...
 
-    def mark(self, value: object, digest: bytes) -> object:
-        """Return a small value that tasks may change, so that the receiver recognizes it."""
+    def value(self, value: object, *, is_of_main: bool) -> object:
+        """Return what stands for a global value; raise an error if it cannot be pickled."""
         ...
 
+
+Link = tuple[object, object]
+"""An object, and what to pickle in its place wherever it occurs."""
 
 _LOADS = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
+_MAIN_HOMES = tuple(filter(None, MAIN_MODULES))
+_MARKS_OF_MAIN = ("__loader__", "_ih")  # objects that only a script or an IPython session has
 _EVERYWHERE = {"__name__", "__builtins__", "__spec__", "__loader__", "__package__", "__doc__"}
 
 
@@ -139,6 +145,12 @@ def is_importable(code: FunctionType | type) -> bool:
     return found is code
 
 
+def is_sent_by_value(code: Any) -> bool:  # noqa: ANN401 - a function or class
+    """Return whether the receiver cannot import a function or class."""
+    is_built_in = isinstance(code, type) and code.__module__ == "builtins"
+    return not (is_built_in or is_importable(code))
+
+
 @functools.lru_cache(maxsize=1024)
 def global_names(code: CodeType) -> tuple[str, ...]:
     """Return the global names that code reads, including inner functions, in order of use."""
@@ -180,14 +192,18 @@ def words_of(code: CodeType) -> frozenset[str]:
 
 
 def _home_of(function: FunctionType) -> str | None:
-    """Return the name of the module whose globals the function reads.
+    """Return the name of the module whose globals the function reads; None if it has its own.
 
     For a function that a decorator such as ``contextmanager`` returned, ``__module__`` names
     the module of the decorated function instead.
     """
-    if hasattr(function, "__wrapped__"):
-        return function.__globals__.get("__name__")
-    return function.__module__
+    names, main = function.__globals__, vars(sys.modules["__main__"])
+    is_copy_of_main = names is not main and any(
+        names.get(name, MISSING) is (main.get(name) or main) for name in _MARKS_OF_MAIN
+    )
+    if is_copy_of_main:  # as in ``eval(formula, {**globals(), **constants})``
+        return None
+    return names.get("__name__") if hasattr(function, "__wrapped__") else function.__module__
 
 
 def _globals_to_send(
@@ -201,7 +217,7 @@ def _globals_to_send(
         if (
             value is MISSING
         ):  # a builtin, a name that the engine has, or an error to raise there
-            if home in MAIN_MODULES:
+            if home in _MAIN_HOMES:
                 withheld[name] = ""  # it may have come with an earlier function
             continue
         if isinstance(value, ModuleType):
@@ -215,7 +231,7 @@ def _globals_to_send(
             supplied[name] = _Attribute(module, name)
             continue
         try:
-            supplied[name] = _data_to_send(value, share, is_of_main=home in MAIN_MODULES)
+            supplied[name] = _data_to_send(value, share, is_of_main=home in _MAIN_HOMES)
         except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
             pass_on_signal_error(error)
             if home in MAIN_MODULES or goes_by_value(home):
@@ -230,16 +246,18 @@ def _reduce_function(
 ) -> tuple[object, ...]:
     own = None
     home = _home_of(function)
-    if home not in MAIN_MODULES:
+    if home not in _MAIN_HOMES:
         # Use one dict for all functions of a module, so that they share their globals.
         own = own_globals.setdefault(id(function.__globals__), {"__name__": home})
     cells = _contents_of_cells(function)
     for content in cells.values():
         _refuse(content)
     supplied, withheld = _globals_to_send(function, home, share)
-    values = _values_of(function, cells) | plain(supplied)
-    warn_of_generators(function.__name__, values, function)
-    if home in MAIN_MODULES:
+    if share is None or share.note(function):
+        copied = (name for name, sent in supplied.items() if type(sent) is not _Attribute)
+        values = _values_of(function, cells) | {k: function.__globals__.get(k) for k in copied}
+        warn_of_generators(function.__name__, values, function)
+    if home in _MAIN_HOMES:
         note_shipped(function, global_names(function.__code__))
     state = FunctionState(
         function.__name__,
@@ -299,10 +317,10 @@ def _make_function(
 
 
 def _set_function(function: FunctionType, values: tuple[object, ...]) -> None:
-    state = FunctionState(*with_fixed_arrays(values))  # type: ignore[misc]
+    state = FunctionState(*with_fixed_arrays(values, 1))  # type: ignore[misc]
     function.__name__ = state.name
     function.__qualname__ = state.qualname
-    function.__module__ = state.module or "__main__"
+    function.__module__ = state.module  # type: ignore[assignment]
     function.__doc__ = state.doc
     function.__defaults__ = state.defaults
     function.__kwdefaults__ = state.kwdefaults
@@ -315,7 +333,7 @@ def _set_function(function: FunctionType, values: tuple[object, ...]) -> None:
     if function.__globals__ is supplies.namespace:
         supplies.take(Globals(state.supplied, state.withheld))
     else:
-        function.__globals__.update(state.supplied)
+        function.__globals__.update(plain(state.supplied))
         supplies.explain(state.withheld)
 
 
@@ -370,7 +388,8 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
             return reduce_cached(obj, self._reduce_function(inside) if is_by_value else None)
         if kind in (MethodType, BuiltinFunctionType):
             # If nothing else works, cloudpickle handles more cases than pickle.
-            return by_name(obj) or by_class(obj) or super().reducer_override(obj)  # type: ignore[arg-type]
+            found = reduce_method_of_left(obj) or by_name(obj) or by_class(obj)  # type: ignore[arg-type]
+            return found or super().reducer_override(obj)
         if kind in self._reducers:
             return self._reducers[kind](obj)
         if issubclass(kind, type):
@@ -387,7 +406,7 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         return self._mark_class(kind, found)
 
     def _mark_class(self, kind: object, found: tuple[Any, ...]) -> object:
-        digest = _digest_of_state(found[2])
+        digest = digest_of_state(found[2])
         return with_mark(kind, found, digest, is_in_function=self._share is not None)
 
     def _reduce_function(self, function: FunctionType) -> tuple[object, ...]:
@@ -407,7 +426,7 @@ class _StateProbe(ByValuePickler):
         self._reducers = self._reducers | dict.fromkeys(left_behind.kinds, reduce_left)
 
     def _reduce_function(self, function: FunctionType) -> tuple[object, ...]:
-        if _home_of(function) not in MAIN_MODULES:
+        if _home_of(function) not in _MAIN_HOMES:
             return super()._reduce_function(function)
         names = (function.__name__, function.__qualname__, function.__doc__)
         given = (function.__defaults__, function.__kwdefaults__, vars(function))
@@ -415,9 +434,9 @@ class _StateProbe(ByValuePickler):
         return (id, (function.__code__,), state, None, None, None)
 
 
-def _digest_of_state(state: object) -> Digest:
-    """Return the digest of a class's state as cloudpickle has found it."""
-    scale = Scale(sys.maxsize)
+def digest_of_state(state: object) -> Digest:
+    """Return a digest of functions, or of a class's state as cloudpickle has found it."""
+    scale = Scale(keeps=True)
     try:
         _StateProbe(scale).dump(state)
     except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
@@ -480,11 +499,8 @@ def _make_memoryview(buffer: memoryview, code: Any, shape: tuple[int, ...]) -> A
         return view  # neither memoryview nor numpy can create this format or shape
 
 
-def _reduce_variable(variable: Variable) -> tuple[object, ...]:
-    return (_find_variable, (variable.mark, variable.value))
-
-
 def _find_variable(mark: str, value: object) -> Variable:
+    """Unpickle a variable of a function that an earlier release has stored."""
     return current_supplies().variable(mark, value)
 
 
@@ -493,7 +509,6 @@ _REDUCERS: dict[type, Callable[[Any], object]] = {
     memoryview: reduce_memoryview,
     functools.cached_property: reduce_cached_property,
     functools.singledispatchmethod: reduce_dispatching_method,
-    Variable: _reduce_variable,
 }
 
 
@@ -580,9 +595,9 @@ class _TooLarge(Exception):
 class Scale:
     """A file that only measures what is written to it, and computes its digest."""
 
-    def __init__(self, nbytes_max: int | None) -> None:
+    def __init__(self, nbytes_max: int | None = None, *, keeps: bool = False) -> None:
         self._left = math.inf if nbytes_max is None else nbytes_max
-        self._written: list[bytes | memoryview] | None = None if nbytes_max is None else []
+        self._written: list[bytes | memoryview] | None = [] if keeps else None
 
     def write(self, data: bytes) -> int:
         """Count bytes; raise an error if there are too many."""
@@ -594,7 +609,7 @@ class Scale:
         self._add(buffer.raw())
 
     def digest(self) -> Digest:
-        """Return the digest of everything, if there was a limit."""
+        """Return the digest of everything, if it was kept."""
         return digest_of(self._written or ())
 
     def _add(self, data: memoryview) -> None:
@@ -605,21 +620,69 @@ class Scale:
             self._written.append(data)
 
 
-class _Probe(ByValuePickler):
-    """Measures a value and finds out whether it can be pickled; code counts as nothing."""
+class DataPickler(ByValuePickler):
+    """Pickles a value without the code that goes by value, which may refer to the value again.
+
+    Attributes
+    ----------
+    outside
+        The objects that were left out. The receiver must put them into `outsides`.
+    """
+
+    def __init__(
+        self,
+        file: io.BytesIO | Scale,
+        buffer_callback: Callable[[pickle.PickleBuffer], object],
+        *,
+        is_bare: bool = False,
+        leaves_clients: bool = True,
+    ) -> None:
+        super().__init__(file, buffer_callback)  # type: ignore[arg-type]
+        left = left_behind.kinds if leaves_clients else ()
+        self._reducers = reducers(is_bare=is_bare) | dict.fromkeys(left, reduce_left)
+        self.outside: list[object] = []
+
+    def put_outside(self, obj: object) -> tuple[object, ...]:
+        """Return, for pickle, how to get an object that is left out."""
+        self.outside.append(obj)
+        return (_outside, (len(self.outside) - 1,))
 
     def reducer_override(self, obj: object) -> object:
-        inside = obj.__wrapped__ if type(obj) is CACHED else obj
-        if isinstance(inside, FunctionType) and not is_importable(inside):
-            # Not what it refers to, either, because that may be the same function.
-            self.has_functions = True
-            return (tuple, ())
-        if isinstance(obj, type) and obj.__module__ in MAIN_MODULES:
-            return (tuple, ((id(obj),),))
+        """Return, for pickle, how to create an equal object, or NotImplemented."""
+        if issubclass(type(obj), (FunctionType, CACHED, type)) and is_sent_by_value(obj):
+            return self.put_outside(obj)
         return super().reducer_override(obj)
 
-    def _mark_class(self, kind: object, found: tuple[Any, ...]) -> object:
-        return found  # whose mark would need another probe
+
+outsides: list[Sequence[object]] = []
+"""What was left out of the values that are being unpickled. A global, as pickle calls us."""
+
+
+def _outside(number: int) -> object:
+    return outsides[-1][number]
+
+
+def dump_linked(
+    pickler: pickle.Pickler, file: io.BytesIO, obj: object, links: Sequence[Link]
+) -> None:
+    """Pickle an object with stand-ins for some objects in it; the first link of each counts.
+
+    pickle has no hook for lists and dicts. So the stand-ins are pickled first and popped from
+    the stack, and then the memo is told that they are the objects themselves.
+    """
+    if links:
+        first = {id(each): (each, stand_in) for each, stand_in in reversed(links)}
+        pickler.dump([stand_in for _, stand_in in reversed(first.values())])
+        file.seek(-len(pickle.STOP), io.SEEK_CUR)
+        file.write(pickle.POP)
+        memo = pickler.memo.copy()
+        for key, (each, stand_in) in first.items():
+            number, _ = memo.pop(id(stand_in))
+            if key in memo:  # the size of the memo is the next number, so it must not shrink
+                memo[id(stand_in)] = (memo[key][0], stand_in)
+            memo[key] = (number, each)
+        pickler.memo = memo
+    pickler.dump(obj)
 
 
 def _data_to_send(value: object, share: Share | None, *, is_of_main: bool) -> object:
@@ -627,14 +690,8 @@ def _data_to_send(value: object, share: Share | None, *, is_of_main: bool) -> ob
     if type(value) in (int, float, bool, type(None)):
         return value
     _refuse(value)
-    scale = Scale(None if share is None else VALUE_BYTES_MAX)
-    probe = _Probe(scale, scale.add_buffer, share)  # type: ignore[arg-type]
-    try:
-        probe.dump(value)
-    except _TooLarge:
-        assert share is not None
-        return share.place(value)
-    # Nothing tells whether a function has changed, for example its closure.
-    if share is None or not is_of_main or probe.has_functions or not can_change(value):
-        return value
-    return share.mark(value, scale.digest())
+    if share is not None:
+        return share.value(value, is_of_main=is_of_main)
+    scale = Scale()
+    DataPickler(scale, scale.add_buffer, leaves_clients=False).dump(value)
+    return value

@@ -11,25 +11,44 @@ it has kept would be out of date.
 from __future__ import annotations
 
 import contextlib
+import itertools
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
-from types import CodeType
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from parallelz.protocol.arrays import array_type
 from parallelz.protocol.decorated import CACHED
+from parallelz.protocol.members import Members, overlap
 
 REMEMBERED_COUNT_MAX = 512
 
 
+COPY = "copy"
+"""The mark of a value of which each task gets its own copy."""
+
+
 class Variable:
-    """The value of a global variable, and its mark."""
+    """The value of a global variable, and its mark.
 
-    __slots__ = ("__weakref__", "mark", "value")
+    Attributes
+    ----------
+    members, needs
+        On engines: the objects to which other values may have links, and the variables to which
+        this one has links, which it keeps alive; see `graphs`.
+    """
 
-    def __init__(self, mark: str, value: object) -> None:
+    def __init__(
+        self,
+        mark: str,
+        value: object,
+        members: Sequence[object] | None = None,
+        needs: Sequence[object] = (),
+    ) -> None:
         self.mark = mark
         self.value = value
+        self.members = members
+        self.needs = needs
 
 
 def plain(values: Mapping[str, object]) -> dict[str, object]:
@@ -51,11 +70,17 @@ def can_change(value: object) -> bool:
     return is_by_identity and kind is not array_type() and kind is not CACHED
 
 
-class _Sent(NamedTuple):
+@dataclass
+class Sent:
+    """A value as it was last sent."""
+
     value: object  # keeps it alive, so that its id is not reused
-    digest: bytes
-    mark: str
-    writers: dict[str, CodeType]  # those that may have changed it on engines
+    members: Members
+    is_shared: bool  # see `Graph`
+    digest: bytes  # changes if the value changes
+    mark: str = ""
+    age: int = 0  # lower for values that were first sent earlier
+    writers: dict[str, object] = field(default_factory=dict)  # may have changed it on engines
 
 
 class SentVariables:
@@ -65,36 +90,41 @@ class SentVariables:
     ----------
     owner
         Distinguishes its marks from those of all other programs.
-
-    Attributes
-    ----------
-    writers
-        The functions that are being pickled, if they may change variables.
     """
 
     def __init__(self, owner: str) -> None:
         self._owner = owner
-        self._count = 0
-        self._sent: OrderedDict[int, _Sent] = OrderedDict()  # by the id of the value
-        self.writers: Mapping[str, CodeType] = {}
+        self._counter = itertools.count()
+        self._sent: OrderedDict[int, Sent] = OrderedDict()  # by the id of the value
 
-    def of(self, value: object, digest: bytes) -> Variable:
-        """Return a value with its mark.
-
-        Parameters
-        ----------
-        digest
-            Changes if the value changes.
-        """
-        known = self._sent.pop(id(value), None)
-        if known is None or known.digest != digest or self._are_new(known.writers):
-            self._count += 1
-            known = _Sent(value, digest, f"{self._owner}/{self._count}", {})
-        known.writers.update(self.writers)
-        self._sent[id(value)] = known
+    def mark(self, sent: Sent, writers: Mapping[str, object]) -> str:
+        """Return the mark of a value that is being sent with functions that may change it."""
+        known = self._sent.pop(id(sent.value), None)
+        count = next(self._counter)
+        sent.mark, sent.age = f"{self._owner}/{count}", count if known is None else known.age
+        if (
+            known is not None
+            and known.digest == sent.digest
+            and all(known.writers.get(name, code) == code for name, code in writers.items())
+        ):
+            sent.mark, sent.writers = known.mark, known.writers
+        sent.writers.update(writers)
+        self._sent[id(sent.value)] = sent
         if len(self._sent) > REMEMBERED_COUNT_MAX:
             self._sent.popitem(last=False)
-        return Variable(known.mark, value)
+        return sent.mark
+
+    def overlapping(self, values: Mapping[int, Members]) -> dict[int, Sent]:
+        """Return these values as they were sent, and those that they overlap, by their ids."""
+        others = dict(self._sent) if values else {}
+        found = {key: others.pop(key) for key in values if key in others}
+        waiting = list(values.values())
+        while waiting:
+            members = waiting.pop()
+            for key in [k for k, sent in others.items() if overlap(sent.members, members)]:
+                found[key] = others.pop(key)
+                waiting.append(found[key].members)
+        return found
 
     def is_latest(self, variable: Variable) -> bool:
         """Return whether a function that is sent now would have this variable.
@@ -107,10 +137,6 @@ class SentVariables:
         with contextlib.suppress(KeyError):  # another thread is sending it
             self._sent.move_to_end(id(variable.value))
         return True
-
-    def _are_new(self, before: Mapping[str, CodeType]) -> bool:
-        """Return whether a function was defined anew that may have changed a value."""
-        return any(before.get(name, code) != code for name, code in self.writers.items())
 
 
 class SentTogether(NamedTuple):

@@ -13,69 +13,35 @@ from __future__ import annotations
 import abc
 import enum
 import functools
+import gc
+import io
 import operator
 import pickle
 import sys
 from collections.abc import Callable, Iterable
-from types import (
-    BuiltinFunctionType,
-    CodeType,
-    FunctionType,
-    GetSetDescriptorType,
-    MemberDescriptorType,
-    ModuleType,
-)
+from types import FunctionType, ModuleType
 from typing import Any
 
 from parallelz.protocol.arrays import is_constant
-from parallelz.protocol.carried import ATOMS, own_parts
-from parallelz.protocol.decorated import CACHED, attributes_of
+from parallelz.protocol.carried import ATOMS, PARTS_OF, Survey, own_parts, walk
+from parallelz.protocol.decorated import CACHED
 from parallelz.protocol.imported_names import imports_of
+from parallelz.protocol.members import Members
 from parallelz.protocol.pickling import (
     VALUE_BYTES_MAX,
-    Scale,
+    DataPickler,
     global_names,
     goes_by_value,
-    is_importable,
+    is_sent_by_value,
 )
 from parallelz.protocol.reducers import by_name
 from parallelz.protocol.supplies import MISSING
 from parallelz.signal_errors import pass_on_signal_error
 
 _METACLASSES = (type, abc.ABCMeta, enum.EnumMeta)
-_PARTS_OF: dict[type, Callable[[Any], Iterable[object]]] = {
-    tuple: tuple,
-    frozenset: tuple,
-    staticmethod: lambda method: [method.__func__],
-    classmethod: lambda method: [method.__func__],
-    property: lambda attribute: [attribute.fget, attribute.fset, attribute.fdel],
-    functools.cached_property: lambda attribute: [attribute.func],
-    CACHED: lambda cached: [cached.__wrapped__, *attributes_of(cached).values()],
-    # Of a list, for example; that of a function is its module.
-    BuiltinFunctionType: lambda method: [] if by_name(method) else [method.__self__],
-}
-"""What is in objects that cannot change themselves, by their types."""
-
-_CONSTANTS = ATOMS - {BuiltinFunctionType}  # which may be a method of a list
+_CHANGING_WRAPPERS = (CACHED, functools.cached_property, functools.partial)
 _REFERENCE_BYTES = 8
-_DESCRIPTORS = (GetSetDescriptorType, MemberDescriptorType)
-_OF_PYTHON = frozenset(
-    [
-        "__annotate_func__",
-        "__annotations__",
-        "__annotations_cache__",
-        "__dataclass_fields__",
-        "__dataclass_params__",
-        "__classdictcell__",
-        "_abc_impl",
-    ]
-)
-"""Attributes of classes that contain what other attributes do, or nothing of the user."""
-
-
-def is_sent_by_value(kind: type) -> bool:
-    """Return whether the receiver cannot import a class."""
-    return kind.__module__ != "builtins" and not is_importable(kind)
+_UNUSED = 2  # references to an object that nothing else needs
 
 
 class Watch:
@@ -94,24 +60,26 @@ class Watch:
         Whether `is_unchanged` notices every change.
     imports
         Names of modules that the functions import when they run.
+    members
+        Those of its data.
     """
 
     def __init__(self, watched: object, nbytes_max: int = VALUE_BYTES_MAX) -> None:
         self.is_complete = True
         self.imports: list[str] = []
+        self.members: Members = {}
         self._globals: list[tuple[dict[str, object], str, object]] = []
-        self._functions: list[tuple[FunctionType, CodeType, list[object]]] = []
-        self._attributes: list[tuple[object, list[object]]] = []  # of classes, for example
+        # How to read the parts of an object, the object, and the parts that it had.
+        self._parts: list[tuple[Callable[[Any], Any], Any, list[object]]] = []
         self._data: list[_Snapshot | _Items] = []
         self._nbytes_max = self._data_bytes_left = nbytes_max
         self._module_count: int | None = None  # matters for functions that use a package
         self._abc_token: object = None  # changes with each `register` of an abstract class
-        self._seen: set[int] = set()
-        if type(watched) is FunctionType:
-            self._seen.add(id(watched))
-            self._add(watched)
-        else:
-            self._check(watched)
+        survey = Survey(nbytes_max)
+        for each in walk(watched, functools.partial(self._add_data, survey)):
+            self._add(each, is_root=each is watched)
+        if self.is_complete:
+            self._add_members(survey.members())
 
     @property
     def nbytes(self) -> int:
@@ -123,11 +91,8 @@ class Watch:
         for namespace, name, value in self._globals:
             if namespace.get(name, MISSING) is not value:
                 return False
-        for function, code, parts in self._functions:
-            if function.__code__ is not code or not _are_same(own_parts(function), parts):
-                return False
-        for owner, attributes in self._attributes:
-            if not _are_same(_attributes_of(owner), attributes):
+        for read, owner, parts in self._parts:
+            if not _are_same(read(owner), parts):
                 return False
         if self._module_count is not None and self._module_count != len(sys.modules):
             return False
@@ -135,85 +100,67 @@ class Watch:
             return False
         return all(each.is_unchanged() for each in self._data)
 
-    def _add(self, function: FunctionType) -> None:
-        self.imports += imports_of(function.__code__)
-        for name in global_names(function.__code__):
-            value = function.__globals__.get(name, MISSING)
-            self._globals.append((function.__globals__, name, value))
-            self._check(value)
-        for value in own_parts(function):
-            self._check(value)
-
-    def _add_class(self, kind: type) -> None:
-        self.is_complete &= type(kind) in _METACLASSES
-        self._attributes.append((kind, _attributes_of(kind)))
-        if type(kind) is abc.ABCMeta:
-            self._abc_token = abc.get_cache_token()
-        for base in kind.__bases__:
-            self._check(base)
-        for name, value in list(vars(kind).items()):
-            # The members of an enumeration, and Python's tables of them, refer to each other.
-            is_of_members = type(kind) is enum.EnumMeta and (
-                type(value) is kind or (name.startswith("_") and type(value) in (dict, list))
-            )
-            if not (name in _OF_PYTHON or is_of_members):
-                self._check(value)
-
-    def _check(self, value: object) -> None:
-        kind = type(value)
-        if kind in _PARTS_OF:
-            if kind in (CACHED, functools.cached_property):
-                self._attributes.append((value, _attributes_of(value)))
-            for part in _PARTS_OF[kind](value):
-                self._check(part)
-        elif value is MISSING or kind in ATOMS or kind in _DESCRIPTORS:
-            return
-        elif issubclass(kind, ModuleType):  # not `isinstance`, which asks the object
-            if hasattr(value, "__path__"):
+    def _add(self, found: Any, *, is_root: bool) -> None:  # noqa: ANN401 - what `walk` yields
+        kind = type(found)
+        if kind in _CHANGING_WRAPPERS:
+            self._add_parts(PARTS_OF[kind], found)
+        elif issubclass(kind, ModuleType):
+            if hasattr(found, "__path__"):
                 self._module_count = len(sys.modules)
-            name: str = value.__name__  # type: ignore[attr-defined]
+            name = found.__name__
             self.is_complete &= name in sys.modules and not goes_by_value(name)
-        elif issubclass(kind, FunctionType | type):
-            self._check_code(value)  # type: ignore[arg-type]
-        elif not is_constant(value):
-            self._add_data(value)
+        elif kind is FunctionType and is_sent_by_value(found):
+            self.imports += imports_of(found.__code__)
+            for name in global_names(found.__code__):
+                value = found.__globals__.get(name, MISSING)
+                self._globals.append((found.__globals__, name, value))
+            if not is_root:
+                self._add_parts(_code_and_parts, found)
+        elif issubclass(kind, type) and is_sent_by_value(found):
+            self.is_complete &= kind in _METACLASSES
+            self._add_parts(_attributes_of, found)
+            if kind is abc.ABCMeta:
+                self._abc_token = abc.get_cache_token()
 
-    def _check_code(self, code: FunctionType | type) -> None:
-        is_here = is_sent_by_value(code) if isinstance(code, type) else not is_importable(code)
-        if not is_here or id(code) in self._seen:
-            return
-        self._seen.add(id(code))
-        if isinstance(code, type):
-            self._add_class(code)
-        else:
-            self._functions.append((code, code.__code__, own_parts(code)))
-            self._add(code)
+    def _add_parts(self, read: Callable[[Any], Any], owner: object) -> None:
+        self._parts.append((read, owner, read(owner)))
 
-    def _add_data(self, value: object) -> None:
-        """Watch an object that can change in place."""
-        if id(value) in self._seen or not self.is_complete:
-            return
-        self._seen.add(id(value))
-        if _Items.suffice_for(value):
-            items = _Items(value)  # type: ignore[arg-type]
-            self._data.append(items)
-            self._data_bytes_left -= items.nbytes
-            self.is_complete = self._data_bytes_left >= 0
-            return
-        survey = _Survey(self._data_bytes_left)
+    def _add_data(self, survey: Survey, value: object) -> Iterable[object]:
+        """Watch an object that can change in place; return the code in it."""
+        if not self.is_complete or is_constant(value):
+            return ()
+        code: Iterable[object] = ()
         try:
-            if by_name(value) is not None:
-                return
-            survey.dump(value)
-            snapshot = _Snapshot(value)
+            if _Items.suffice_for(value):
+                self._data.append(_Items(value))  # type: ignore[arg-type]
+                self.members[id(value)] = value
+            elif by_name(value) is None:
+                code = survey.code_in(value)
+                if not survey.is_complete:
+                    self.is_complete = False
+                    return code
+                self._data.append(_Snapshot(value))
+            else:
+                return ()
+            self._data_bytes_left -= self._data[-1].nbytes
+            self.is_complete = self._data_bytes_left >= 0
         except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
             pass_on_signal_error(error)
             self.is_complete = False
-            return
-        self._data_bytes_left -= snapshot.nbytes
-        self._data.append(snapshot)
-        for each in survey.code:
-            self._check(each)
+        return code
+
+    def _add_members(self, members: Members) -> None:
+        """Notice if a member is replaced by an equal object, which no snapshot shows."""
+        # Only `members` and the call refer to the temporary objects of pickling.
+        lasting = [members[key] for key in members if sys.getrefcount(members[key]) > _UNUSED]
+        self.members.update(zip(map(id, lasting), lasting, strict=True))
+        holders = [m for m in lasting if not ATOMS.issuperset(map(type, gc.get_referents(m)))]
+        if holders:
+            self._add_parts(lambda each: gc.get_referents(*each), holders)
+
+
+def _code_and_parts(function: FunctionType) -> list[object]:
+    return [function.__code__, *own_parts(function)]
 
 
 def _attributes_of(owner: object) -> list[object]:
@@ -240,7 +187,7 @@ class _Items:
         """Return whether the object is a list or dictionary without other objects."""
         if type(value) is not list and type(value) is not dict:
             return False
-        return _CONSTANTS.issuperset(map(type, _items_of(value)))
+        return ATOMS.issuperset(map(type, _items_of(value)))
 
     @property
     def nbytes(self) -> int:
@@ -265,12 +212,17 @@ class _Snapshot:
         What the object raises if it cannot be pickled.
     """
 
-    __slots__ = ("_buffers", "_pickled", "_value", "nbytes")
+    __slots__ = ("_buffers", "_code", "_pickled", "_value", "nbytes")
 
     def __init__(self, value: object) -> None:
         self._value = value
         buffers: list[pickle.PickleBuffer] = []
-        self._pickled = pickle.dumps(value, 5, buffer_callback=buffers.append)
+        self._code: list[object] | None = None  # None: pickle itself suffices, which is faster
+        try:
+            self._pickled = pickle.dumps(value, 5, buffer_callback=buffers.append)
+        except (pickle.PicklingError, AttributeError, TypeError):  # a lambda, for example
+            buffers.clear()
+            self._pickled, self._code = _dump_without_code(value, buffers)
         self._buffers = [bytes(buffer.raw()) for buffer in buffers]
         self.nbytes = len(self._pickled) + sum(map(len, self._buffers))
 
@@ -278,7 +230,12 @@ class _Snapshot:
         """Return whether the object is as it was."""
         now: list[pickle.PickleBuffer] = []
         try:
-            pickled = pickle.dumps(self._value, 5, buffer_callback=now.append)
+            if self._code is None:
+                pickled = pickle.dumps(self._value, 5, buffer_callback=now.append)
+            else:
+                pickled, code = _dump_without_code(self._value, now)
+                if not _are_same(code, self._code):
+                    return False
             return (
                 pickled == self._pickled
                 and len(now) == len(self._buffers)
@@ -289,22 +246,14 @@ class _Snapshot:
             return False
 
 
+def _dump_without_code(value: object, buffers: list[Any]) -> tuple[bytes, list[object]]:
+    file = io.BytesIO()
+    pickler = DataPickler(file, buffers.append)
+    pickler.dump(value)
+    return file.getvalue(), pickler.outside
+
+
 def _are_equal(before: bytes, now: pickle.PickleBuffer) -> bool:
     raw = now.raw()
     # Python compares the items of a memoryview one by one, but here the memory as a whole.
     return len(before) == len(raw) and before.startswith(raw)
-
-
-class _Survey(pickle.Pickler):
-    """Finds the functions and classes to which an object refers, unless it is too large."""
-
-    def __init__(self, nbytes_max: int) -> None:
-        scale = Scale(nbytes_max)
-        super().__init__(scale, 5, buffer_callback=scale.add_buffer)
-        self.code: list[FunctionType | type] = []
-
-    def reducer_override(self, obj: object) -> Any:  # noqa: ANN401 - what pickle accepts
-        """Note a function or class; pickle it as usual."""
-        if issubclass(type(obj), FunctionType | type):
-            self.code.append(obj)  # type: ignore[arg-type]
-        return NotImplemented

@@ -8,44 +8,22 @@ from __future__ import annotations
 
 import dis
 import functools
-from collections.abc import Mapping
-from types import CodeType, FunctionType, MethodType
-from typing import Any
+from collections.abc import Iterable
+from types import CodeType, FunctionType
 
-from parallelz.protocol.carried import own_parts
-from parallelz.protocol.decorated import CACHED
-from parallelz.protocol.pickling import global_names, is_importable, words_of
-from parallelz.protocol.reducers import MAIN_MODULES
+from parallelz.protocol.pickling import words_of
 
 _STORING = frozenset(["STORE_SUBSCR", "DELETE_SUBSCR", "STORE_ATTR", "DELETE_ATTR"])
 _CHANGING = frozenset(["add", "append", "extend", "insert", "setdefault", "update"])
 """Methods of containers that leave something in them."""
 
 
-def writers_in(function: object) -> Mapping[str, CodeType]:
+def writers_among(functions: Iterable[FunctionType]) -> dict[str, set[CodeType]]:
     """Return the code of a function and its helpers by name; nothing if none of them writes."""
-    found: dict[str, CodeType] = {}
-    seen: set[int] = set()
-    waiting: list[Any] = [function]
-    while waiting:
-        each = waiting.pop()
-        if id(each) in seen:
-            continue
-        seen.add(id(each))
-        kind = type(each)  # not `isinstance`, which asks the object; that may raise
-        if kind is functools.partial:
-            waiting.append(each.func)
-        elif kind is MethodType:
-            waiting.append(each.__func__)
-        elif kind is CACHED:
-            waiting.append(each.__wrapped__)
-        elif issubclass(kind, type) and each.__module__ in MAIN_MODULES:
-            waiting += vars(each).values()
-        elif kind is FunctionType and not is_importable(each):
-            found[each.__qualname__] = each.__code__
-            waiting += own_parts(each)
-            waiting += (each.__globals__.get(name) for name in global_names(each.__code__))
-    return found if any(map(_may_write, found.values())) else {}
+    found: dict[str, set[CodeType]] = {}
+    for function in functions:
+        found.setdefault(function.__qualname__, set()).add(function.__code__)
+    return found if any(_may_write(code) for each in found.values() for code in each) else {}
 
 
 @functools.lru_cache(maxsize=1024)

@@ -13,14 +13,15 @@ import operator
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NoReturn
+from typing import NoReturn, TypeVar
 
 from parallelz.client.wire.ledger import Ledger
 from parallelz.client.wire.submission import Submission
 from parallelz.ids import TaskId
 from parallelz.protocol import payload
 from parallelz.protocol.inputs import How, TaskInput
-from parallelz.protocol.pickled_classes import Classes
+
+T = TypeVar("T")
 
 
 class Call:
@@ -121,15 +122,15 @@ _local = _Local()
 _waiting = _Waiting()
 
 
-def dump_call(
-    call: payload.Call, ledger: Ledger, classes: Classes
-) -> tuple[payload.Payload, Call | None]:
-    """Pickle a call; return the payload, and the call if it has inputs.
+def pickling(
+    ledger: Ledger | None, dump: Callable[..., T], *args: object
+) -> tuple[T, Call | None]:
+    """Return ``dump(*args)``, which pickles a call, and the call if it has inputs.
 
     Parameters
     ----------
-    classes
-        Gets those that must be sent with the function.
+    ledger
+        None: wait for all results among the arguments.
 
     Raises
     ------
@@ -139,47 +140,20 @@ def dump_call(
         If a result among the arguments has failed: its error.
     """
     slot = _local.slot
-    before, slot.call = slot.call, ledger
+    before, slot.call = slot.call, _waiting if ledger is None else ledger
     try:
-        pickled = payload.dump(call, classes=classes)
+        pickled = dump(*args)
         found = slot.call
     except _InputFailed as failed:
         raise failed.error from None
     finally:
         slot.call = before
-    if found is ledger:
-        return pickled, None
-    assert isinstance(found, Call)
-    return pickled, found if found.inputs else None
+    return pickled, found if isinstance(found, Call) and found.inputs else None
 
 
-def dump_any_call(
-    call: payload.Call, ledger: Ledger, classes: Classes
-) -> tuple[payload.Payload, Call | None]:
-    """Do the same as `dump_call`, and quickly if the arguments are numbers or short texts."""
-    simple = payload.dump_simple_call(call)
-    if simple is None:
-        return dump_call(call, ledger, classes)
-    return payload.Payload(simple, ()), None
-
-
-def dump_waiting(call: payload.Call, classes: Classes | None = None) -> payload.Payload:
-    """Pickle a call; wait for all results in it."""
-    if (simple := payload.dump_simple_call(call)) is not None:
-        return payload.Payload(simple, ())
-    return dump_value(call, classes)
-
-
-def dump_value(value: object, classes: Classes | None = None) -> payload.Payload:
-    """Pickle a part of a call; wait for all results in it."""
-    slot = _local.slot
-    before, slot.call = slot.call, _waiting
-    try:
-        return payload.dump(value, classes=classes)
-    except _InputFailed as failed:
-        raise failed.error from None
-    finally:
-        slot.call = before
+def dump_waiting(call: payload.Call) -> payload.Payload:
+    """Pickle a call by itself; wait for all results in it."""
+    return pickling(None, payload.dump, call)[0]
 
 
 def current() -> Call | None:

@@ -19,12 +19,7 @@ from typing import NamedTuple, NoReturn
 
 from parallelz.client.wire import arguments
 from parallelz.client.wire.again import Again
-from parallelz.client.wire.arguments import (
-    dump_any_call,
-    dump_call,
-    dump_waiting,
-    without_partial,
-)
+from parallelz.client.wire.arguments import pickling, without_partial
 from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.copies import Copies
 from parallelz.client.wire.debuggers import Debuggers
@@ -46,7 +41,7 @@ from parallelz.client.wire.outgoing import (
 from parallelz.client.wire.pump import Pump
 from parallelz.client.wire.receipts import Receipts
 from parallelz.client.wire.registration import Registration
-from parallelz.client.wire.repeated import Dumped, RepeatedArguments
+from parallelz.client.wire.repeated import CallPickler, Dumped, Seen
 from parallelz.client.wire.signals import ending
 from parallelz.client.wire.submission import Submission
 from parallelz.client.wire.tracing import API, with_trace
@@ -66,8 +61,6 @@ from parallelz.protocol.messages import (
     TaskOptions,
 )
 from parallelz.protocol.payload import Call, Payload, dump_simple_call, dump_simple_calls
-from parallelz.protocol.pickled_classes import Classes
-from parallelz.protocol.pickling import VALUE_BYTES_MAX
 from parallelz.protocol.reducers import copied_generators
 from parallelz.protocol.roles import ToClient
 from parallelz.system_calls import fill_standard_streams
@@ -159,7 +152,7 @@ class Connection:
         self.definitions = Definitions(self._sharing.place, self.session_id)
         self.initializers = self.definitions.initializers
         self.engine_names = EngineNames(self.ledger)
-        self._repeated = RepeatedArguments(self.definitions.values)
+        self._seen = Seen()
         self.generators = SentGenerators()
         endpoint = endpoint_for(info)
 
@@ -295,14 +288,9 @@ class Connection:
         definition = self.definitions.of(function)
         data, buffers, found = dump_simple_call(call), NO_BUFFERS, None
         if data is None:
-            classes: Classes = {}
-            payload, found = dump_call(call, ledger, classes)
-            definition = self.definitions.with_classes(definition, classes)
-            if payload.buffers:
-                definition, payload = self._apart(definition, call, payload, found)
+            definition, (data, buffers), found = self._prepared(function, definition, call)
             if found is not None:
                 options = with_inputs(options, found)
-            data, buffers = payload
         if copied_generators:
             self.generators.check(definition.name, [call])
         if API in sys.modules:
@@ -328,7 +316,8 @@ class Connection:
 
     def fixed(self, function: Function) -> Fixed:
         """Return a function as it is now, for several calls that count as one."""
-        return Fixed(self.keep(self.definitions.of(function)))
+        definition = self.keep(self.definitions.of(function))
+        return Fixed(definition, function, self.definitions.ids_reached_by(function))
 
     def submit_batch(
         self,
@@ -374,22 +363,17 @@ class Connection:
 
     def prepare(self, function: Function, call: Call) -> PreparedTask:
         """Pickle a call in its current state, for `submit_batch`."""
-        classes: Classes = {}
-        payload, found = dump_any_call(call, self.ledger, classes)
-        definition = self.definitions.with_classes(self.definitions.of(function), classes)
-        return PreparedTask(*self._apart(definition, call, payload, found), found)
+        definition = self.definitions.of(function)
+        if (simple := dump_simple_call(call)) is not None:
+            return PreparedTask(definition, Payload(simple, ()), None)
+        return self._prepared(function, definition, call)
 
-    def _apart(
-        self,
-        definition: Definition,
-        call: Call,
-        payload: Payload,
-        found: arguments.Call | None,
-    ) -> Dumped:
-        """Separate large arguments that other tasks share from a pickled call."""
-        if found is None:
-            definition, payload = self._repeated.of_call(definition, call, payload)
-        return definition, self._placed(payload)
+    def _prepared(self, function: Function, definition: Definition, call: Call) -> PreparedTask:
+        pickler = CallPickler(self.definitions, function, [call], self._seen)
+        (called, payload), found = pickling(self.ledger, pickler.dump, definition, call)
+        if called is definition and pickler.classes:
+            called = self.definitions.with_classes(definition, pickler.classes)
+        return PreparedTask(called, self._placed(payload), found)
 
     def _placed(self, payload: Payload) -> Payload:
         """Copy the buffers of a payload, if possible into shared memory."""
@@ -397,29 +381,21 @@ class Connection:
             return payload
         return Payload(payload.data, self._copies.of(self._sharing.place(payload.buffers)))
 
-    def _dumped(self, definition: Definition, calls: Sequence[Call]) -> list[Dumped]:
+    def _dumped(
+        self, function: Function, definition: Definition, calls: Sequence[Call]
+    ) -> list[Dumped]:
         """Pickle calls; return them with their functions. Errors have the index of the call."""
         made: list[Dumped] = []
-        classes: Classes = {}
-
-        def dump_one(definition: Definition, call: Call) -> Dumped:
-            return definition, dump_waiting(call, classes)
-
-        dump: Callable[[Definition, Call], Dumped] = dump_one
+        pickler = CallPickler(self.definitions, function, calls)
         try:
             for call in calls:
-                one = dump(definition, call)
-                if one[1].buffers:
-                    if dump is dump_one and one[1].nbytes > VALUE_BYTES_MAX and len(calls) > 1:
-                        dump = self._repeated.of_map(calls)
-                        one = dump(definition, call)
-                    one = (one[0], self._placed(one[1]))
-                made.append(one)
+                (called, payload), _ = pickling(None, pickler.dump, definition, call)
+                made.append((called, self._placed(payload)))
         except SerializationError as error:
             error.call_index = len(made)
             raise
         self.generators.check(definition.name, calls)
-        brings = self.definitions.with_classes(definition, classes)
+        brings = self.definitions.with_classes(definition, pickler.classes or {})
         return [(brings if each is definition else each, data) for each, data in made]
 
     def submit_map(
@@ -432,7 +408,7 @@ class Connection:
         if (simple := dump_simple_calls(calls)) is not None:
             self.generators.check(definition.name, calls)
             return self._submit_items(definition, simple, options)
-        made = self._dumped(definition, calls)
+        made = self._dumped(function, definition, calls)
         now_s = unix_now_s()
         with self._registration:
             definition = made[0][0]
@@ -497,7 +473,13 @@ class Connection:
         self._check_room()
         options = with_trace(options)
         definition = self.definitions.of(function)
-        payload = self._placed(dump_waiting(call))
+        if (simple := dump_simple_call(call)) is not None:
+            payload = Payload(simple, ())
+        else:
+            pickler = CallPickler(self.definitions, function, [call])
+            pickler.classes = None
+            (definition, payload), _ = pickling(None, pickler.dump, definition, call)
+            payload = self._placed(payload)
         self.generators.check(definition.name, [call], len(engine_ids))
         now_s = unix_now_s()
         with self._registration:
@@ -520,7 +502,7 @@ class Connection:
         """Submit a different call to each of these engines, all or none."""
         self._check_room()
         options = with_trace(options)
-        made = self._dumped(self.definitions.of(function), calls)
+        made = self._dumped(function, self.definitions.of(function), calls)
         now_s = unix_now_s()
         with self._registration:
             definition = made[0][0]

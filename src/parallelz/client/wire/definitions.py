@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence, Set
+from types import FunctionType
 from typing import NamedTuple
 
 import msgspec
@@ -41,6 +42,8 @@ class Fixed(NamedTuple):
     """A function as it was at one moment, for several calls that count as one."""
 
     definition: Definition
+    function: object = None  # for calls that share objects with it
+    ids: Set[int] = frozenset()  # see `Definitions.ids_reached_by`
 
 
 Function = UserFunction | Definition | Fixed
@@ -75,6 +78,7 @@ class Definitions:
         self.values = LargeValues(self._copy_of)
         self.initializers = Initializers(owner)
         self._cache = DefinitionCache(self.values.of_global, owner)
+        self.variables = self._cache.variables
         # Reentrant, because pickling runs the user's code, which may submit tasks.
         self._cache_lock = threading.RLock()
         self._place = place
@@ -110,6 +114,17 @@ class Definitions:
         if duration_s > LOOK_S_MAX and definition.digest in self._seen():
             self._tell_of_looks(definition, duration_s)
         return definition
+
+    def ids_reached_by(self, function: Function) -> Set[int]:
+        """Return at least the ids of a function's members, just after its definition."""
+        if type(function) is not FunctionType:
+            if isinstance(function, Fixed):
+                return function.ids
+            while isinstance(function, dependent):
+                function = function.func
+            if not callable(function):
+                return frozenset()
+        return self._cache.ids_reached_by(function)
 
     def _seen(self) -> Container[Digest]:
         """Return the digests of the plain definitions that were sent before."""

@@ -1,8 +1,11 @@
-"""Sends large arguments that several tasks share once per engine, not once per task.
+"""Pickles the calls of a submission, so that they share objects as they do in the program.
 
-In a map, these are arguments of more than one task. In separate calls, they are objects that an
-earlier call had as well, if they have not changed. They become parts of the function
-(`protocol.parts`), and the tasks refer to them.
+A large argument that several tasks have is sent once per engine, as a part of the function
+(`protocol.parts`). In a map, these are arguments of more than one task. In separate calls, they
+are objects that an earlier call had as well, if they have not changed.
+
+A call whose arguments overlap what its function refers to is *joint*: it is pickled together
+with a copy of the function. `protocol.graphs` keeps objects shared in both cases.
 """
 
 from __future__ import annotations
@@ -10,118 +13,179 @@ from __future__ import annotations
 import contextlib
 import weakref
 from collections import Counter
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Sequence
+from functools import cached_property
 
-from parallelz.client.wire.arguments import dump_value
-from parallelz.errors import SerializationError
-from parallelz.protocol.functions import Argument, Definition, with_arguments
-from parallelz.protocol.parts import ARGUMENT, LargeValues
-from parallelz.protocol.payload import Call, Payload, replaced_in
+from parallelz.client.wire.definitions import Definitions, Fixed, Function
+from parallelz.protocol import payload
+from parallelz.protocol.carried import data_carried_by, members_of
+from parallelz.protocol.functions import Definition, GraphPart, parts_of, with_arguments
+from parallelz.protocol.graphs import Graph, Splitter
+from parallelz.protocol.members import Members, Memo, overlap
+from parallelz.protocol.payload import JOINT, Call, Payload, replaced_in
+from parallelz.protocol.pickled_classes import Classes
 from parallelz.protocol.pickling import VALUE_BYTES_MAX
+from parallelz.protocol.variables import COPY
+from parallelz.protocol.warn_user import warn_user
+from parallelz.signal_errors import pass_on_signal_error
+
+COPIED_BYTES_MAX = 1024**3
+"""Users are warned if the tasks of a map unpickle more than this, apart from arrays."""
 
 _SMALL_TYPES = frozenset([type(None), bool, int, float])
 
+Dumped = tuple[Definition, Payload]
+Seen = weakref.WeakValueDictionary[int, object]
+"""Arguments of earlier calls by id, except those without weak references."""
 
-class RepeatedArguments:
-    """Finds large arguments that are sent separately from the calls of a client.
 
-    Several threads may use it. There is no lock, because pickling a call may take long: it
-    waits for unfinished results among the arguments.
+class CallPickler:
+    """Pickles the calls of one submission; create it just after the function's definition.
+
+    There is no lock, because pickling a call may take long: it waits for unfinished results
+    among the arguments.
 
     Parameters
     ----------
-    values
-        Creates their definitions.
+    seen
+        For a single call: is updated. None: its large arguments are sent with it.
+
+    Attributes
+    ----------
+    classes
+        Those that the function must bring for the calls that have kept its definition.
     """
 
-    def __init__(self, values: LargeValues) -> None:
-        self._values = values
-        # Arguments of earlier calls by id, except those without weak references.
-        self._seen: weakref.WeakValueDictionary[int, object] = weakref.WeakValueDictionary()
+    def __init__(
+        self,
+        definitions: Definitions,
+        function: Function,
+        calls: Sequence[Call],
+        seen: Seen | None = None,
+    ) -> None:
+        self.classes: Classes | None = {}
+        self._definitions = definitions
+        self._function = function.function if isinstance(function, Fixed) else function
+        self._ids = definitions.ids_reached_by(function)
+        self._calls = calls
+        self._seen = seen
+        self._repeated: set[int] | None = None  # None: no call was large so far
+        self._is_joint = False  # whether any call was
 
-    def of_call(
-        self, definition: Definition, call: Call, pickled: Payload
-    ) -> tuple[Definition, Payload]:
-        """Separate repeated arguments from a call; `pickled` is the complete call."""
-        if pickled.nbytes <= VALUE_BYTES_MAX:
-            return definition, pickled
-        known: set[int] = set()
+    def shares(self, value: object) -> bool:
+        """Return whether a value, such as a call, overlaps what the function refers to."""
+        members = members_of(value, is_carried=True) if self._ids else {}
+        return not self._ids.isdisjoint(members) and overlap(members, self._members)
+
+    def dump(self, definition: Definition, call: Call) -> Dumped:
+        """Return a pickled call, and the definition with the parts that it needs."""
+        apart = self._apart(call) if self._repeated else []
+        if apart:
+            pickled, graphs = self._splitter.dump(call, [call], apart)
+            may_share = not all(self._ids.isdisjoint(k.keys()) for k in self._splitter.members)
+        else:
+            memo: Memo | None = {} if self._ids else None
+            pickled, graphs = payload.dump(call, classes=self.classes, memo=memo), []
+            may_share = memo is not None and not memo.keys().isdisjoint(self._ids)
+            if pickled.buffers and self._repeated is None and pickled.nbytes > VALUE_BYTES_MAX:
+                self._repeated = self._find_repeated()
+                if self._apart(call):
+                    return self.dump(definition, call)
+        if may_share and self.shares(call):
+            pickled, graphs = self._dump_joint(call, apart)
+        parts = parts_of(graphs)
+        return with_arguments(definition, parts) if parts else definition, pickled
+
+    def _dump_joint(self, call: Call, apart: list[object]) -> tuple[Payload, list[Graph]]:
+        is_first, self._is_joint = not self._is_joint, True
+        joint: Call = (JOINT, (*call, self._function), {})
+        carried = self._carried
+        apart = [*apart, *filter(self._is_worth_part, carried)]
+        pickled, graphs = self._splitter.dump(joint, [call, *carried], apart)
+        nbytes = sum(each.object_bytes for each in graphs if each.mark == COPY)
+        if is_first and nbytes * len(self._calls) > COPIED_BYTES_MAX:
+            warn_user(
+                f"each of these {len(self._calls):,} tasks unpickles its own copy of"
+                f" {nbytes / 2**20:.1f} MiB, because its arguments are part of data that the"
+                " function uses, too. Pass indices or copies instead, or set a chunksize"
+            )
+        return pickled, graphs
+
+    @cached_property
+    def _members(self) -> Members:
+        return members_of(self._function)
+
+    @cached_property
+    def _carried(self) -> list[object]:
+        return data_carried_by(self._function)
+
+    @cached_property
+    def _splitter(self) -> Splitter:
+        return Splitter(self._definitions.variables, self._place)
+
+    def _place(self, graph: Graph) -> GraphPart | None:
+        values, is_copy = self._definitions.values, graph.mark == COPY
+        if not (self._is_large(graph) if is_copy else graph.is_large):
+            return None
+        define = values.of_argument if is_copy else values.of_global
+        return GraphPart(define(graph.value, graph.pickled), is_copy)
+
+    def _is_large(self, graph: Graph) -> bool:
+        count = len(self._calls) if self._is_joint else 1
+        return graph.pickled.nbytes * count > VALUE_BYTES_MAX
+
+    def _is_worth_part(self, value: object) -> bool:
+        try:
+            return self._is_large(self._splitter.graph_of(value, is_copy=True))
+        except Exception as error:  # noqa: BLE001 - the error of the whole call says more
+            pass_on_signal_error(error)
+            return False
+
+    def _apart(self, call: Call) -> list[object]:
+        """Return the large, repeated arguments of a call."""
+        found: list[object] = []
 
         def look(argument: object) -> object:
-            key = id(argument)
-            if self._seen.get(key) is argument:
-                known.add(key)
-            elif type(argument) not in _SMALL_TYPES:
-                with contextlib.suppress(TypeError):
-                    self._seen[key] = argument
-                    self._values.forget_argument(argument)
+            if id(argument) in (self._repeated or ()):
+                if self._is_worth_part(argument):
+                    found.append(argument)
+                    return None  # so that its items are not visited
+                self._repeated.discard(id(argument))  # type: ignore[union-attr]
             return argument
 
         replaced_in(call, look)
-        if not known:
-            return definition, pickled
-        return _Apart(self._values, known, if_unchanged=True).dump(definition, call)
+        return found
 
-    def of_map(self, calls: Sequence[Call]) -> Callable[[Definition, Call], Dumped]:
-        """Return a function that pickles these calls without their common arguments."""
-        counts: Counter[int] = Counter()
-        for call in calls:
-            inside: set[int] = set()
+    def _find_repeated(self) -> set[int]:
+        """Return the ids of the arguments that other calls have, too."""
+        if len(self._calls) > 1:
+            counts = Counter(key for call in self._calls for key in _arguments_of(call))
+            return {key for key, count in counts.items() if count > 1}
+        if self._seen is None:
+            return set()
+        values, repeated = self._definitions.values, set()
+        for key, argument in _arguments_of(self._calls[0]).items():
+            if self._seen.get(key) is not argument:
+                with contextlib.suppress(TypeError):
+                    self._seen[key] = argument
+                    values.forget_argument(argument)
+            elif self._is_worth_part(argument):
+                graph = self._splitter.graph_of(argument, is_copy=True)
+                part = values.of_unchanged_argument(argument, graph.pickled)
+                if part is not None:
+                    graph.part = GraphPart(part, is_copy=True)
+                    repeated.add(key)
+        return repeated
 
-            def look(argument: object, inside: set[int] = inside) -> object:
-                if type(argument) not in _SMALL_TYPES:
-                    inside.add(id(argument))
-                return argument
 
-            replaced_in(call, look)
-            counts.update(inside)
-        repeated = {key for key, count in counts.items() if count > 1}
-        return _Apart(self._values, repeated, if_unchanged=False).dump
+def _arguments_of(call: Call) -> dict[int, object]:
+    """Return the arguments that may be large, also those in lists and dicts, by their ids."""
+    found = {}
 
+    def look(argument: object) -> object:
+        if type(argument) not in _SMALL_TYPES:
+            found[id(argument)] = argument
+        return argument
 
-Dumped = tuple[Definition, Payload]
-
-
-class _Apart:
-    """Pickles calls without those large arguments that have one of these ids."""
-
-    def __init__(self, values: LargeValues, ids: Container[int], *, if_unchanged: bool) -> None:
-        self._values = values
-        self._ids = ids
-        self._if_unchanged = if_unchanged
-        # None: the argument is small.
-        self._parts: dict[int, tuple[Argument, Definition] | None] = {}
-
-    def dump(self, definition: Definition, call: Call) -> Dumped:
-        """Return the definition with the separated arguments, and the rest of the call."""
-        found: list[Definition] = []
-
-        def look(argument: object) -> object:
-            if id(argument) not in self._ids:
-                return argument
-            part = self._part_of(argument)
-            if part is None:
-                return argument
-            found.append(part[1])
-            return part[0]
-
-        lean = replaced_in(call, look)
-        if found:
-            definition = with_arguments(definition, found)
-        return definition, dump_value(lean)
-
-    def _part_of(self, argument: object) -> tuple[Argument, Definition] | None:
-        key = id(argument)
-        if key not in self._parts:
-            self._parts[key] = None
-            # If it cannot be pickled, the error of the complete call names its position.
-            with contextlib.suppress(SerializationError):
-                pickled = dump_value((ARGUMENT, argument))
-                self._parts[key] = self._define(argument, pickled)
-        return self._parts[key]
-
-    def _define(self, argument: object, pickled: Payload) -> tuple[Argument, Definition] | None:
-        if pickled.nbytes <= VALUE_BYTES_MAX:
-            return None
-        part = self._values.of_argument(argument, pickled, if_unchanged=self._if_unchanged)
-        return None if part is None else (Argument(part.digest), part)
+    replaced_in(call, look)
+    return found

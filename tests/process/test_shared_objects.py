@@ -1,0 +1,191 @@
+"""Objects that the arguments, closure and globals of a call share stay shared on an engine."""
+
+import copy
+import functools
+import random
+
+import numpy as np
+import pytest
+
+from parallelz import depend
+
+pytestmark = pytest.mark.process
+
+LARGE = 200_000  # items of an array that is sent as a part
+SIZES = pytest.mark.parametrize("size", [3, LARGE])
+
+PROGRAM = """
+import functools
+import numpy as np
+
+class Node:
+    def call(self, function, *args):
+        return function(self, *args)
+
+def describe(*roots):
+    # Equal for two graphs exactly if they have the same shape and content.
+    numbers, lines, waiting = {}, [], list(roots)
+    while waiting:
+        each = waiting.pop()
+        if isinstance(each, tuple):
+            waiting += each
+            continue
+        # A bare array is a read-only view, so arrays count as the same if their memory is.
+        key = each.ctypes.data if isinstance(each, np.ndarray) else id(each)
+        is_new = key not in numbers
+        lines.append((numbers.setdefault(key, len(numbers)), type(each).__name__))
+        if is_new and isinstance(each, np.ndarray | bytearray):
+            lines.append((len(each), int(each[0])))
+        elif is_new:
+            inside = vars(each) if isinstance(each, Node) else each
+            lines.append(len(inside))
+            waiting += inside.values() if isinstance(inside, dict) else inside
+    return lines
+
+def reader(names, carried):
+    # Return a function that reads these global names, and spoils its arguments and closure.
+    source = f'''
+def make(carried):
+    def task(*args):
+        lines = describe(args, carried, ({"".join(name + "," for name in names)}))
+        for each in (*args, *carried):
+            if isinstance(each, list):
+                each.append([])
+        return lines
+    return task'''
+    exec(source, globals())
+    return make(carried)
+
+class Model:
+    def __init__(self, size):
+        self.weights = np.zeros(size)
+
+class Optimizer:
+    def __init__(self, model):
+        self.model = model
+
+    def step(self, rate):
+        self.model.weights += rate
+
+def train(model, optimizer, rate):
+    optimizer.step(rate)
+    return float(model.weights[0])
+
+def train_global(optimizer, rate):
+    return train(model, optimizer, rate)
+
+def train_globals(rate):
+    return train(model, optimizer, rate)
+
+def evaluate():
+    return float(model.weights[0])
+"""
+
+
+def program(code=""):
+    names = {"__name__": "__main__"}
+    exec(PROGRAM + code, names)
+    return names
+
+
+def learning(size, code=""):
+    return program(f"model = Model({size})\noptimizer = Optimizer(model)\n{code}")
+
+
+def random_objects(rng, node):
+    """Return containers that refer to each other, and to small and large arrays."""
+    leaves = [np.full(rng.choice([2, 5000, LARGE]), rng.randrange(99)) for _ in range(3)]
+    leaves.append(bytearray(rng.choice([2, 20_000])))
+    containers = [rng.choice([list, dict, node])() for _ in range(rng.randint(2, 7))]
+    objects = leaves + containers
+    for _ in range(rng.randint(0, 10)):
+        connect(rng, objects)
+    return objects
+
+
+def connect(rng, objects):
+    owner, item = rng.choice(objects[4:]), rng.choice(objects)
+    item = (item,) if rng.random() < 0.2 else item
+    if isinstance(owner, list):
+        owner.append(item)
+    else:
+        (owner if isinstance(owner, dict) else vars(owner))[rng.choice("abc")] = item
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_a_call_on_an_engine_sees_the_graph_that_a_deep_copy_has(rc, lv, seed):
+    rng, names = random.Random(seed), program()
+    objects = random_objects(rng, names["Node"])
+    variables = {name: rng.choice(objects) for name in ("a", "b", "c", "d")}
+    names.update(variables)
+    for _ in range(6):  # what ran before must not matter
+        read = rng.sample(sorted(variables), rng.randint(0, 3))
+        carried = tuple(rng.choices(objects, k=rng.choice([0, 0, 1, 2])))
+        args = tuple(rng.choices(objects, k=rng.randint(0, 3)))
+        task = names["reader"](read, carried)
+        expected = names["describe"](
+            *copy.deepcopy((args, carried, tuple(variables[name] for name in read)))
+        )
+        way = rng.choice(["apply", "direct", "map", "partial"])
+        if way == "map" and args:
+            found = lv.map_sync(task, *([each] * 3 for each in args), chunksize=1)
+        elif way == "partial":
+            function = functools.partial(task, *args[:1])
+            found = [rc[0].apply_sync(function, *args[1:]) for _ in range(2)]
+        else:
+            view = rc[0] if way == "direct" else lv
+            found = [view.apply_sync(task, *args) for _ in range(3)]
+        assert found == [expected] * len(found)
+        if rng.random() < 0.3:
+            connect(rng, objects)
+
+
+@SIZES
+def test_each_task_trains_its_own_copy_of_the_model(lv, size):
+    names = learning(size)
+    model, optimizer, rates = names["model"], names["optimizer"], [1, 2, 3]
+    assert lv.map_sync(names["train"], [model] * 3, [optimizer] * 3, rates) == rates
+    assert lv.map_sync(names["train_global"], [optimizer] * 3, rates) == rates
+    assert list(lv.imap(names["train_global"], [optimizer] * 3, rates)) == rates
+    assert lv.map_sync(functools.partial(names["train_global"], optimizer), rates) == rates
+    guarded = depend(lambda: True)(names["train_global"])
+    assert lv.apply_sync(guarded, optimizer, lv.apply_async(abs, -4)) == 4
+
+
+@SIZES
+def test_global_values_stay_connected_whichever_was_read_first(rc, size):
+    names, engine = learning(size), rc[0]
+    assert engine.apply_sync(names["evaluate"]) == 0
+    assert [engine.apply_sync(names["train_globals"], 1) for _ in range(2)] == [1, 2]
+    assert engine.apply_sync(names["train_global"], names["optimizer"], 7) == 7
+    assert engine.apply_sync(names["evaluate"]) == 2
+
+
+def test_what_a_task_has_prepared_survives_a_function_that_reads_a_part_of_it(rc):
+    names = program(
+        "options = {}\n"
+        "cache = {'options': options}\n"
+        "def prepare(): cache['table'] = 5\n"
+        "def work(): return options is cache['options'], cache['table']"
+    )
+    rc[0].apply_sync(names["prepare"])
+    assert rc[0].apply_sync(names["work"]) == (True, 5)
+
+
+def test_an_object_that_is_replaced_by_an_equal_one_is_noticed(lv):
+    names = learning(3, "def is_its(model): return optimizer.model is model")
+    assert lv.apply_sync(names["is_its"], names["model"])
+    other = names["optimizer"].model = names["Model"](3)
+    assert lv.apply_sync(names["is_its"], other)
+    assert not lv.apply_sync(names["is_its"], names["model"])
+
+
+def test_cached_results_outlive_tasks_that_get_their_own_global_values(rc):
+    names = program(
+        "options = {}\n"
+        "once = functools.cache(lambda: __import__('uuid').uuid4())\n"
+        "def work(given): return given is options and once()"
+    )
+    first, second = (rc[0].apply_sync(names["work"], names["options"]) for _ in range(2))
+    assert first
+    assert first == second
