@@ -11,6 +11,7 @@ from typing import NoReturn
 import msgspec
 
 from parallelz import errors
+from parallelz.client.results.failed_argument import make_impossible
 from parallelz.client.wire.answer import Answer
 from parallelz.client.wire.ledger import Ledger
 from parallelz.client.wire.live import published
@@ -141,7 +142,7 @@ def _failed_argument(ledger: Ledger, submission: Submission) -> Failed | None:
             if given.task_id(index) in needed:
                 failed = outcome_of(ledger, given, index)
                 assert isinstance(failed, Failed)
-                failed.error.add_note(
+                make_impossible(failed.error).add_note(
                     f"{submission.name} did not run, because this result was its argument."
                 )
                 return failed

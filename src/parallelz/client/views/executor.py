@@ -153,6 +153,11 @@ class TaskFuture(Future[T]):
         """Return whether the task has ended, or will never have a result."""
         return not self._submission.pending_count or self.is_set
 
+    @property
+    def has_ended(self) -> bool:
+        """The same as `done`, under its name in the first release."""
+        return self.done()
+
     def cancelled(self) -> bool:
         """Return whether the task was aborted before it started."""
         answer = self._submission.answers[0]
