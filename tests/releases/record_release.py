@@ -159,6 +159,7 @@ def main(commit: str) -> None:
         (WORK / "site/sitecustomize.py").write_text(SITE)
         shutil.rmtree(target, ignore_errors=True)
         target.mkdir()
+        python(WORK, HERE / "release_surface.py", target / "surface.txt", WORK / "docs")
         record_sqlite(target)
         record_postgresql(target)
         (target / "about.json").write_text(json.dumps({"python": sys.version_info[:2]}) + "\n")
