@@ -27,7 +27,7 @@ myst_heading_anchors = 3
 
 default_role = "py:obj"  # what stands in single backticks, if it is the name of something
 autodoc_member_order = "bysource"
-ALIASES = ("Chosen", "Jobs", "Targets", "UserFunction", "WhenFull")
+ALIASES = ("Awaited", "Chosen", "Jobs", "Targets", "UserFunction", "WhenFull")
 autodoc_type_aliases = {name: name for name in ALIASES}
 python_maximum_signature_line_length = 88
 napoleon_google_docstring = False

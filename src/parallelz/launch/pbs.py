@@ -67,7 +67,7 @@ class PBS(BatchSystem):
         """Return advice for a refused job, or ""."""
         if "select" not in refusal:
             return ""
-        return "If this is Torque, which has no `-l select`, use the template in docs/pbs.md."
+        return "If this is Torque, which has no `-l select`, use the template in docs/batch.md."
 
     def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
         """Return the command that lists the states of jobs."""
