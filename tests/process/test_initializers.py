@@ -101,6 +101,7 @@ def replace_engine(rc):
 def test_a_new_engine_gets_initializers_and_values_once_and_in_order(fresh, main, tmp_path):
     log, table = tmp_path / "log", np.ones(200_000)
     fresh.add_initializer(main.set_scale, value=10)
+    fresh.add_initializer(main.set_offset, 5)
     fresh.add_initializer(main.log, "first", log)
     fresh[:].push({"table": table * 5}, persist=True, block=True)
     fresh[:].push({"table": table}, persist=True, block=True)
@@ -111,11 +112,12 @@ def test_a_new_engine_gets_initializers_and_values_once_and_in_order(fresh, main
 
     new = fresh.load_balanced_view(replace_engine(fresh))
     assert new.map_sync(main.scaled, [1, 2, 3]) == [10, 20, 30]
+    assert fresh[:].apply_sync(main.shifted, 1) == [6, 6]
     assert new.apply_sync(main.total) == 200_000
     assert list(new.executor.map(main.scaled, [4])) == [40]
     assert fresh[:].apply_sync(main.total) == [200_000] * 2
     assert log.read_text().split() == ["first", "second"]
-    assert len(fresh.connection.initializers.entries) == 4  # without the replaced table
+    assert len(fresh.connection.initializers.entries) == 5  # without the replaced table
 
 
 def test_values_for_some_engines_leave_the_others_alone(own):

@@ -53,6 +53,24 @@ def test_an_executor_keeps_shared_arrays_shared(rc):
     )
 
 
+def test_an_argument_that_the_function_has_too_is_writable(rc):
+    values = np.zeros(3)
+    assert rc.executor().submit(lambda same: shifted(same)[0] + values[0], values).result() == 2
+
+
+def test_only_a_generator_that_the_tasks_use_causes_a_warning(lv):
+    class Model:
+        __module__ = "__main__"
+
+        def __init__(self):
+            self.rng, self.weight = np.random.default_rng(0), 2
+
+    models = [Model()] * 2
+    assert lv.map_sync(lambda model: model.weight, models) == [2, 2]
+    with pytest.warns(UserWarning, match="same random generator"):
+        lv.map_sync(lambda model: model.rng.normal(), models)
+
+
 def test_arrays_of_views_stay_read_only(lv):
     with pytest.raises(ValueError, match="read-only"):
         lv.apply_sync(shifted, np.zeros(3))

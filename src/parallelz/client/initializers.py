@@ -54,7 +54,7 @@ def add_step(
     """
     connection.check_open()
     definition, pickled = connection.definitions.plain(function), dump_waiting(call)
-    connection.generators.check(definition.name, [call], len(engine_ids))
+    connection.generators.check(definition.name, [call], len(engine_ids), function)
     steps = connection.initializers
     number = steps.add(definition, pickled, connection.keep, names=names, skipped=skipped)
     if not engine_ids:

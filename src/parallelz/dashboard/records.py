@@ -31,6 +31,7 @@ from parallelz.errors import ParallelzError, RemoteError
 from parallelz.ids import TaskId
 from parallelz.launch import cluster_file
 from parallelz.protocol.answers import StoryLine
+from parallelz.protocol.changing_lines import as_shown
 from parallelz.protocol.glimpse import describe_call, describe_value
 from parallelz.protocol.states import FAILED, step_text
 from parallelz.store.interface import StoreError
@@ -254,6 +255,9 @@ def _legible(record: Record) -> dict[str, object]:
     data, frames = _pickled(record, "data", "frames")
     if record["status"] == "ok" and (data or frames):
         shown["result"] = describe_value(data, frames)
+    for kind in ("stdout", "stderr"):
+        if isinstance(text := shown.get(kind), str):
+            shown[kind] = as_shown(text)
     shown.pop("execute_result", None)
     return shown
 

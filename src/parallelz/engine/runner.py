@@ -237,11 +237,11 @@ class Runner:
             self._serve(task.session_id)
         function = task.function.resolve()  # first, because it may bring modules
         kind, args, kwargs = load_call(task, task.function)
-        if kwargs and kwargs.pop(WRITABLE, False):
-            args, kwargs = cast("Any", with_writable_arrays((args, kwargs)))
         if kind == JOINT:
             kind, args, kwargs, function = cast("tuple[Any, ...]", args)
             task.function.adopt_globals()
+        if kwargs and kwargs.pop(WRITABLE, False):
+            args, kwargs = cast("Any", with_writable_arrays((args, kwargs)))
         if task.inputs:  # results bring classes and variables as they were when their task ran
             task.function.supply()
         may_refer = (

@@ -26,6 +26,7 @@ from parallelz.protocol.texts import text_of
 from parallelz.waiting import lenders
 
 BUSY_RETRY_S = 0.1
+PUSH_TITLE = "push(persist=True)"
 
 Nested = tuple[bytes, list[memoryview]]
 """A payload inside another pickle."""
@@ -79,6 +80,8 @@ class _Progress:
         self.number = 0  # of the last step that succeeded
         self.errors: dict[int, BaseException] = {}
         self.is_running = False
+        # A global that a step has changed in place lives only as long as a function has it.
+        self.functions: list[DefinedFunction] = []
 
 
 _progress: dict[str, _Progress] = {}
@@ -127,6 +130,8 @@ def _run(step: Step, progress: _Progress) -> None:
             args, kwargs = resolve_references(call[1], call[2], supplies.namespace)
             function(*args, **kwargs)
         progress.number = step.number
+        if step.title != PUSH_TITLE:
+            progress.functions.append(defined)
     except (Exception, SystemExit) as error:  # noqa: BLE001 - the user's code
         progress.errors[step.number] = error
     finally:

@@ -292,7 +292,7 @@ class Connection:
             if found is not None:
                 options = with_inputs(options, found)
         if copied_generators:
-            self.generators.check(definition.name, [call])
+            self.generators.check(definition.name, [call], function=function)
         if API in sys.modules:
             options = with_trace(options)
         submission = Submission(
@@ -394,7 +394,7 @@ class Connection:
         except SerializationError as error:
             error.call_index = len(made)
             raise
-        self.generators.check(definition.name, calls)
+        self.generators.check(definition.name, calls, function=function)
         brings = self.definitions.with_classes(definition, pickler.classes or {})
         return [(brings if each is definition else each, data) for each, data in made]
 
@@ -406,7 +406,7 @@ class Connection:
         options = with_trace(options)
         definition = self.definitions.of(function)
         if (simple := dump_simple_calls(calls)) is not None:
-            self.generators.check(definition.name, calls)
+            self.generators.check(definition.name, calls, function=function)
             return self._submit_items(definition, simple, options)
         made = self._dumped(function, definition, calls)
         now_s = unix_now_s()
@@ -480,7 +480,7 @@ class Connection:
             pickler.classes = None
             (definition, payload), _ = pickling(None, pickler.dump, definition, call)
             payload = self._placed(payload)
-        self.generators.check(definition.name, [call], len(engine_ids))
+        self.generators.check(definition.name, [call], len(engine_ids), function)
         now_s = unix_now_s()
         with self._registration:
             count = len(engine_ids)

@@ -7,6 +7,7 @@ from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from parallelz.client.wire.definitions import Fixed
 from parallelz.protocol.generators import Found, generators_among, library_of, replacement_for
 from parallelz.protocol.payload import Call, replaced_in
 from parallelz.protocol.reducers import copied_generators
@@ -48,7 +49,8 @@ class SentGenerators:
         copied_generators.clear()
         seen: set[int] = set()
         inside: dict[int, list[Found]] = {}  # by the id of an argument
-        code = function if callable(function) else None
+        code = function.function if isinstance(function, Fixed) else function
+        code = code if callable(code) else None
         for call in calls:
             found: dict[int, Found] = {}
 

@@ -12,7 +12,7 @@ from parallelz.client.wire.submission import Submission
 from parallelz.ids import Digest
 from parallelz.protocol import payload
 from parallelz.protocol.functions import Definition, Part, define
-from parallelz.protocol.initializers import Body, Nested, Step, WithSteps, nested
+from parallelz.protocol.initializers import PUSH_TITLE, Body, Nested, Step, WithSteps, nested
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX
 
 INLINE_BYTES_MAX = 256 * 1024
@@ -73,7 +73,7 @@ class Initializers:
             whole = payload.dump((nested(function.payload), nested(call)))
             parts += (keep(define("initializer", whole)),)
             body = Part(parts[-1].digest)
-        title = f"the initializer {function.name}" if names is None else "push(persist=True)"
+        title = f"the initializer {function.name}" if names is None else PUSH_TITLE
         with self._lock:
             self._count += 1
             step = Step(self._count, title, tuple(skipped), body)
