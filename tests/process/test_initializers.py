@@ -120,6 +120,13 @@ def test_a_new_engine_gets_initializers_and_values_once_and_in_order(fresh, main
     assert len(fresh.connection.initializers.entries) == 5  # without the replaced table
 
 
+def test_what_an_initializer_has_changed_in_place_outlives_redefinitions(own, main):
+    own.add_initializer(main.set_offset, 5)
+    for number in (1, 2):
+        exec(f"def work():\n    options['n'] = {number}\n    return options", vars(main))
+        assert own[0].apply_sync(main.work) == {"offset": 5, "n": number}
+
+
 def test_values_for_some_engines_leave_the_others_alone(own):
     for engine in own:
         engine.push({"rank": engine.targets}, persist=True, block=True)

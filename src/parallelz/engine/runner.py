@@ -327,10 +327,8 @@ class Runner:
         for items in zip(*columns, strict=False):
             try:
                 results.append(function(*items))
-            except UnmetDependency:
-                raise  # this engine is unsuitable, so the whole chunk goes elsewhere
             except Exception as error:
-                if self.is_forked:
+                if self.is_forked or _is_unmet(error):  # then the whole chunk goes elsewhere
                     raise
                 add_hint(error)
                 results.append(FailedItem.of(error, files_to_skip()))

@@ -12,10 +12,12 @@ then tries another engine, as for any unmet dependency.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from parallelz.errors import InitializerFailed, UnmetDependency
 from parallelz.protocol import payload
+from parallelz.protocol.assigned_names import assigned_by_function
 from parallelz.protocol.bundles import NO_MODULES
 from parallelz.protocol.functions import DefinedFunction, Part
 from parallelz.protocol.references import resolve_references
@@ -129,6 +131,9 @@ def _run(step: Step, progress: _Progress) -> None:
             call: Any = payload.load(*step.body[1])
             args, kwargs = resolve_references(call[1], call[2], supplies.namespace)
             function(*args, **kwargs)
+        if type(function) is FunctionType and function.__globals__ is supplies.namespace:
+            # Like assigned names, these now belong to the engine: no later copy replaces them.
+            supplies.claim(filter(_is_data, assigned_by_function(function).changed))
         progress.number = step.number
         if step.title != PUSH_TITLE:
             progress.functions.append(defined)
@@ -137,3 +142,8 @@ def _run(step: Step, progress: _Progress) -> None:
     finally:
         progress.is_running = False
         importable.use(modules)
+
+
+def _is_data(name: str) -> bool:
+    value = current_supplies().namespace.get(name)
+    return not issubclass(type(value), type | ModuleType | FunctionType)

@@ -233,6 +233,7 @@ class Connection:
             Whether the caller then stops the cluster, and all tasks end with it.
         """
         self.receipts.is_outlived = not ends_cluster
+        self.engine_names.forget()
         try:
             while self.at_close:
                 self.at_close.pop()()

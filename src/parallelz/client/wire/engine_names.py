@@ -88,7 +88,8 @@ class EngineNames:
         program = _program()
         # Not np.append(...), which changes nothing.
         changed = [n for n in assigned.changed if type(program.get(n)) is not ModuleType]
-        self._note(changed, None, is_bound=False, is_persistent=is_persistent)
+        # What an initializer changes in place stays on the engines, as if it had assigned it.
+        self._note(changed, None, is_bound=is_persistent, is_persistent=is_persistent)
         self._note(assigned.bound, None, is_bound=True, is_persistent=is_persistent)
 
     def note_call(self, function: object, call: Call, *, is_persistent: bool = False) -> None:
@@ -134,7 +135,7 @@ class EngineNames:
             self._told_lacking.discard(name)
 
     def forget(self) -> None:
-        """Note that the namespaces of all engines were cleared."""
+        """Forget all names, because all engines were cleared or the client is closed."""
         self._settings.clear()
 
     def note_reader(self, function: FunctionType, names: Sequence[str]) -> None:
