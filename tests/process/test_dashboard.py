@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import psutil
 import pytest
 from helpers_postgres import PostgresServer, needs_psycopg, new_database
@@ -116,13 +117,14 @@ def check_places(rc: Client, ask: Ask) -> None:
         lv.map_async(math.sqrt, [4, -1, 9, -2]),
         lv.apply_async(math.sqrt, -3),
         lv.map_async(math.sqrt, [1, 1, 1, 1, -4], chunksize=3),
+        lv.map_async(math.sqrt, np.array([1, 1, -5]), chunksize=2),
     ):
         rc.wait(result)
         assert result.exception() is not None
-    assert len(rc.db_query({"status": "failed", "name": "sqrt"})) == 4
+    assert len(rc.db_query({"status": "failed", "name": "sqrt"})) == 5
     (group,) = (each for each in ask("failures") if each["function"] == "sqrt")
     tasks = ask("failed", group=group["key"])["tasks"]
-    assert [task["place"] for task in tasks] == [[1, 1], [3, 1], None, [1, 0]]
+    assert [task["place"] for task in tasks] == [[1, 1], [3, 1], None, [3, 3], [2, 2]]
     assert ask("task", id=tasks[1]["msg_id"])["place"] == [3, 1]
     rc.purge_hub_results(rc.db_query({"name": "sqrt"}, ["msg_id"])[0]["msg_id"])
     assert ask("task", id=tasks[1]["msg_id"])["place"] is None  # rather than a wrong one

@@ -13,7 +13,7 @@ import msgspec
 
 from parallelz.client.wire.questions import Record
 from parallelz.ids import TaskId, number_of, session_of, task_id_of
-from parallelz.protocol.glimpse import describe_call
+from parallelz.protocol.glimpse import chunk_length
 
 CALL_KEYS = ("client_uuid", "submitted", "name", "label", "queue")
 KEYS = ("msg_id", *CALL_KEYS)
@@ -61,8 +61,8 @@ def _start(call: tuple[object, ...], find: Find) -> tuple[int, int] | None:
             return None  # earlier tasks were deleted, perhaps some of this map
         encoded = cast("bytes | None", first["payload_frames"])
         frames = msgspec.msgpack.decode(encoded, type=list[bytes]) if encoded else []
-        names = dict(describe_call(cast("bytes", first["payload"] or b""), frames))
-        return _number(first), int(bool(first["payload"]) and "items" not in names)
+        size = chunk_length(cast("bytes", first["payload"] or b""), frames)
+        return _number(first), size or 0
     return None
 
 

@@ -125,6 +125,23 @@ def describe_call(data: bytes, frames: Sequence[bytes] = ()) -> list[tuple[str, 
     return [("", trouble or "it is not in the usual form")]
 
 
+def chunk_length(data: bytes, frames: Sequence[bytes] = ()) -> int | None:
+    """Return how many items of a map a task has; None if its arguments do not show that."""
+    match _read(data, frames)[0]:
+        case (int(kind), tuple(), dict()) if kind < CHUNK:
+            return 1
+        case (int(), (list() | tuple() | range() as items, *_), dict()):
+            return len(items)
+        case (
+            int(),
+            (Thing(name="_make_array", given=(_, _, (int(length), *_), *_)), *_),
+            dict(),
+        ):
+            return length
+        case _:
+            return None
+
+
 def _read(data: bytes, frames: Sequence[bytes]) -> tuple[object, str]:
     try:
         pickled, buffers = pickle_in(data, frames)
