@@ -2,7 +2,7 @@
 
 import pytest
 
-from parallelz import Cluster
+from parallelz import Cluster, RemoteError
 from parallelz.cli import ipclusterz
 
 pytestmark = pytest.mark.process
@@ -35,3 +35,16 @@ def test_commands_escape_paths_and_logs(tmp_path, capfd):
             shown = capfd.readouterr().out
             assert ESCAPED in shown
             assert "\x1b" not in shown
+
+
+def test_the_name_of_a_function_is_escaped_in_results_and_errors(lv):
+    def fail():
+        raise ValueError
+
+    fail.__name__ = f"fail{CLEAR}"
+    result = lv.apply_async(fail)
+    with pytest.raises(RemoteError) as caught:
+        result.get()
+    for shown in (repr(result), str(caught.value), repr(lv.remote()(fail))):
+        assert f"fail{ESCAPED}" in shown
+        assert "\x1b" not in shown
