@@ -18,6 +18,7 @@ from helpers_daemons import find
 from helpers_kubernetes import NODE, USER, Kubernetes, running_kubernetes
 from helpers_launchers import TIMEOUT_S, GraceSuite, LauncherSuite, wait_until
 from helpers_processes import words_of
+from msgspec.structs import replace
 
 from parallelz import Cluster, ClusterError, EngineError
 from parallelz.launch.kubernetes_job import TEMPLATE
@@ -227,6 +228,24 @@ def test_a_pod_that_is_deleted_is_replaced(kubernetes: Kubernetes, tmp_path: Pat
             result.get(TIMEOUT_S)
         wait_until(rc, lambda: len(rc.ids) == 2 and victim not in rc.ids)
         assert other in rc.ids
+
+
+@pytest.mark.filterwarnings("ignore:tasks wait", "ignore:there are no engines")
+def test_a_job_that_has_reached_its_walltime_is_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("parallelz.launch.batch_queue.PERIOD_MAX_S", 0.5)
+    cluster = kubernetes_cluster(tmp_path, 1, walltime=600, drain_s=599)
+    try:
+        with cluster.start_cluster_sync().connect_client_sync() as rc:
+            engines, first = cluster.engine_set, job_of(cluster)
+            assert engines.wait(TIMEOUT_S)
+            # The next Job has time for a task, however slow this host is.
+            engines._batch = replace(engines._batch, drain_s=0)  # type: ignore[attr-defined]
+            assert rc.load_balanced_view().apply_async(abs, -1).get(TIMEOUT_S) == 1
+            assert job_of(cluster) != first
+    finally:
+        cluster.stop_cluster_sync()
 
 
 def test_a_job_that_is_deleted_behind_our_back_is_told(

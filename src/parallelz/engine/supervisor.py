@@ -63,6 +63,7 @@ logger = logging.getLogger(__name__)
 FINAL_CODES = (0, EXIT_REFUSED, EXIT_STARTUP)  # a replacement would end in the same way
 TELL_TIMEOUT_S = 5.0  # how long to wait for a controller, to report the last death
 MEMORY_CHECK_PERIOD_S = 0.5
+DRAIN_PERIOD_S = 1.0
 PAUSE_MIN_S = 0.05  # before a dead engine is replaced
 BUSY_PAUSE_MAX_S = 1.0  # if the last engines died in their first task
 PAUSE_MAX_S = 60.0  # if they died without running a task
@@ -308,9 +309,14 @@ class Supervisor:
                 logger.error("! cannot start a replacement: %s", error)
 
     def _drain_if_due(self, now_s: float, link: PeerLink[ToSupervisor]) -> None:
-        if now_s >= self._drain_s and not self._is_draining:
+        if now_s < self._drain_s:
+            return
+        if not self._is_draining:
             logger.info("= the time limit of the engines is near: they get no new tasks")
             self._is_draining = True
+        # Repeated, because the controller can only drain the engines that have joined.
+        self._drain_s = now_s + DRAIN_PERIOD_S
+        if link.welcome is not None:
             link.put(DrainChildren())
 
     def _end_what_is_due(self, now_s: float) -> float:

@@ -220,7 +220,7 @@ class KubernetesEngines(KubernetesJob, JobEngines):
         return [(JobPlan(1, self.n), manifest)]
 
     def _submit_successor(self, index: int) -> None:
-        """Create another Job and Secret. Kubernetes removes the old ones in an hour."""
+        """Create another Job and Secret, and delete the old ones."""
         name, ended = self._name, self._ended
         self._reopen()
         try:
@@ -230,6 +230,8 @@ class KubernetesEngines(KubernetesJob, JobEngines):
             if name in self._jobs:  # otherwise the new Job was created, and is being deleted
                 self._name, self._ended = name, ended
                 raise
+        with contextlib.suppress(QueueError):  # otherwise Kubernetes does so in an hour
+            self.queue.cancel([name])
 
     def _files(self) -> dict[str, str]:
         place = self._place
