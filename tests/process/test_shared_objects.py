@@ -161,6 +161,35 @@ def test_global_values_stay_connected_whichever_was_read_first(rc, size):
     assert engine.apply_sync(names["evaluate"]) == 2
 
 
+@SIZES
+def test_an_executor_keeps_objects_shared(rc, size):
+    names = learning(size)
+    model, optimizer, rates = names["model"], names["optimizer"], [1, 2, 3]
+    with rc.executor() as executor:
+        assert list(executor.map(names["train"], [model] * 3, [optimizer] * 3, rates)) == rates
+        assert executor.submit(names["train_global"], optimizer, 5).result() == 5
+
+
+@SIZES
+def test_the_globals_of_a_function_among_the_arguments_count(lv, size):
+    names = learning(size, "def then(callback): optimizer.step(2); return callback()")
+    assert lv.apply_sync(names["then"], names["evaluate"]) == 2
+
+
+def test_the_globals_of_the_methods_of_an_argument_count(lv):
+    names = learning(3, "Optimizer.run = lambda self: train(model, self, 4)")
+    assert [lv.apply_sync(lambda given: given.run(), names["optimizer"]) for _ in "ab"] == [
+        4,
+        4,
+    ]
+
+
+def test_the_closure_of_a_helper_counts(rc):
+    names = learning(3, "read = (lambda model: lambda: float(model.weights[0]))(model)")
+    exec("task = (lambda given: lambda rate: given.step(rate) or read())(optimizer)", names)
+    assert [rc[0].apply_sync(names["task"], rate) for rate in (1, 2)] == [1, 2]
+
+
 def test_what_a_task_has_prepared_survives_a_function_that_reads_a_part_of_it(rc):
     names = program(
         "options = {}\n"

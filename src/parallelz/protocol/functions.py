@@ -31,7 +31,7 @@ import contextlib
 import importlib
 import sys
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence, Set
 from functools import partial
 from inspect import CO_COROUTINE
 from types import FunctionType, MethodType, ModuleType
@@ -55,7 +55,7 @@ from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.generators import held_by, warn_of_generators
 from parallelz.protocol.graphs import Graph, Splitter
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX, KnownDefinitions
-from parallelz.protocol.members import Members
+from parallelz.protocol.members import Members, overlap
 from parallelz.protocol.module_generators import warn_of_module_generators
 from parallelz.protocol.module_values import (
     FunctionName,
@@ -315,8 +315,8 @@ class DefinitionCache:
         if type(function) is not FunctionType:
             warn_of_generators(name, held_by(function), function)
         try:
-            splitter = Splitter(self.variables, self.place)
-            pickled, graphs = splitter.dump(function, data_carried_by(function))
+            splitter = Splitter(self.variables)
+            pickled, graphs = splitter.dump(function, data_carried_by(function), self._place)
             definition = self.with_modules(define(name, pickled, parts_of(graphs)))
             self._latest_ids = (_key_of(function), set[int]().union(*splitter.members))
             marked = (each for each in graphs if each.mark not in ("", COPY) and not each.part)
@@ -325,7 +325,7 @@ class DefinitionCache:
         except SerializationError as error:
             raise SerializationError(f"function {name}, {error}") from error
 
-    def place(self, graph: Graph) -> GraphPart | None:
+    def _place(self, graph: Graph) -> GraphPart | None:
         """Return the part for a global value if it is large."""
         if not graph.is_large:
             return None
@@ -577,6 +577,7 @@ class DefinedFunction:
         self._classes: list[BroughtClass] = []  # keeps them for the arguments of calls
         self._inner: Payload | None = None  # of a function: without its modules and classes
         self._again: Payload | None = None  # to unpickle for each further task
+        self._carries_globals = False
 
     def value(self) -> object:
         """Return the value of a part, which is the same object each time."""
@@ -672,6 +673,7 @@ class DefinedFunction:
             loaded = _import(loaded)
         elif is_function and _is_small(pickled) and may_change(loaded):
             self._again = pickled
+            self._carries_globals = _overlaps(loaded, self._globals.supplied.values())
         self._loaded, self._pickled = loaded, None
         if is_function and _is_small(pickled):
             self._inner = pickled
@@ -681,8 +683,7 @@ class DefinedFunction:
         self._loaded = None  # frees its memory first
         with self._loading(None):
             self._loaded = payload.load(*pickled)
-        supplied = self._globals.supplied.values()
-        if any(type(each) is Variable and each.mark == COPY for each in supplied):
+        if self._carries_globals:
             self.adopt_globals()
 
     @contextlib.contextmanager
@@ -697,6 +698,15 @@ class DefinedFunction:
         finally:
             use_supplies(before[0])
             supplies.collected, _parts = before[1:]
+
+
+def _overlaps(function: object, values: Collection[object]) -> bool:
+    """Return whether what a function carries overlaps global values, or closures of helpers."""
+    if any(type(each) is Variable and each.mark == COPY for each in values):
+        return True
+    helpers = tuple(each for each in values if type(each) is FunctionType)
+    closures = members_of(helpers, is_carried=True)
+    return bool(closures) and overlap(closures, members_of(function, is_carried=True))
 
 
 def _is_small(pickled: Payload) -> bool:

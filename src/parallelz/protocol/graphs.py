@@ -50,6 +50,10 @@ class Placed(Protocol):
         ...
 
 
+Place = Callable[["Graph"], Placed | None]
+"""Returns the part for a graph, or None if it is not worth one."""
+
+
 class Graph(Variable):
     """A value that is pickled by itself; it arrives as a `Variable`.
 
@@ -164,9 +168,7 @@ class Splitter:
     Parameters
     ----------
     variables
-        Marks the global values. None: engines do not keep them.
-    place
-        Returns the part for a graph, or None if it is not worth one.
+        Marks the global values.
 
     Attributes
     ----------
@@ -174,12 +176,9 @@ class Splitter:
         Those of the latest object and of its global values.
     """
 
-    def __init__(
-        self, variables: SentVariables | None, place: Callable[[Graph], Placed | None]
-    ) -> None:
+    def __init__(self, variables: SentVariables) -> None:
         self.members: list[Members] = []
         self._variables = variables
-        self._place = place
         self._made: dict[tuple[object, ...], Graph] = {}
         self._values: dict[int, Graph] = {}  # each by itself
         self._of_main: set[int] = set()
@@ -187,7 +186,7 @@ class Splitter:
         self._final: dict[int, Graph] | None = None  # None: still collecting the values
 
     def dump(
-        self, obj: object, carried: Sequence[object], apart: Iterable[object] = ()
+        self, obj: object, carried: Sequence[object], place: Place, apart: Iterable[object] = ()
     ) -> tuple[Payload, list[Graph]]:
         """Pickle an object; return the pickle and the graphs in it.
 
@@ -211,7 +210,7 @@ class Splitter:
         common = {
             key: outer[key] for own in self.members[1:] for key in outer.keys() & own.keys()
         }
-        final = self._final = self._link(common, carried, set(roots))
+        final = self._final = self._link(common, carried, set(roots), place)
         links = [(each.value, final[key].link()) for key, each in roots.items()]
         for graph in sorted(final.values(), key=lambda each: each.mark != COPY):
             links += graph.links_for(common)
@@ -252,7 +251,7 @@ class Splitter:
         return self._made[key]
 
     def _link(
-        self, common: Members, carried: Sequence[object], copies: set[int]
+        self, common: Members, carried: Sequence[object], copies: set[int], place: Place
     ) -> dict[int, Graph]:
         """Return the final graphs of the collected values, by the ids of these.
 
@@ -287,30 +286,26 @@ class Splitter:
                 or (key in earlier and earlier[key].is_shared)
             )
             final[key] = self.graph_of(alone.value, bases, is_copy=is_copy, is_shared=is_shared)
-            self._finish(final[key], is_linked=bool(near) or key in earlier)
+            final[key].part = final[key].part or place(final[key])
+            self._mark(final[key], is_linked=bool(near) or key in earlier)
         return final
 
     def _add_earlier(self, graphs: Sequence[Graph]) -> dict[int, Sent]:
         """Add the variables of earlier functions that these overlap, and return them."""
-        earlier = (
-            {}
-            if self._variables is None
-            else self._variables.overlapping({id(each.value): each.own for each in graphs})
-        )
+        earlier = self._variables.overlapping({id(each.value): each.own for each in graphs})
         for key in earlier.keys() - self._values.keys():
             with contextlib.suppress(Exception):  # it has changed, and cannot be pickled
                 if not self.graph_of(earlier[key].value).is_large:
                     self.value(earlier[key].value, is_of_main=True)
         return earlier
 
-    def _finish(self, graph: Graph, *, is_linked: bool) -> None:
-        """Decide how a graph is sent, and whether engines keep it."""
-        graph.part = graph.part or self._place(graph)
+    def _mark(self, graph: Graph, *, is_linked: bool) -> None:
+        """Give a graph a mark if engines should keep it."""
         if graph.mark:
             return
         if graph.part is not None:
             graph.mark = graph.part.digest.hex()
-        elif self._variables is not None and id(graph.value) in self._of_main:
+        elif id(graph.value) in self._of_main:
             # Each definition has its own function objects, which code may look for in a value.
             has_functions = not all(isinstance(each, type) for each in graph.code)
             if is_linked or (can_change(graph.value) and not has_functions):

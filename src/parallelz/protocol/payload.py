@@ -373,10 +373,17 @@ def _dump_by_value(
     file = io.BytesIO()
     pickler = ByValuePickler(file, buffers.append, share, reduce_class)
     try:
-        return _dump(pickler, file, obj, links, memo)
+        stream = _dump(pickler, file, obj, links, memo)
+        shared = classes and _classes.members_of(classes)
+        if not shared or shared.isdisjoint(pickler.memo.copy()):
+            return stream
     finally:
         # It and `reduce_class` refer to each other, and would keep large data for a while.
         del pickler
+    # The object overlaps what its class refers to, so they must be in one pickle.
+    buffers.clear()
+    file = io.BytesIO()
+    return _dump(ByValuePickler(file, buffers.append), file, obj, links, memo)
 
 
 def _dump_class(kind: type) -> bytes | None:

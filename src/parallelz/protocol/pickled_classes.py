@@ -81,6 +81,11 @@ class PickledClasses:
                 self._kept.popitem(last=False)
         return kept.pickled
 
+    def members_of(self, class_ids: Iterable[int]) -> set[int]:
+        """Return the ids of the mutable objects that are in the pickles of these classes."""
+        found = filter(None, map(self._kept.get, class_ids))
+        return set[int]().union(*(kept.watch.members for kept in found))
+
     def has_objects_in(self, items: Iterable[object]) -> bool:
         """Return whether any item is an object of a class that was pickled here."""
         return not self._kept.keys().isdisjoint(map(id, map(type, items)))

@@ -15,10 +15,11 @@ import weakref
 from collections import Counter
 from collections.abc import Sequence
 from functools import cached_property
+from types import FunctionType
 
 from parallelz.client.wire.definitions import Definitions, Fixed, Function
 from parallelz.protocol import payload
-from parallelz.protocol.carried import data_carried_by, members_of
+from parallelz.protocol.carried import Survey, data_carried_by, members_of, walk
 from parallelz.protocol.functions import Definition, GraphPart, parts_of, with_arguments
 from parallelz.protocol.graphs import Graph, Splitter
 from parallelz.protocol.members import Members, Memo, overlap
@@ -74,14 +75,19 @@ class CallPickler:
 
     def shares(self, value: object) -> bool:
         """Return whether a value, such as a call, overlaps what the function refers to."""
-        members = members_of(value, is_carried=True) if self._ids else {}
+        if not self._ids:
+            return False
+        survey = Survey()
+        found = walk(value, survey.code_in, is_carried=True)
+        callbacks = tuple(each for each in found if type(each) is FunctionType)
+        members = survey.members() | members_of(callbacks)
         return not self._ids.isdisjoint(members) and overlap(members, self._members)
 
     def dump(self, definition: Definition, call: Call) -> Dumped:
         """Return a pickled call, and the definition with the parts that it needs."""
         apart = self._apart(call) if self._repeated else []
         if apart:
-            pickled, graphs = self._splitter.dump(call, [call], apart)
+            pickled, graphs = self._splitter.dump(call, [call], self._place, apart)
             may_share = not all(self._ids.isdisjoint(k.keys()) for k in self._splitter.members)
         else:
             memo: Memo | None = {} if self._ids else None
@@ -101,7 +107,7 @@ class CallPickler:
         joint: Call = (JOINT, (*call, self._function), {})
         carried = self._carried
         apart = [*apart, *filter(self._is_worth_part, carried)]
-        pickled, graphs = self._splitter.dump(joint, [call, *carried], apart)
+        pickled, graphs = self._splitter.dump(joint, [call, *carried], self._place, apart)
         nbytes = sum(each.object_bytes for each in graphs if each.mark == COPY)
         if is_first and nbytes * len(self._calls) > COPIED_BYTES_MAX:
             warn_user(
@@ -121,7 +127,7 @@ class CallPickler:
 
     @cached_property
     def _splitter(self) -> Splitter:
-        return Splitter(self._definitions.variables, self._place)
+        return Splitter(self._definitions.variables)
 
     def _place(self, graph: Graph) -> GraphPart | None:
         values, is_copy = self._definitions.values, graph.mark == COPY
