@@ -33,6 +33,7 @@ from parallelz.protocol.messages import (
 )
 from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.payload import dump, load
+from parallelz.protocol.slices import payload_of, with_frames
 from parallelz.transport.peer import PeerPoller, Waker
 from parallelz.transport.security import ClusterSecrets, new_secrets
 from parallelz.transport.sockets import term_context
@@ -99,10 +100,12 @@ class ThreadEngine(threading.Thread):
             case RunTask():
                 self._queue.append((message, buffers))
             case RunBatch():
-                for number, data in zip(message.each_number, message.items, strict=True):
+                items = with_frames([*message.items], buffers)
+                for number, item in zip(message.each_number, items, strict=True):
+                    data, frames = payload_of(item)
                     task_id = task_id_of(message.session_id, number)
                     self._queue.append(
-                        (RunTask(task_id, message.run, message.digest, data), ())
+                        (RunTask(task_id, message.run, message.digest, data), frames)
                     )
             case DropTasks():
                 waiting = {task.task_id for task, _ in self._queue}

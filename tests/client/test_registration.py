@@ -24,7 +24,7 @@ from parallelz.ids import SessionId
 
 ME = SessionId("me")
 
-needs_gil = pytest.mark.skipif(not registration._HAS_GIL, reason="tasks need the context")
+needs_gil = pytest.mark.skipif(not registration.HAS_GIL, reason="tasks need the context")
 
 
 class Client:
@@ -89,7 +89,7 @@ def test_no_destructor_can_submit_a_task_in_the_middle_of_another_call() -> None
 def watch(kind: str, monkeypatch: pytest.MonkeyPatch) -> Callable[[], object]:
     """Let code run between the lines, or other threads at any time; return how to end that."""
     if kind == "no GIL":
-        monkeypatch.setattr(registration, "_HAS_GIL", False)
+        monkeypatch.setattr(registration, "HAS_GIL", False)
         return monkeypatch.undo
     if kind in ("settrace", "setprofile"):
         getattr(sys, kind)(lambda *_: None)
@@ -115,7 +115,7 @@ def test_tasks_need_the_context_if_something_could_come_between(
         end()
     client.check()
     assert client.registration.next_number == 0
-    assert client.add() == registration._HAS_GIL
+    assert client.add() == registration.HAS_GIL
 
 
 def interrupted_after(calls_count: int, client: Client) -> KeyboardInterrupt | None:

@@ -50,7 +50,7 @@ class Stage:
         On a busy machine, the time of a turn may be over after any task.
         """
         while (last := self.batch_runner.run(batch)) is None:
-            assert batch.tasks
+            assert batch.left_count
         result, _ = last.outcome
         assert isinstance(result, TaskFinished)
         return last.task, result
@@ -71,7 +71,7 @@ def stage() -> Iterator[Stage]:
 
 def test_usual_tasks_run_to_the_end_of_the_batch(stage: Stage) -> None:
     batch = stage.begin(lambda x: [x] if x % 2 else x, 20)
-    while batch.tasks:
+    while batch.left_count:
         assert stage.batch_runner.run(batch) is None
     assert stage.plain() == [[x] if x % 2 else x for x in range(20)]
     assert stage.started.count == 20
@@ -81,7 +81,7 @@ def test_usual_tasks_run_to_the_end_of_the_batch(stage: Stage) -> None:
 def test_the_engine_gets_its_turn_after_a_long_task(stage: Stage) -> None:
     batch = stage.begin(lambda x: time.sleep(0.005), 3)
     assert stage.batch_runner.run(batch) is None
-    assert len(batch.tasks) == 2
+    assert batch.left_count == 2
 
 
 def test_a_task_that_fails_is_the_last_one_for_now(stage: Stage) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import threading
 
 import hypothesis.strategies as st
@@ -117,10 +116,9 @@ def test_a_thread_may_revoke_tasks_while_another_one_takes_them() -> None:
     def take_all() -> None:
         while not is_over.is_set() or queue:  # in this order: nothing comes after the end
             first = queue.first()
-            with contextlib.suppress(IndexError):
-                while first is not None:
-                    taken.append(first.tasks.popleft()[1])
-                    is_there.set()
+            for place in () if first is None else first.places:
+                taken.append(first.numbers[place])
+                is_there.set()
 
     thread = threading.Thread(target=take_all)
     thread.start()

@@ -285,7 +285,8 @@ def test_a_registered_type_is_made_of_memoryviews(kind: type, size: int) -> None
 def test_simple_calls_are_pickled_as_all_are(args: tuple[object, ...]) -> None:
     call = (0, args, {})
     sent = dump(call)
-    assert dump_simple_call(call) == (sent.data or None)  # None: too long for a message
+    simple = dump_simple_call(call)
+    assert (simple and simple[2:]) == (sent.data[2:] or None)  # None: too long for a message
     assert load(*sent) == call
 
 

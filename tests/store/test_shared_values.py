@@ -39,7 +39,7 @@ def test_a_map_after_a_map_takes_linear_room_and_gives_it_back(tmp_path: Path) -
     with closing(SqliteStore(path)) as store:
         store.begin_run(RUN, 0.0)
         store.apply([map_submission(1000, [b"a"] * 1000, OPTIONS)])
-    assert path.stat().st_size < 500_000
+    assert path.stat().st_size < 1_000_000  # an empty file takes 400 kB
     with closing(SqliteStore(path)) as store:
         store.begin_run(RUN._replace(key="next"), 1.0)
         assert store.purge() == 1000

@@ -8,7 +8,7 @@ import pytest
 from helpers_store import F, end, submission, tid
 
 from parallelz.ids import Digest
-from parallelz.store import sqlite, sqlite_limits
+from parallelz.store import sqlite_limits, sqlite_put
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import StoreError
 from parallelz.store.query import KEYS
@@ -46,7 +46,7 @@ def test_a_batch_is_kept_as_a_whole_or_not_at_all(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with closing(SqliteStore(tmp_path / "db")) as store:
-        monkeypatch.setattr(sqlite.PUT_END, "_short", "UPDATE nothing")
+        monkeypatch.setattr(sqlite_put.PUT_END, "_short", "UPDATE nothing")
         with pytest.raises(StoreError, match="syntax error"):
             store.apply([submission(1), end(2)])
         assert store.history() == []
@@ -77,7 +77,10 @@ def test_lookups_by_id_and_by_time_use_an_index(tmp_path: Path) -> None:
         db.set_trace_callback(None)
         for plan in plans:
             steps = db.execute(f"EXPLAIN QUERY PLAN {plan}").fetchall()
-            assert any("USING INDEX" in step[3] and "SEARCH tasks" in step[3] for step in steps)
+            assert any(step[3].startswith("SEARCH task_rows") for step in steps)
+            assert not any(
+                step[3].startswith(("SCAN task_rows", "SCAN slices")) for step in steps
+            )
 
 
 def test_every_key_can_be_asked_of_the_database(tmp_path: Path) -> None:

@@ -19,6 +19,7 @@ from parallelz.store.interface import DamageError, StoreError
 from parallelz.store.record import Record, encode
 from parallelz.store.recorder import RETRY_PERIOD_S, Recorder
 from parallelz.store.sqlite import SqliteStore
+from parallelz.store.sqlite_schema import PAGE_BYTES
 
 
 @pytest.fixture
@@ -171,11 +172,11 @@ def test_damage_that_shows_when_it_is_written_moves_the_file_aside(
 def test_damage_that_shows_when_it_is_read_moves_the_file_aside(path: Path) -> None:
     with closing(SqliteStore(path)) as store:
         store.begin_run(RUN, 0.0)
-        for number in range(100):
+        for number in range(400):
             store.apply([submission(number), end(number)])
     with closing(sqlite3.connect(path)) as db:
         (last_root,) = db.execute("SELECT max(rootpage) FROM sqlite_schema").fetchone()
-    wreck(path, (last_root + 1) * 4096)  # pages of tasks, which opening does not read
+    wreck(path, (last_root + 1) * PAGE_BYTES)  # pages of tasks, which opening does not read
     with closing(SqliteStore(path)) as store:
         with pytest.raises(DamageError, match="new one"):
             store.history()
@@ -253,10 +254,10 @@ def test_a_file_that_became_unusable_for_a_while_is_opened_again(path: Path) -> 
         store.begin_run(RUN, 0.0)
         store.apply([submission(1)])
         with closing(sqlite3.connect(path)) as other:
-            other.execute("ALTER TABLE tasks RENAME TO hidden")
-            with pytest.raises(StoreError, match="tasks"):
+            other.execute("ALTER TABLE task_rows RENAME TO hidden")
+            with pytest.raises(StoreError, match="task_rows"):
                 store.apply([submission(2)])
-            other.execute("ALTER TABLE hidden RENAME TO tasks")
+            other.execute("ALTER TABLE hidden RENAME TO task_rows")
         store.apply([submission(2)])
         assert store.history() == [tid(1), tid(2)]
 

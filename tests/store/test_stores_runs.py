@@ -137,7 +137,7 @@ def test_pending_tasks_come_whole_and_in_the_order_they_became_known(store: Stor
 
 
 def test_pending_tasks_come_in_pages(store: Store) -> None:
-    store.apply([map_submission(0, [b"x" * 1000] * 20)])
+    store.apply([map_submission(first, [b"x" * 1000] * 2) for first in range(0, 20, 2)])
     after, pages = 0, []
     while True:
         tasks, after = store.pending(after, 5000)

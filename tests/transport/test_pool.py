@@ -210,7 +210,7 @@ def test_an_interrupt_before_writing_does_not_keep_it_from_closing(
         raise KeyboardInterrupt
 
     pool = Pool(directory, ALICE)
-    monkeypatch.setattr(pool, "_write", interrupted)
+    monkeypatch.setattr("parallelz.transport.pool._Segment.write", interrupted)
     with pytest.raises(KeyboardInterrupt):
         pool.place([bytes(2 * MIB)])
     pool.close()

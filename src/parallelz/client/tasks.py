@@ -190,8 +190,11 @@ def wait_with_bar(
     until_s = _end_of(timeout)
     ledger = connection.ledger
     if jobs is None:
-        awaited = sorted(ledger.awaited.copy().items())
-        places = [(task, number - task.first_number) for number, task in awaited]
+        places = [
+            (task, number - task.first_number)
+            for task in ledger.awaited.submissions()
+            for number in task.pending_numbers()
+        ]
     else:
         futures: list[Future[Any]] = []
         named = _without_futures(jobs, futures)

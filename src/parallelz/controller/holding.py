@@ -18,14 +18,9 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-import msgspec
-
+from parallelz.controller.record_items import RecordItem
 from parallelz.controller.sessions import Link, Session
 from parallelz.ids import TaskId
-
-RecordItem = msgspec.Raw | tuple[Callable[..., msgspec.Raw], tuple[object, ...]]
-"""A record, or a function that makes it and its arguments. Records of small tasks are made only
-when they are sent, so that nobody has to wait for them."""
 
 
 class Hold:

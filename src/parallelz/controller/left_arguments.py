@@ -206,7 +206,8 @@ class LeftArguments:
         refused_count = 0
         room_bytes = self._bytes_max - sum(file.nbytes for file in self._files.values())
         for first_number, work in works.items():
-            blobs = [*work.items, *work.buffers]
+            own = [*work.items]
+            blobs = [*own, *work.buffers]
             if any(map(is_gone, blobs)):
                 continue  # its task will fail, and must not harm others
             needed = dict(_values_for(work, results))
@@ -221,7 +222,7 @@ class LeftArguments:
                 values = self._with_room(values, value.nbytes)
                 self._add_value(values, key, value)
             arguments = self._with_room(arguments, more_bytes)
-            items, buffers = arguments.place(work.items), arguments.place(work.buffers)
+            items, buffers = arguments.place(own), arguments.place(work.buffers)
             arguments.head.works.append(StoredWork(client, first_number, items, buffers))
             self._files[arguments.number].nbytes = arguments.nbytes
             files = {arguments.number, *(self._places[key] for key in needed)}

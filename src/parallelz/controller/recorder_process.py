@@ -17,6 +17,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 
 from parallelz import settings
@@ -26,12 +27,14 @@ from parallelz.option import from_json
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.messages import AskHistory, Goodbye, Message, Refused, StoreRecords
 from parallelz.protocol.roles import ToRecorder
+from parallelz.protocol.shared import Buffer
 from parallelz.store.choice import HistoryOptions, conninfo_of, is_postgresql
 from parallelz.store.interface import Run, Store
 from parallelz.store.memory import MemoryStore
 from parallelz.store.recorder import Recorder
 from parallelz.store.sqlite import SqliteStore
 from parallelz.transport.peer import PeerLink, PeerPoller, endpoint_for, new_session_id
+from parallelz.transport.shared_memory import Leases, directory_for
 from parallelz.transport.sockets import term_context
 
 logger = logging.getLogger(__name__)
@@ -80,6 +83,9 @@ def main(argv: Sequence[str] | None = None) -> int:
         incoming=ToRecorder,
         settle=False,
     )
+    if (directory := directory_for(info)) is not None:
+        # Without a copy, because the items of slices go straight into the database.
+        link.take_shared = partial(Leases(directory).hold, wait=True)
     gc.freeze()  # imported objects live as long as the process, so never search them
     try:
         return 0 if record(link, recorder, args.parent_pid) else 1
@@ -107,10 +113,11 @@ def record(link: PeerLink[Message], recorder: Recorder, parent_pid: int) -> bool
         now_s = time.monotonic()
         due_s = min(link.tick(now_s), recorder.next_deadline_s())
         poller.poll(min(max(due_s - now_s, 0.0), settings.PARENT_CHECK_PERIOD_S))
-        messages = [message for message, _ in link.receive(ENVELOPES_MAX)]
+        messages, frames = _receive(link)
         told = [m for m in messages if isinstance(m, StoreRecords | AskHistory)]
-        for answer, buffers in recorder.handle(told, time.monotonic()):
+        for answer, buffers in recorder.handle(told, time.monotonic(), frames):
             link.put(answer, buffers)
+        frames.clear()  # so that their owners can use the memory again
         is_ending |= any(isinstance(message, Goodbye) for message in messages)
         # Otherwise the database may recover before this process is killed.
         if not recorder.is_behind:
@@ -127,6 +134,12 @@ def record(link: PeerLink[Message], recorder: Recorder, parent_pid: int) -> bool
         if os.getppid() != parent_pid:
             logger.error("! the controller is gone")
             return False
+
+
+def _receive(link: PeerLink[Message]) -> tuple[list[Message], list[Buffer]]:
+    """Return the messages that have arrived, and all their frames."""
+    items = link.receive(ENVELOPES_MAX)
+    return [message for message, _ in items], [frame for _, own in items for frame in own]
 
 
 def _store_opener(kind: str, path: Path) -> Callable[[], Store]:

@@ -25,8 +25,9 @@ from typing import Protocol
 import msgspec
 
 from parallelz.controller.history_room import HistoryRoom
-from parallelz.controller.holding import Holding, RecordItem
+from parallelz.controller.holding import Holding
 from parallelz.controller.left_arguments import LeftArguments
+from parallelz.controller.record_items import RecordItem, Unencoded, message_for
 from parallelz.controller.sessions import Link, Session
 from parallelz.controller.unclaimed import Unclaimed
 from parallelz.controller_limits import USUAL_LIMITS, ControllerLimits
@@ -139,7 +140,7 @@ class Recording:
         self._check_s = 0.0
         self._is_launch_due = False  # because the last start failed
         self._is_finishing = False
-        self._sender = Sender()
+        self._sender = Sender(shares_memory=True)  # a recorder is on this host
         self._acked_before = 0  # by earlier recorders
         self._acked = 0
         self._records: list[RecordItem] = []
@@ -185,7 +186,12 @@ class Recording:
             is_kept = self._has_room(session_id, message, buffers)
         if self._start is not None:
             args = (session_id, message, name, buffers, self._wall_clock(), is_kept)
-            self._add(record.submitted(*args) if buffers else (record.submitted, args))
+            if isinstance(message, SubmitMap):
+                self._add(Unencoded(record.submitted, args, buffers if is_kept else ()))
+            else:
+                self._add(
+                    record.submitted(*args) if buffers else Unencoded(record.submitted, args)
+                )
         return is_kept
 
     def _has_room(
@@ -225,21 +231,24 @@ class Recording:
                 self._warn_if_omitted(message, size, is_claimed=client is not None)
             engine_uuid = "" if engine is None else engine.id
             args = (message, engine_uuid, buffers, self._wall_clock())
-            item = (record.ended, args)
+            item = Unencoded(record.ended, args)
             if not _is_there(client):
                 self._leave(session_of(message.task_id), 0 if is_large else size)
             if is_large and client is None and engine is not None:
                 hold = self._holding.for_now(engine.result_holder)
-                self._unclaimed.put((record.ended_unclaimed, args), hold, [message.task_id])
+                self._unclaimed.put(
+                    Unencoded(record.ended_unclaimed, args), hold, [message.task_id]
+                )
                 return
             if buffers and not stays:
-                item = item[0](*item[1])  # while their memory is there
+                item = item.encode()  # while their memory is there
         self._add_end(item, [message.task_id], engine, client if stays else None)
 
     def batch_ended(
         self,
         session_id: SessionId,
         message: BatchEnded,
+        frames: Sequence[Buffer],
         engine: Session | None,
         client: Session | None,
     ) -> None:
@@ -248,9 +257,9 @@ class Recording:
         if self._start is not None:
             engine_uuid = "" if engine is None else engine.id
             args = (session_id, message, engine_uuid, self._wall_clock())
-            item = (record.batch_ended, args)
+            item = Unencoded(record.batch_ended, args, frames)
         if not _is_there(client):
-            self._leave(session_id, sum(map(len, message.data)))
+            self._leave(session_id, sum(map(size_of, [*message.data, *frames])))
         is_behind = client is not None and client.bulk.sender.kept_bytes > BACKLOG_BYTES_MAX
         task_ids: list[TaskId] = []
         if self._holding.awaits_ends:
@@ -362,21 +371,14 @@ class Recording:
         self._flush_by_s = None
         if self._records:
             records, self._records = self._records, []
-            self._put(
-                StoreRecords(
-                    [
-                        item if isinstance(item, msgspec.Raw) else item[0](*item[1])
-                        for item in records
-                    ]
-                )
-            )
+            self._put(*message_for(records))
 
-    def _put(self, message: Message) -> None:
+    def _put(self, message: Message, frames: Sequence[Buffer] = ()) -> None:
         if not self._sender.waiting:
             self._waiting_bytes = 0
         if isinstance(message, StoreRecords):
             self._waiting_bytes += sum(map(len, message.records))
-        self._sender.put(message)
+        self._sender.put(message, frames)
         if self._waiting_bytes > ENVELOPE_BYTES_MAX and not self._is_there:
             self._sender.take(0)  # the sender keeps it for the recorder
         if self._process is None and not self._is_launch_due:
@@ -488,16 +490,18 @@ class Recording:
                 self._note_ends(task_ids, is_recorded=False)
                 continue
             self._leave(client.session.id, 0)
-            if isinstance(item, tuple) and item[0] is record.ended:
-                item = (record.ended_unclaimed, item[1])
+            if isinstance(item, Unencoded) and item.function is record.ended:
+                item = item._replace(function=record.ended_unclaimed)
             self._unclaimed.put(item, hold, task_ids)
 
     def _add_unclaimed(self, item: RecordItem) -> int:
         """Send the record of a large result; return the number of its envelope."""
-        encoded = item if isinstance(item, msgspec.Raw) else item[0](*item[1])
-        if warning := self._room.take(len(encoded)):
+        if isinstance(item, Unencoded) and not item.frames:
+            item = item.encode()
+        nbytes = sum(map(size_of, item.frames)) if isinstance(item, Unencoded) else len(item)
+        if warning := self._room.take(nbytes):
             self.notify(warning)
-        self._add(encoded)
+        self._add(item)
         self._flush()
         self._begin_to_await()
         return self._target

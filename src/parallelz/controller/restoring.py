@@ -17,7 +17,7 @@ from parallelz.ids import Digest, SessionId
 from parallelz.protocol.answers import content_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import Reply
-from parallelz.store.restored import Restored, RestoreTasks
+from parallelz.store.restored import Restored, RestoredTask, RestoreTasks
 
 logger = logging.getLogger(__name__)
 
@@ -99,17 +99,25 @@ class Restoring:
             if task.client not in self._sessions.by_id:
                 self._sessions.expect_client(task.client)
             definition = self._functions.get(task.digest)
-            if self._returning.keeps_behind(task, definition):
+            if task.items is not None and task.is_whole and definition is not None:
+                self._tasks.restore_slice(task, definition, now_s)
+                self._count += len(task.items)
                 continue
-            if self._tasks.restore(task, definition, now_s):
-                self._count += 1
-            else:  # the client has the missing parts, and sends them again if it is there
-                self._returning.await_task(task)
+            for each in task.singles():
+                self._restore(each, definition, now_s)
         self._after = page.next
         if page.next:
             self._ask(now_s)
         else:
             self._end(now_s)
+
+    def _restore(self, task: RestoredTask, definition: Definition | None, now_s: float) -> None:
+        if self._returning.keeps_behind(task, definition):
+            return
+        if self._tasks.restore(task, definition, now_s):
+            self._count += 1
+        else:  # the client has the missing parts, and sends them again if it is there
+            self._returning.await_task(task)
 
     def _begin_with(self, page: Restored, now_s: float) -> None:
         self._has_begun = True

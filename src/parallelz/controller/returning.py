@@ -212,9 +212,22 @@ class Returning:
         now_s: float,
     ) -> None:
         """Handle what an engine says about tasks, or keep it until its task is known."""
-        for each in message.singles() if isinstance(message, BatchFinished) else [message]:
-            if not self._keeps(link, engine, each, buffers, now_s):
-                self._tasks.handle(each, engine, now_s, buffers, places=False)
+        if not isinstance(message, BatchFinished):
+            if not self._keeps(link, engine, message, buffers, now_s):
+                self._tasks.handle(message, engine, now_s, buffers, places=False)
+        elif self._was_placed(message, engine):
+            self._tasks.handle(message, engine, now_s, buffers, places=False)
+        else:
+            frames = iter(buffers)
+            for each in message.singles():
+                self.take(link, engine, each, [*islice(frames, each.frame_count)], now_s)
+
+    def _was_placed(self, message: BatchFinished, source: SessionId) -> bool:
+        """Return whether this controller has placed all of these tasks on their sender."""
+        engine, numbers = self._scheduler.roster.by_session.get(source), message.each_number
+        if engine is None or not isinstance(numbers, range):
+            return False
+        return self._scheduler.tasks.are_on(engine.id, message.session_id, numbers)
 
     def _keeps(
         self,

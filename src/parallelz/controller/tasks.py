@@ -14,6 +14,7 @@ import msgspec
 from parallelz.controller.complaints import Complaints
 from parallelz.controller.lookups import LookUps
 from parallelz.controller.recording import Recording
+from parallelz.controller.run_messages import Runs
 from parallelz.controller.sessions import Definition, Link, Session, Sessions
 from parallelz.controller.work import KeptResult, Work
 from parallelz.core.batch import Batch
@@ -49,7 +50,7 @@ from parallelz.ids import (
     task_id_of,
 )
 from parallelz.protocol.answers import Progress, content_of
-from parallelz.protocol.envelope import Buffer, Sender
+from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import (
     TRACE_TAG,
     BatchEnded,
@@ -61,14 +62,11 @@ from parallelz.protocol.messages import (
     EngineLeft,
     ErrorInfo,
     FetchValues,
-    Input,
     InterruptTask,
     Message,
     Notice,
     ProvideValue,
     Reply,
-    RunBatch,
-    RunTask,
     StopEngine,
     SubmitDirect,
     SubmitMap,
@@ -79,6 +77,7 @@ from parallelz.protocol.messages import (
     TaskOptions,
     TraceTasks,
 )
+from parallelz.protocol.slices import RangeCalls, payload_of, with_frames
 from parallelz.store.ended_record import ended_from
 from parallelz.store.restored import Ends, FindEnds, RestoredTask
 
@@ -245,6 +244,14 @@ class Tasks:
         self.handle(event, task.client, now_s)
         return True
 
+    def restore_slice(self, task: RestoredTask, definition: Definition, now_s: float) -> None:
+        """Accept a slice of unfinished tasks that the history has completely."""
+        assert task.items is not None
+        first = number_of(task.task_id)
+        event = SubmitMap(first, task.digest, task.submitted_s, task.items, task.options)
+        self._keep(task.client, event, definition, ())
+        self.handle(event, task.client, now_s)
+
     def _keep(
         self,
         client: SessionId,
@@ -253,12 +260,15 @@ class Tasks:
         buffers: Sequence[Buffer],
     ) -> None:
         """Keep the arguments of new tasks. A client may submit tasks again after a break."""
+        items: list[Buffer] | RangeCalls
         match message:
             case SubmitMap():
-                first, items = message.first_number, message.items
+                first, sent = message.first_number, message.items
+                # A copy, because the original is still to be recorded.
+                items = sent if isinstance(sent, RangeCalls) else with_frames(sent, buffers)
+                buffers = ()
                 if items and self._scheduler.takes_whole(message, client):
-                    # A copy, because the original is still to be recorded.
-                    work = Work(message.digest, definition, [*items], len(items))
+                    work = Work(message.digest, definition, items, len(items))
                     work.trace = _trace_of(message, message.options)
                     self._work[client, first] = work
                     work.tally = self._tallies.add(
@@ -322,7 +332,7 @@ class Tasks:
         self._is_to_place = not places
         actions = self._scheduler.handle(event, source, now_s, places=places)
         if isinstance(event, BatchFinished):
-            actions = self._succeed(event, actions)
+            actions = self._succeed(event, buffers, actions)
         for action in actions:
             self._perform(action, event, buffers)
         while self._later:
@@ -451,44 +461,26 @@ class Tasks:
         sender = session.bulk.sender
         if not sender.waiting:
             self._touch(session.bulk)
-        last: RunBatch | None = None  # is not sent yet, and may get more tasks
+        runs = Runs(sender)
         for action in placed:
             client, number, count = action.session_id, action.number, action.count
             work = self._work[client, action.origin]
             if work.tally is not None and work.tally.began_s is None:
                 work.tally.begin(self._scheduler.board.now_s)
+            if not runs.calls(work.digest):
+                runs.put()
+                if not session.sent.has(work.digest):
+                    for message, frames in _defining(session, work.digest, work.definition):
+                        sender.put(message, frames)
+            if work.trace is not None:
+                runs.put()
+                sender.put(TraceTasks(client, number, count, *work.trace))
             start = number - action.origin
-            items = work.items[start : start + count]
-            is_usual = not (work.buffers or work.inputs or work.trace)
-            if last is not None:
-                if is_usual and _is_like(last, client, action.run, work.digest):
-                    _add(last, number, items)
-                    continue
-                _put_run(sender, last)
-            if not session.sent.has(work.digest):
-                for message, frames in _defining(session, work.digest, work.definition):
-                    sender.put(message, frames)
-            last = RunBatch(client, number, action.run, work.digest, items, [])
-            if not is_usual:
-                self._put_unusual(sender, last, work)
-                last = None
-        if last is not None:
-            _put_run(sender, last)
-
-    def _put_unusual(self, sender: Sender, run: RunBatch, work: Work) -> None:
-        """Send tasks that belong to a trace, or one that has buffers or inputs."""
-        number = run.first_number
-        if work.trace is not None:
-            sender.put(TraceTasks(run.session_id, number, len(run.items), *work.trace))
-        if not (work.buffers or work.inputs):
-            _put_run(sender, run)
-            return
-        values = [self._values[task_id] for task_id in work.inputs]
-        buffers = [*work.buffers, *(buffer for value in values for buffer in value.buffers)]
-        inputs = [Input(value.data, len(value.buffers)) for value in values]
-        task_id = task_id_of(run.session_id, number)
-        task = RunTask(task_id, run.run, run.digest, run.items[0], len(buffers), inputs)
-        sender.put(task, buffers)
+            if work.buffers or work.inputs:
+                runs.put_task(action, work, [self._values[each] for each in work.inputs])
+            else:
+                runs.add(action, work.digest, work.items[start : start + count])
+        runs.put()
 
     def _end(self, action: EndBatch, event: Event | None, buffers: Sequence[Buffer]) -> None:
         """Answer the client, and record the ends."""
@@ -499,7 +491,9 @@ class Tasks:
                 said = event
             self._end_task(action, task_id, said, buffers)
 
-    def _succeed(self, event: BatchFinished, actions: Sequence[Action]) -> list[Action]:
+    def _succeed(
+        self, event: BatchFinished, frames: Sequence[Buffer], actions: Sequence[Action]
+    ) -> list[Action]:
         """Pass on the results of tasks; return the actions that remain to be performed."""
         rest: list[Action] = []
         ends: list[EndBatch] = []
@@ -515,15 +509,23 @@ class Tasks:
             return rest
         run_count, engine_id = ends[0].run_count, ends[0].engine_id
         if count == len(event.data) and all(end.run_count == run_count for end in ends):
-            self._answer(event, engine_id, run_count)
+            self._answer(event, frames, engine_id, run_count)
             return rest
         places = {number: place for place, number in enumerate(event.each_number)}
+        items = with_frames(event.data, frames)
         for end in ends:
             part = [places[number] for number in range(end.number, end.number + end.count)]
-            self._answer(event.part(part), end.engine_id, end.run_count)
+            own = [items[place] for place in part if not event.data[place]] if frames else ()
+            self._answer(event.part(part), own, end.engine_id, end.run_count)
         return rest
 
-    def _answer(self, finished: BatchFinished, engine_id: EngineId, run_count: int) -> None:
+    def _answer(
+        self,
+        finished: BatchFinished,
+        frames: Sequence[Buffer],
+        engine_id: EngineId,
+        run_count: int,
+    ) -> None:
         """Answer the client with results of tasks that had the same number of runs."""
         retries = max(run_count - 1, 0)
         ended = BatchEnded(
@@ -534,18 +536,23 @@ class Tasks:
             finished.data,
             retries,
             finished.numbers,
+            finished.head,
+            len(frames),
         )
         client_id = finished.session_id
         if self._wanted:
-            for number, value in zip(finished.each_number, finished.data, strict=True):
+            items = with_frames(finished.data, frames)
+            for number, item in zip(finished.each_number, items, strict=True):
                 task_id = task_id_of(client_id, number)
                 if task_id in self._wanted:
-                    self._values.setdefault(task_id, KeptResult(value, ()))
+                    self._values.setdefault(
+                        task_id, KeptResult(*payload_of(item, finished.head))
+                    )
         client = self._sessions.by_id.get(client_id)
         if client is not None:
-            self._put_answer(client, ended)
+            self._put_answer(client, ended, frames)
         engine = self._sessions.by_engine.get(engine_id)
-        self._recording.batch_ended(client_id, ended, engine, client)
+        self._recording.batch_ended(client_id, ended, frames, engine, client)
 
     def _end_task(
         self,
@@ -614,7 +621,8 @@ class Tasks:
             self._tallies.finish(work.tally, action.status, action.count, now_s)
         if work.count:
             start = action.number - action.origin
-            work.items[start : start + action.count] = [b""] * action.count
+            if not isinstance(work.items, RangeCalls):
+                work.items[start : start + action.count] = [b""] * action.count
             return
         del self._work[key]
         if work.is_large:
@@ -637,30 +645,6 @@ class Tasks:
         for session in self._sessions.of_role("client"):
             session.control.put(message)
             self._touch(session.control)
-
-
-def _is_like(batch: RunBatch, client: SessionId, run: int, digest: Digest) -> bool:
-    """Whether a task can be added to a message for an engine."""
-    return batch.run == run and batch.digest == digest and batch.session_id == client
-
-
-def _add(batch: RunBatch, number: int, items: Sequence[bytes]) -> None:
-    """Add tasks with consecutive numbers to a message for an engine."""
-    numbers = batch.numbers
-    if not numbers and number != batch.first_number + len(batch.items):
-        numbers.extend(batch.each_number)
-    if numbers:
-        numbers.extend(range(number, number + len(items)))
-    batch.items.extend(items)
-
-
-def _put_run(sender: Sender, batch: RunBatch) -> None:
-    """Send tasks to an engine."""
-    if len(batch.items) > 1:
-        sender.put(batch)
-        return
-    task_id = task_id_of(batch.session_id, batch.first_number)
-    sender.put(RunTask(task_id, batch.run, batch.digest, batch.items[0]))
 
 
 def _is_own(source: SessionId, message: SubmitMessage) -> bool:

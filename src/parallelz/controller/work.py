@@ -12,6 +12,7 @@ from parallelz.core.progress import Tally
 from parallelz.ids import Digest, TaskId
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.shared import size_of
+from parallelz.protocol.slices import RangeCalls
 from parallelz.store.record import keeps
 
 
@@ -20,7 +21,7 @@ class Work(msgspec.Struct, gc=False):
 
     digest: Digest
     definition: Definition
-    items: list[bytes]  # the arguments of each task; b"" if it has ended
+    items: list[Buffer] | RangeCalls  # the arguments of each task; b"" if it has ended
     count: int  # of live tasks
     buffers: Sequence[Buffer] = ()  # if there is only one task
     inputs: Sequence[TaskId] = ()

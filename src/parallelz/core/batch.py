@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from parallelz.core.task import WAITING, Stop, TaskState
+from parallelz.core.task import WAITING, Hold, Stop, TaskState
 from parallelz.ids import Digest, EngineId, SessionId, TaskId, task_id_of
 from parallelz.protocol.messages import FinishStatus, TaskOptions
 
@@ -44,6 +44,7 @@ class Batch:
         "engine_id",
         "engine_ids",
         "expected_s",
+        "hold",
         "label",
         "number",
         "options",
@@ -87,6 +88,7 @@ class Batch:
         self.placed_count = 0  # includes placements that an engine returned unstarted
         self.run_count = 0
         self.stop = _GOES_ON
+        self.hold: Hold | None = None  # while it waits for the recovery after a restart
         self.unresolved = 0  # how many dependencies, values and delays it still waits for
         # Its place among others: in the queue while READY, on the engine while PLACED.
         self.chain: Chain | None = None
@@ -161,6 +163,7 @@ class Batch:
         rest.placed_count = self.placed_count
         rest.run_count = self.run_count
         rest.stop = self.stop
+        rest.hold = self.hold
         rest.unresolved = self.unresolved
         self.count = count
         if self.chain is not None:

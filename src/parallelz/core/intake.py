@@ -90,7 +90,8 @@ class Intake:
             count = min(BATCH_COUNT_MAX, end - number)
             batch = Batch(source, number, event.digest, event.options, None, count, first)
             self._tasks.add(batch)
-            self._admit(batch)
+            if not (self.recovery.is_needed and self.recovery.takes(batch)):
+                self._admit(batch)
         self._warn_without_engines(source)
 
     def takes_whole(self, event: SubmitMap, source: SessionId) -> bool:
@@ -102,7 +103,7 @@ class Intake:
         return not (
             event.each_options
             or is_particular(event.options)
-            or self.recovery.is_needed
+            or (self.recovery.is_needed and self.recovery.tells_apart(source))
             or not self._board.ended.of(source).is_new(first)
             or (self.early_stops and self.early_stops.may_be_for(source, first, end))
         )

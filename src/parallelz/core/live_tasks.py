@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from parallelz.core.batch import Batch
-from parallelz.ids import SessionId, TaskId, number_of, parse_task_id
+from parallelz.ids import EngineId, SessionId, TaskId, number_of, parse_task_id
 
 BATCH_COUNT_MAX = 1024
 """Tasks in a batch, and numbers in a block of `_ClientTasks`."""
@@ -136,6 +136,16 @@ class LiveTasks:
         """Return the batch with this task of a client, if the task is live."""
         client = self._clients.get(session_id)
         return None if client is None else client.at(number)
+
+    def are_on(self, engine_id: EngineId, session_id: SessionId, numbers: range) -> bool:
+        """Return whether all of these tasks are live, and placed on this engine."""
+        number = numbers.start
+        while number < numbers.stop:
+            batch = self.at(session_id, number)
+            if batch is None or batch.engine_id != engine_id:
+                return False
+            number = batch.end
+        return True
 
     # -- splitting -------------------------------------------------------------------------
 

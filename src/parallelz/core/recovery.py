@@ -20,14 +20,16 @@ end their tasks, too.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import groupby
+from operator import itemgetter
 from typing import NamedTuple
 
 from parallelz.core.batch import Batch
 from parallelz.core.board import Board
 from parallelz.core.events import AnnounceLoss, EngineLost, ResultKept, StopTask
 from parallelz.core.roster import Engine
-from parallelz.core.task import PLACED, WAITING, Stop
+from parallelz.core.task import PLACED, WAITING, Hold, Stop
 from parallelz.ids import NOWHERE, EngineId, SessionId, TaskId, session_of
 from parallelz.protocol.messages import (
     EngineInfo,
@@ -76,8 +78,12 @@ class Awaited:
         self._ranges = sorted(ranges)
 
     def __contains__(self, number: int) -> bool:
+        return self.covers(number, number + 1)
+
+    def covers(self, number: int, end: int) -> bool:
+        """Return whether one range has all numbers from `number` to before `end`."""
         place = bisect_right(self._ranges, (number, float("inf"))) - 1
-        return place >= 0 and number <= self._ranges[place][1]
+        return place >= 0 and end - 1 <= self._ranges[place][1]
 
 
 class Recovery:
@@ -106,7 +112,7 @@ class Recovery:
         self._absent: dict[SessionId, EngineInfo] = {}
         # Of all engines from before the restart.
         self._engine_ids: dict[SessionId, EngineId] = {}
-        self._held: dict[TaskId, tuple[Batch, bool]] = {}  # with a flag: it may have started
+        self._held: list[tuple[SessionId, int, int]] = []  # ranges of numbers, as they arrived
         self._claims: dict[SessionId, dict[TaskId, Claim | ErrorInfo]] = {}  # by client
         self._losses: list[Loss] = []
         self._returning: dict[SessionId, None] = {}  # clients that are sending tasks again
@@ -119,7 +125,8 @@ class Recovery:
 
     def why(self, task_id: TaskId) -> str:
         """Return why a task is held, or ""."""
-        if task_id not in self._held or not self.is_holding:
+        batch = self._board.tasks.find(task_id)
+        if batch is None or batch.hold is None or not self.is_holding:
             return ""
         engine_ids = sorted(engine.engine_id for engine in self._absent.values())
         missing = f"engines {engine_ids} have" if engine_ids else "some clients may have"
@@ -129,6 +136,11 @@ class Recovery:
         )
 
     # -- tasks -----------------------------------------------------------------------------
+
+    def tells_apart(self, client: SessionId) -> bool:
+        """Return whether `takes` must get the new tasks of a client one by one."""
+        is_returning = client in self._returning and not self.is_holding
+        return is_returning or bool(self._claims.get(client))
 
     def takes(self, task: Batch) -> bool:
         """Handle a new task from before the restart; return False if it should simply run."""
@@ -142,9 +154,28 @@ class Recovery:
         return is_old and self._is_over_for(task)
 
     def _hold(self, task: Batch, *, is_old: bool) -> bool:
-        self._held[task.id] = (task, is_old)
+        self._held.append((task.session_id, task.number, task.end))
+        task.hold = Hold.OLD if is_old else Hold.NEW
         task.unresolved += 1
         return True
+
+    def _held_task(self, task_id: TaskId) -> Batch | None:
+        """Return a task as a batch of its own, if it is held."""
+        batch = self._board.tasks.find(task_id)
+        if batch is None or batch.hold is None or batch.state is not WAITING:
+            return None
+        return self._board.tasks.alone(batch, task_id)
+
+    def _held_in(self, session_id: SessionId, number: int, end: int) -> Iterator[Batch]:
+        """Yield the held batches in a range; those that are partly answered, task by task."""
+        tasks, awaited = self._board.tasks, self._awaited.get(session_id)
+        while number < end:
+            batch = tasks.at(session_id, number)
+            number = number + 1 if batch is None else batch.end
+            if batch is None or batch.hold is None or batch.state is not WAITING:
+                continue  # it was aborted, or an engine has it
+            is_alike = awaited is None or awaited.covers(batch.number, batch.end)
+            yield from [batch] if is_alike else tasks.apart(batch)
 
     def _settle(self, task: Batch, claim: Claim | ErrorInfo) -> bool:
         if isinstance(claim, ErrorInfo):
@@ -201,21 +232,16 @@ class Recovery:
 
         Tasks that their client had to send again have arrived later than others.
         """
-        held, self._held = self._held, {}
-        by_client: dict[SessionId, list[tuple[Batch, bool]]] = {}
-        for each in held.values():
-            by_client.setdefault(each[0].session_id, []).append(each)
+        held, self._held = self._held, []
         in_order = {
-            client: iter(sorted(tasks, key=lambda each: each[0].number))
-            for client, tasks in by_client.items()
+            client: iter([*ranges]) for client, ranges in groupby(sorted(held), itemgetter(0))
         }
-        for place, _ in held.values():
-            task, is_old = next(in_order[place.session_id])
-            if task.state is not WAITING:
-                continue  # it was aborted, or an engine has it
-            task.unresolved -= 1
-            if not (is_old and self._is_over_for(task)):
-                self._admit(task)
+        for client, _, _ in held:
+            for batch in self._held_in(*next(in_order[client])):
+                is_old, batch.hold = batch.hold is Hold.OLD, None
+                batch.unresolved -= 1
+                if not (is_old and self._is_over_for(batch)):
+                    self._admit(batch)
         for session_id in [s for s in self._awaited if s not in self._returning]:
             del self._awaited[session_id]
         self._see_if_needed()
@@ -246,12 +272,10 @@ class Recovery:
         self._engine_ids[source] = engine.id
         is_stale = False  # its running task continues elsewhere or has ended
         for task_id, run in zip(event.started, event.runs, strict=False):
-            held = self._held.get(task_id)
             is_stale = False
-            if held is not None and held[0].state is WAITING:
-                del self._held[task_id]  # later it may wait for other reasons
-                held[0].unresolved = 0
-                self._adopt(held[0], engine, run)
+            if (held := self._held_task(task_id)) is not None:
+                held.hold, held.unresolved = None, 0  # later it may wait for other reasons
+                self._adopt(held, engine, run)
             elif (batch := self._board.tasks.find(task_id)) is not None:
                 task = self._board.tasks.alone(batch, task_id)
                 is_stale = not self._has_come_from(task, run)
@@ -311,10 +335,9 @@ class Recovery:
 
     def finish(self, event: TaskFinished, source: SessionId) -> None:
         """End a held task with a result from an engine that has left."""
-        task, _ = self._held.get(event.task_id, (None, False))
-        if task is None or task.state is not WAITING or not task.ends_by(event.status):
+        task = self._held_task(event.task_id)
+        if task is None or not task.ends_by(event.status):
             return
-        del self._held[task.id]
         task.run_count += 1
         self._board.end(
             task,
@@ -342,9 +365,8 @@ class Recovery:
                 self._losses.append(Loss(info, ErrorInfo("EngineError", doubt)))
         error = ErrorInfo("EngineError", text)
         for task_id in event.started:
-            held = self._held.get(task_id)
-            if held is not None and held[0].state is WAITING:
-                self._lose_started(held[0], error, engine_id)
+            if (held := self._held_task(task_id)) is not None:
+                self._lose_started(held, error, engine_id)
             elif task_id not in self._board.tasks and not self._board.has_ended(task_id):
                 self._note_loss(task_id, event.session_id, error)
         self._arrived(event.session_id)

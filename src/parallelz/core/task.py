@@ -79,3 +79,10 @@ class Stop(enum.Enum):
     ABORT = "aborted"  # only if it has not started
     CANCEL = "cancelled"  # even if it has started
     OVERRUN = "ran for too long"
+
+
+class Hold(enum.Enum):
+    """Why a task waits until the recovery after a restart is complete."""
+
+    OLD = "it may have started before the restart"
+    NEW = "it must not overtake those that have"

@@ -181,7 +181,9 @@ class Engine:
         self._io_waker = Waker()
         self._results = Results(self._queue)
         self._batch_runner = (
-            None if started is None else BatchRunner(self._runner, started, self._results)
+            None
+            if started is None
+            else BatchRunner(self._runner, started, self._results, self._sharing.pack)
         )
         self._bulk_controller_id = ""
         self._is_armed = self._has_news = False
@@ -462,7 +464,7 @@ class Engine:
                     batches.append(QueuedBatch.of_task(message, function, buffers))
                 case RunBatch():
                     function = self._function(message.digest)
-                    batches.append(QueuedBatch.of_batch(message, function))
+                    batches.append(QueuedBatch.of_batch(message, function, buffers))
                 case DefineFunction():
                     while self.before_first_task:
                         self.before_first_task.pop()()

@@ -21,6 +21,7 @@ from parallelz.engine.plain_result import PlainResult
 from parallelz.engine.workqueue import QueuedTask, WorkQueue
 from parallelz.protocol.envelope import Buffer, Item
 from parallelz.protocol.messages import BatchFinished, LinkName, Message, TaskFinished
+from parallelz.protocol.slices import without_frames
 
 
 class _Report(msgspec.Struct, gc=False):
@@ -36,68 +37,86 @@ class ResultList:
     """Plain results of a client's tasks that were started one after another.
 
     The main thread adds results without a lock. Any thread may take them out.
+
+    Parameters
+    ----------
+    numbers
+        Of the tasks from `first` on. The caller then appends their results to the columns
+        itself, `items` last because it counts. This must not be a list.
+
+    Attributes
+    ----------
+    started_s, completed_s, items
+        The columns of the results that were not taken out.
+    head
+        As in `BatchFinished`.
     """
 
     __slots__ = (
-        "_completed_s",
-        "_data",
         "_numbers",
         "_run",
         "_session_id",
         "_start",
-        "_started_s",
+        "_taken_count",
+        "completed_s",
+        "head",
+        "items",
+        "started_s",
     )
 
-    def __init__(self, first: QueuedTask) -> None:
+    def __init__(self, first: QueuedTask, numbers: Sequence[int] = ()) -> None:
         self._session_id = first.session_id
         self._run = first.run
         self._start = first.start
-        self._numbers: list[int] = []
-        self._started_s: list[float] = []
-        self._completed_s: list[float] = []
-        self._data: list[bytes] = []
+        self._numbers = numbers or []
+        self._taken_count = 0
+        self.started_s: list[float] = []
+        self.completed_s: list[float] = []
+        self.items: list[Buffer] = []
+        self.head = b""
 
     def __bool__(self) -> bool:
-        return bool(self._data)
+        return bool(self.items)
 
     def add(self, task: QueuedTask, result: PlainResult) -> bool:
         """Add the result of a task if it may come next; return whether it was added."""
-        data = self._data
-        count = len(data)
+        numbers = self._numbers
         if (
-            task.start != self._start + count
+            type(numbers) is not list
+            or task.start != self._start + len(numbers)
             or task.run != self._run
             or task.session_id != self._session_id
         ):
             return False
-        self._numbers.append(task.number)
-        self._started_s.append(result.started_s)
-        self._completed_s.append(result.completed_s)
-        data.append(result.data)  # last, because it counts
+        numbers.append(task.number)
+        self.started_s.append(result.started_s)
+        self.completed_s.append(result.completed_s)
+        self.items.append(result.data)
         return True
 
     def take(self) -> _Report:
         """Take out all results, of which there must be some."""
-        count = len(self._data)
-        start, numbers = self._start, self._numbers[:count]
+        count, before = len(self.items), self._taken_count
+        numbers = self._numbers[before : before + count]
         first = numbers[0]
+        is_series = type(numbers) is range or [*numbers] == [*range(first, first + count)]
+        data, frames = without_frames(self.items[:count])
         batch = BatchFinished(
             self._session_id,
             first,
             self._run,
-            self._started_s[:count],
-            self._completed_s[:count],
-            self._data[:count],
-            [] if numbers == [*range(first, first + count)] else numbers,
+            self.started_s[:count],
+            self.completed_s[:count],
+            data,
+            [] if is_series else [*numbers],
+            self.head,
+            len(frames),
         )
-        self._start = start + count
-        for values in (self._numbers, self._started_s, self._completed_s, self._data):
+        self._taken_count += count
+        for values in (self.started_s, self.completed_s, self.items):
             del values[:count]
-        return _Report(start, count, batch if count > 1 else batch.single(0))
-
-    def close(self) -> None:
-        """Accept no more results."""
-        self._run = -1
+        message = batch if count > 1 else batch.single(0)
+        return _Report(self._start + before, count, message, frames)
 
 
 class ResultLink(Protocol):
@@ -163,18 +182,19 @@ class Results:
         if buffers:
             self.hold_buffers = True
 
-    def begin_list(self, task: QueuedTask, now_s: float | None = None) -> ResultList:
-        """Return a new list in hand, which begins with the plain result of this task."""
+    def begin_list(
+        self, task: QueuedTask, now_s: float | None = None, numbers: Sequence[int] = ()
+    ) -> ResultList:
+        """Return a new list in hand, which begins with this task; see `ResultList`."""
         with self._lock:
             self._close_latest(now_s)
-            self._latest = latest = ResultList(task)
+            self._latest = latest = ResultList(task, numbers)
             return latest
 
     def _close_latest(self, now_s: float | None) -> None:
         if self._latest is not None:
             if self._latest:
                 self._in_hand.append(self._latest.take())
-            self._latest.close()
             self._latest = None
         if not self._in_hand:
             self.since_s = time.monotonic() if now_s is None else now_s

@@ -49,6 +49,7 @@ from parallelz.protocol.writable import WRITABLE, with_writable_arrays
 from parallelz.transport.sockets import belong_to
 
 INTERRUPTS_COUNT_MAX = 1000
+UNPICKLING_NOTE = "The engine raised this while it unpickled the arguments of the task."
 
 Outcome = tuple[PlainResult | TaskFinished, Sequence[Buffer]]
 """What there is to report about a task, and the buffers of its result."""
@@ -69,6 +70,8 @@ class Runner:
         See `Main.after_task`.
     is_forked
         Whether this process is one that a task has forked.
+    is_disturbed
+        Set when the running task forks, or other tasks run inside it.
     """
 
     def __init__(self, main: Main) -> None:
@@ -76,7 +79,7 @@ class Runner:
         self.after_task = main.after_task
         self.running: QueuedTask | None = None
         self.tracing = Tracing()
-        self.is_forked = False
+        self.is_forked = self.is_disturbed = False
         self._client_id = SessionId("")  # whose task ran last
         self._items: Iterator[object] = iter(())  # first arguments of the running chunk
         self._failed_item = -1  # in the chunk that has just failed
@@ -118,6 +121,12 @@ class Runner:
             self.running = None
         except BaseException as error:  # noqa: BLE001 - the user's code may raise SystemExit
             return self.fail(task, error, started_s)
+        return self.conclude(task, data, buffers, started_s)
+
+    def conclude(
+        self, task: QueuedTask, data: bytes, buffers: Sequence[Buffer], started_s: float
+    ) -> Outcome:
+        """Return the outcome of a task whose result is pickled, and end its output."""
         completed_s, outputs = time.time(), output.end()
         if outputs is None and not buffers:
             return PlainResult(started_s, completed_s, data), ()
@@ -172,6 +181,7 @@ class Runner:
     @contextlib.contextmanager
     def suspended(self) -> Iterator[None]:
         """Suspend the running task while other tasks run in the block."""
+        self.is_disturbed = True
         before = self.running, self._items
         modules = importable.modules or NO_MODULES
         shown = output.suspend()
@@ -194,7 +204,7 @@ class Runner:
         The process ends when it leaves the task's function. If that function runs for each item
         of a chunk, the process does not run the remaining items.
         """
-        self.is_forked = True
+        self.is_forked = self.is_disturbed = True
         deque(self._items, maxlen=0)
 
     def interrupt(self, task_id: TaskId, run: int) -> None:
@@ -229,14 +239,14 @@ class Runner:
         if self.is_to_interrupt(task):
             raise KeyboardInterrupt
 
-    def call(self, task: QueuedTask) -> object:
-        """Call the function of a task; return its value."""
+    def call(self, task: QueuedTask, loaded: Call | None = None) -> object:
+        """Call the function of a task, whose arguments may be `loaded`; return its value."""
         if task.function is None:
             raise UnknownFunction(f"the function of task {task.task_id} was never sent here")
         if task.session_id != self._client_id:
             self._serve(task.session_id)
         function = task.function.resolve()  # first, because it may bring modules
-        kind, args, kwargs = load_call(task, task.function)
+        kind, args, kwargs = loaded or load_call(task, task.function)
         if kind == JOINT:
             kind, args, kwargs, function = cast("tuple[Any, ...]", args)
             task.function.adopt_globals()
@@ -402,7 +412,7 @@ def load_call(task: QueuedTask, function: DefinedFunction) -> Call:
             with inputs.providing(task.inputs):
                 call = function.load_call(task.data, task.buffers)
     except Exception as error:
-        error.add_note("The engine raised this while it unpickled the arguments of the task.")
+        error.add_note(UNPICKLING_NOTE)
         raise
     return cast("Call", call)
 

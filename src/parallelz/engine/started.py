@@ -15,7 +15,9 @@ import enum
 import mmap
 import os
 import struct
+from array import array
 from collections.abc import Callable, Iterator, Sequence
+from typing import Any
 
 import msgspec
 
@@ -32,18 +34,22 @@ SLOTS_COUNT = 65_536
 RESULT_BYTES_MAX = CHUNKS_COUNT * CHUNK_BYTES // 4
 """A larger result is lost with its engine, unless it lies in the host's shared memory."""
 
-_NUMBERS = struct.Struct("=QQ")  # started tasks, and how many of them are settled
-_PHASE = struct.Struct("=Q")
-_SLOT = struct.Struct("=64sQQ")  # a task's session and number; position of its result (0: none)
-_PLACE = struct.Struct("=Q")
-_NAME_BYTES = _SLOT.size - _PLACE.size
+_STARTED, _SETTLED, _PHASE = range(3)  # the counters at the beginning of the memory
+_NAME_BYTES = 64
+_NAME = struct.Struct(f"={_NAME_BYTES}s")
+# Then there is a slot for each start in three columns.
+_NAMES_START = 64  # the session of the task
+_NUMBERS_START = _NAMES_START + SLOTS_COUNT * _NAME_BYTES  # its number
+_PLACES_START = _NUMBERS_START + SLOTS_COUNT * 8  # the position of its result; 0: none
+_SLOTS_END = _PLACES_START + SLOTS_COUNT * 8
 # Number of the start; sizes of message and references; number of frames.
-_HEAD = struct.Struct("=QQQQ")
-# Number of the start and IS_PLAIN; size of the data; run; when it started and completed.
-_PLAIN_HEAD = struct.Struct("=QQQdd")
-_IS_PLAIN = 2**63
-_SLOTS_START = _NUMBERS.size + _PHASE.size
-_SLOTS_END = _SLOTS_START + SLOTS_COUNT * _SLOT.size
+_HEAD = struct.Struct("=qQQQ")
+# Negative number of the start; size of the data; run; when it started and completed; position
+# of the entry that has its `PlainResult.head`, or 0.
+_PLAIN_HEAD = struct.Struct("=qqqddq")
+_OF_CLASSES = -(
+    2**62
+)  # in place of the number of a start, in an entry with a `PlainResult.head`
 _RESULTS_START = _SLOTS_END + -_SLOTS_END % mmap.PAGESIZE
 SPARE_START = _RESULTS_START + CHUNKS_COUNT * CHUNK_BYTES
 """From here on, the file is free for `stack_dump`."""
@@ -54,6 +60,7 @@ _MAPPED_BYTES = _RESULTS_START + MAPPED_COUNT * CHUNK_BYTES
 
 _decode = msgspec.msgpack.Decoder(TaskFinished).decode
 _decode_refs = msgspec.msgpack.Decoder(list[tuple[int, SharedRef]]).decode
+_pack_plain = _PLAIN_HEAD.pack
 
 Finished = tuple[TaskFinished, Sequence[Buffer]]
 
@@ -79,6 +86,8 @@ class StartedTasks:
     ----------
     fd
         File descriptor of the memory, for a child process to inherit.
+    counters
+        See `expect`.
     """
 
     def __init__(self, fd: int | None = None) -> None:
@@ -88,26 +97,28 @@ class StartedTasks:
             os.ftruncate(fd, SPARE_START)
         self.fd = fd
         self._memory = mmap.mmap(fd, _MAPPED_BYTES)
-        self._count: int
-        self._settled_count: int
-        self._count, self._settled_count = _NUMBERS.unpack_from(self._memory)
+        view = memoryview(self._memory)
+        self.counters = view[:_NAMES_START].cast("q")
+        self._numbers = view[_NUMBERS_START:_PLACES_START].cast("Q")
+        self._places = view[_PLACES_START:_SLOTS_END].cast("q")
         self._begin_to_write()
 
     def _begin_to_write(self) -> None:
         self._room = ResultRoom()
         self._position = _RESULTS_START
         self._end = self._mapped_end = _RESULTS_START + CHUNK_BYTES
+        self._head, self._head_place = b"", 0  # the latest one in the current chunk
 
     @property
     def count(self) -> int:
         """How many tasks the engine has ever started."""
-        return int(_NUMBERS.unpack_from(self._memory)[0])
+        return self.counters[_STARTED]
 
     @property
     def phase(self) -> Phase:
         """The current stage of the engine; if a crash has damaged that, it was at work."""
         try:
-            return Phase(_PHASE.unpack_from(self._memory, _NUMBERS.size)[0])
+            return Phase(self.counters[_PHASE])
         except ValueError:
             return Phase.WORKING
 
@@ -115,44 +126,64 @@ class StartedTasks:
 
     def enter(self, phase: Phase) -> None:
         """Record the stage of the engine."""
-        _PHASE.pack_into(self._memory, _NUMBERS.size, phase)
+        self.counters[_PHASE] = phase
 
     def add(self, session_id: SessionId, number: int) -> int:
         """Record a task before it starts; return the number of the start, for `finish`."""
-        count = self._count
-        place = _SLOTS_START + count % SLOTS_COUNT * _SLOT.size  # `_slot` would take longer
-        _SLOT.pack_into(self._memory, place, session_id.encode(), number, 0)
-        self._count = count = count + 1
-        _NUMBERS.pack_into(self._memory, 0, count, self._settled_count)
+        count = self.counters[_STARTED]
+        slot = count % SLOTS_COUNT
+        _NAME.pack_into(self._memory, _NAMES_START + slot * _NAME_BYTES, session_id.encode())
+        self._numbers[slot] = number
+        self._places[slot] = 0
+        self.counters[_STARTED] = count + 1
+        return count + 1
+
+    def expect(self, session_id: SessionId, numbers: Sequence[int]) -> int:
+        """Prepare for the next starts; return for how many of them there are slots.
+
+        To start one of these tasks, add 1 to the first of the `counters`.
+        """
+        started_count = self.counters[_STARTED]
+        slot = started_count % SLOTS_COUNT
+        open_count = started_count - self.counters[_SETTLED]
+        count = max(min(len(numbers), SLOTS_COUNT - slot, SLOTS_COUNT - open_count), 1)
+        names = _NAME.pack(session_id.encode()) * count
+        start = _NAMES_START + slot * _NAME_BYTES
+        self._memory[start : start + len(names)] = names
+        self._numbers[slot : slot + count] = memoryview(array("Q", numbers[:count]))
+        self._places[slot : slot + count] = memoryview(bytes(8 * count)).cast("q")
         return count
 
     def finish_plain(self, number: int, run: int, result: PlainResult) -> None:
         """Record the result of a task without output and buffers; see `finish`."""
-        data, memory, place = result.data, self._memory, self._position
-        start = place + _PLAIN_HEAD.size
-        end = start + len(data)
-        if end > self._mapped_end:
-            parts = (
-                _PLAIN_HEAD.pack(
-                    number | _IS_PLAIN, len(data), run, result.started_s, result.completed_s
-                ),
-                data,
+        data = result.data
+        head_place = self._place_of_head(result) if result.head else 0
+        entry = (
+            _pack_plain(
+                -number, len(data), run, result.started_s, result.completed_s, head_place
             )
-            self._write(number, parts)
-            return
-        _PLAIN_HEAD.pack_into(
-            memory,
-            place,
-            number | _IS_PLAIN,
-            len(data),
-            run,
-            result.started_s,
-            result.completed_s,
+            + data
         )
-        memory[start:end] = data
+        place = self._position
+        end = place + len(entry)
+        if end > self._mapped_end:
+            self._write(number, [entry])
+            return
+        self._memory[place:end] = entry
         self._position = end
-        slot = _SLOTS_START + (number - 1) % SLOTS_COUNT * _SLOT.size
-        _PLACE.pack_into(memory, slot + _NAME_BYTES, place)
+        self._places[(number - 1) % SLOTS_COUNT] = place
+
+    def _place_of_head(self, result: PlainResult) -> int:
+        """Write the head of a result once per chunk, before the result; return its position."""
+        head = result.head
+        size = 2 * _PLAIN_HEAD.size + len(head) + len(result.data)
+        if self._position + size > self._end:
+            self._go_on(size)
+        if head is not self._head:
+            self._head, self._head_place = head, self._position
+            entry = _pack_plain(_OF_CLASSES, len(head), 0, 0.0, 0.0, self.count) + head
+            self._position += os.pwrite(self.fd, entry, self._position)
+        return self._head_place
 
     def finish(self, number: int, finished: TaskFinished, buffers: Sequence[Buffer]) -> None:
         """Record the result of a task. Tasks may finish in another order than they start."""
@@ -165,7 +196,7 @@ class StartedTasks:
         self._position += size
         _HEAD.pack_into(memory, place, number, len(message), 0, 0)
         memory[place + _HEAD.size : self._position] = message
-        _PLACE.pack_into(memory, _slot(number - 1) + _NAME_BYTES, place)
+        self._places[(number - 1) % SLOTS_COUNT] = place
 
     def _finish_slowly(self, number: int, message: bytes, buffers: Sequence[Buffer]) -> None:
         """Record a result that has buffers or needs more room."""
@@ -196,12 +227,12 @@ class StartedTasks:
         for part in [b"".join(parts)] if size <= CHUNK_BYTES else parts:
             os.pwrite(self.fd, part, self._position)  # releases the GIL
             self._position += len(part)
-        _PLACE.pack_into(self._memory, _slot(number - 1) + _NAME_BYTES, place)
+        self._places[(number - 1) % SLOTS_COUNT] = place
 
     def _go_on(self, size: int) -> None:
-        settled_count = max(self._settled_count, self._count - SLOTS_COUNT)
-        for number in self._room.go_on(size, self._count, settled_count):
-            _PLACE.pack_into(self._memory, _slot(number - 1) + _NAME_BYTES, 0)
+        for number in self._room.go_on(size, self.count, self._first_open() - 1):
+            self._places[(number - 1) % SLOTS_COUNT] = 0
+        self._head = b""
         chunks = self._room.chunks
         self._position = _RESULTS_START + chunks.start * CHUNK_BYTES
         self._end = _RESULTS_START + chunks.stop * CHUNK_BYTES
@@ -209,9 +240,8 @@ class StartedTasks:
 
     def settle(self, count: int) -> None:
         """Record that the controller has the results of the first `count` tasks."""
-        self._settled_count = count
-        _NUMBERS.pack_into(self._memory, 0, self._count, count)
-        if count == self._count and self._room.used_count > MAPPED_COUNT:
+        self.counters[_SETTLED] = count
+        if count == self.count and self._room.used_count > MAPPED_COUNT:
             self._begin_to_write()
             size = os.fstat(self.fd).st_size
             os.ftruncate(self.fd, _MAPPED_BYTES)  # frees the memory beyond the mapped chunks
@@ -234,18 +264,21 @@ class StartedTasks:
         results: list[Finished] = []
         for number, task_id, place in self._open_slots():
             # A crashing engine may have written anything anywhere.
-            with contextlib.suppress(*DECODE_ERRORS, struct.error, OverflowError):
+            with contextlib.suppress(*DECODE_ERRORS, struct.error, OverflowError, OSError):
                 result = self._read(number, task_id, place, take_shared) if place else None
                 if result is not None and result[0].frame_count == len(result[1]):
                     results.append(result)
         return results
 
+    def _first_open(self) -> int:
+        return max(self.counters[_SETTLED], self.count - SLOTS_COUNT) + 1
+
     def _open_slots(self) -> Iterator[tuple[int, TaskId, int]]:
-        count, settled_count = _NUMBERS.unpack_from(self._memory)
-        for number in range(max(settled_count, count - SLOTS_COUNT) + 1, count + 1):
-            name, task, place = _SLOT.unpack_from(self._memory, _slot(number - 1))
+        for number in range(self._first_open(), self.count + 1):
+            slot = (number - 1) % SLOTS_COUNT
+            (name,) = _NAME.unpack_from(self._memory, _NAMES_START + slot * _NAME_BYTES)
             session_id = SessionId(name.rstrip(b"\0").decode(errors="replace"))
-            yield number, task_id_of(session_id, task), place
+            yield number, task_id_of(session_id, self._numbers[slot]), self._places[slot]
 
     def _read(
         self,
@@ -257,8 +290,8 @@ class StartedTasks:
         """Return a result; if it is damaged, return None or raise one of several errors."""
         head = os.pread(self.fd, _HEAD.size, place)
         found, message_size, shared_size, frames_count = _HEAD.unpack(head)
-        if found == number | _IS_PLAIN:
-            return self._read_plain(task_id, place), ()
+        if found == -number:
+            return self._read_plain(number, task_id, place)
         if found != number or 8 * frames_count > RESULT_BYTES_MAX:
             return None
         place += _HEAD.size
@@ -275,18 +308,23 @@ class StartedTasks:
         refs = _decode_refs(shared) if shared else ()
         return _decode(message), with_shared(frames, refs, take_shared)
 
-    def _read_plain(self, task_id: TaskId, place: int) -> TaskFinished:
-        head = os.pread(self.fd, _PLAIN_HEAD.size, place)
-        _, size, run, started_s, completed_s = _PLAIN_HEAD.unpack(head)
-        data = os.pread(self.fd, min(size, RESULT_BYTES_MAX), place + len(head))
-        return PlainResult(started_s, completed_s, data).message(task_id, run)
+    def _read_plain(self, number: int, task_id: TaskId, place: int) -> Finished | None:
+        (_, _, run, started_s, completed_s, head_place), data = self._entry_at(place)
+        head = b""
+        if head_place:
+            (kind, *_, written_at), head = self._entry_at(head_place)
+            if kind != _OF_CLASSES or written_at > number:  # a later entry has replaced it
+                return None
+        return PlainResult(started_s, completed_s, data, head).message(task_id, run), ()
+
+    def _entry_at(self, place: int) -> tuple[tuple[Any, ...], bytes]:
+        fields = _PLAIN_HEAD.unpack(os.pread(self.fd, _PLAIN_HEAD.size, place))
+        size = min(max(fields[1], 0), RESULT_BYTES_MAX)
+        return fields, os.pread(self.fd, size, place + _PLAIN_HEAD.size)
 
     def close(self) -> None:
         """Release the memory."""
+        for view in (self.counters, self._numbers, self._places):
+            view.release()
         self._memory.close()
         os.close(self.fd)
-
-
-def _slot(count: int) -> int:
-    """Return the position of the slot for the task that starts after `count` others."""
-    return _SLOTS_START + count % SLOTS_COUNT * _SLOT.size

@@ -9,16 +9,16 @@ controller has its result.
 
 Tasks wait in batches and start in order, so most bookkeeping is about ranges of starts. The
 main thread takes tasks out of the first batch without a lock, which would take longer than some
-tasks. Taking one out of `QueuedBatch.tasks` is a single step for Python, and starts the task.
+tasks. Taking one out of `QueuedBatch.places` is a single step for Python, and starts the task.
 So what the I/O thread takes out there never starts.
 """
 
 from __future__ import annotations
 
-import contextlib
 import threading
 from collections import OrderedDict, deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from operator import length_hint
 
 import msgspec
 
@@ -28,6 +28,7 @@ from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.functions import DefinedFunction
 from parallelz.protocol.inputs import PickledInput
 from parallelz.protocol.messages import RunBatch, RunTask
+from parallelz.protocol.slices import RangeCalls, payload_of, with_frames
 
 
 class QueuedTask(msgspec.Struct, gc=False):
@@ -55,8 +56,8 @@ class QueuedBatch(msgspec.Struct, gc=False):
     numbers: Sequence[int]  # of all tasks
     run: int
     function: DefinedFunction | None
-    # Of each task that has not started: its place in `numbers`, its number and its data.
-    tasks: deque[tuple[int, int, bytes]]
+    items: list[Buffer] | RangeCalls  # their arguments; see `slices`
+    places: Iterator[int]  # in `numbers`, of the tasks that have not started
     buffers: Sequence[Buffer] = ()
     inputs: Sequence[PickledInput] = ()
     first_start: int = 0  # `QueuedTask.start` of the first task, when that may start
@@ -68,14 +69,13 @@ class QueuedBatch(msgspec.Struct, gc=False):
         first_number: int,
         run: int,
         function: DefinedFunction | None,
-        items: Sequence[bytes],
+        items: list[Buffer],
         buffers: Sequence[Buffer] = (),
         inputs: Sequence[PickledInput] = (),
     ) -> QueuedBatch:
         """Return a batch with a task for each of `items`, which is its data."""
-        numbers = range(first_number, first_number + len(items))
-        tasks = deque(zip(range(len(items)), numbers, items, strict=True))
-        return cls(session_id, numbers, run, function, tasks, buffers, inputs)
+        numbers, places = range(first_number, first_number + len(items)), range(len(items))
+        return cls(session_id, numbers, run, function, items, iter(places), buffers, inputs)
 
     @classmethod
     def of_task(
@@ -94,32 +94,41 @@ class QueuedBatch(msgspec.Struct, gc=False):
         return cls.of(session_id, number, message.run, function, [message.data], own, inputs)
 
     @classmethod
-    def of_batch(cls, message: RunBatch, function: DefinedFunction | None) -> QueuedBatch:
+    def of_batch(
+        cls, message: RunBatch, function: DefinedFunction | None, frames: Sequence[Buffer] = ()
+    ) -> QueuedBatch:
         """Return a batch with all tasks of a message."""
-        numbers, items = message.each_number, message.items
-        tasks = deque(zip(range(len(items)), numbers, items, strict=False))
-        return cls(message.session_id, numbers, message.run, function, tasks)
+        numbers, sent = message.each_number, message.items
+        items = sent if isinstance(sent, RangeCalls) else with_frames(sent, frames)
+        places = iter(range(len(numbers)))
+        return cls(message.session_id, numbers, message.run, function, items, places)
 
-    def task(self, place: int, number: int, data: bytes) -> QueuedTask:
+    @property
+    def left_count(self) -> int:
+        """How many tasks have not started."""
+        return length_hint(self.places)
+
+    def task(self, place: int) -> QueuedTask:
         """Return a task that was taken out."""
+        data, frames = payload_of(self.items[place])
         return QueuedTask(
             self.session_id,
-            number,
+            self.numbers[place],
             self.run,
             self.function,
             data,
-            self.buffers,
+            frames or self.buffers,
             self.inputs,
             self.first_start + place,
         )
 
-    def part(self, tasks: Iterable[tuple[int, int, bytes]]) -> QueuedBatch:
+    def part(self, places: Sequence[int]) -> QueuedBatch:
         """Return a batch of some of its tasks, none of which have started."""
-        chosen = [(number, data) for _, number, data in tasks]
         return msgspec.structs.replace(
             self,
-            numbers=[number for number, _ in chosen],
-            tasks=deque((place, *task) for place, task in enumerate(chosen)),
+            numbers=[self.numbers[place] for place in places],
+            items=[self.items[place] for place in places],
+            places=iter(range(len(places))),
         )
 
 
@@ -156,13 +165,15 @@ class WorkQueue:
         """Return the batches without revoked tasks."""
         parts = (
             batch.part(
-                task
-                for task in batch.tasks
-                if not self._is_revoked((batch.session_id, task[1]), batch.run)
+                [
+                    place
+                    for place in batch.places
+                    if not self._is_revoked((batch.session_id, batch.numbers[place]), batch.run)
+                ]
             )
             for batch in batches
         )
-        return [part for part in parts if part.tasks]
+        return [part for part in parts if part.numbers]
 
     def _is_revoked(self, key: tuple[SessionId, int], run: int) -> bool:
         """Return whether a run that has arrived is revoked."""
@@ -240,7 +251,7 @@ class WorkQueue:
     def _first(self) -> QueuedBatch | None:
         while self._waiting:
             batch = self._waiting[0]
-            if batch.tasks:
+            if batch.left_count:
                 batch.first_start = self._noted_count
                 return batch
             self._waiting.popleft()
@@ -271,7 +282,7 @@ class WorkQueue:
         """Start the next task; it cannot be revoked afterwards."""
         with self._lock:
             batch = self._first()
-            return None if batch is None else batch.task(*batch.tasks.popleft())
+            return None if batch is None else batch.task(next(batch.places))
 
     def _note_started(self, session_id: SessionId, numbers: Sequence[int], run: int) -> None:
         """Note the starts of tasks that are not in the queue any more."""
@@ -286,10 +297,7 @@ class WorkQueue:
         """Separate the started tasks of the first batch from those that wait."""
         if self._waiting:
             batch = self._waiting.popleft()
-            rest: deque[tuple[int, int, bytes]] = deque()
-            with contextlib.suppress(IndexError):  # meanwhile, the main thread may start some
-                while True:
-                    rest.appendleft(batch.tasks.pop())
+            rest = list(batch.places)  # in one step, so the main thread starts none of them
             started = batch.numbers[: len(batch.numbers) - len(rest)]
             self._note_started(batch.session_id, started, batch.run)
             if rest:
@@ -325,4 +333,4 @@ class WorkQueue:
     def __bool__(self) -> bool:
         """Return whether any task waits."""
         waiting = self._waiting
-        return len(waiting) > 1 or bool(waiting and waiting[0].tasks)
+        return len(waiting) > 1 or bool(waiting and waiting[0].left_count)

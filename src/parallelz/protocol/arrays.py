@@ -61,6 +61,17 @@ def reducers_of_subclasses() -> dict[type, Callable[[Array], object]]:
     return {kind: reduce for kind, reduce in kinds.items() if kind is not None}
 
 
+def reducers_of_scalars() -> dict[type, Callable[[Array], object]]:
+    """Return how pickle can send the usual numbers of numpy without their dtypes."""
+    numpy = sys.modules.get("numpy")
+    names = ("float64", "int64", "int32", "complex128") if numpy else ()
+    return {getattr(numpy, name, type(None)): _reduce_scalar for name in names}
+
+
+def _reduce_scalar(number: Array) -> tuple[object, ...]:
+    return (type(number), (number.item(),))
+
+
 def _reduce_records(records: Array) -> tuple[object, ...]:
     return (_make_records, (records.view(array_type()), records.dtype))
 

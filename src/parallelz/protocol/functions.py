@@ -622,6 +622,14 @@ class DefinedFunction:
             function = function.resolve(self._supplies.namespace)
         return cast("Callable[..., object]", function)
 
+    @property
+    def reusable(self) -> Callable[..., object] | None:
+        """The function, if the next task may call it without another `resolve`."""
+        is_settled = self._pickled is None and self._again is None
+        if not is_settled or isinstance(self._loaded, Reference):
+            return None
+        return cast("Callable[..., object]", self._loaded)
+
     def supply(self) -> None:
         """Assign the values that came with it, because another function may have others."""
         supplied, withheld = self._present

@@ -18,8 +18,9 @@ import msgspec
 
 from parallelz.ids import Digest, EngineId, SessionId, TaskId, task_id_of
 from parallelz.protocol.outputs import Outputs, Published
+from parallelz.protocol.slices import RangeCalls, check_frame_count
 
-PROTOCOL_VERSION = 14
+PROTOCOL_VERSION = 15
 
 Role = Literal["client", "engine", "supervisor", "recorder"]
 LinkName = Literal["bulk", "control"]
@@ -205,13 +206,15 @@ class SubmitMap(Message, frozen=True):
     first_number: int  # `items[i]` has this number plus `i`; see `task_id_of`
     digest: Digest
     submitted_s: float
-    items: list[bytes]  # each like `SubmitTask.data`
+    items: list[bytes] | RangeCalls  # see `slices`
     options: TaskOptions | None = None
     times_s: list[float] = []  # `submitted_s` of each item, if there were several calls
     each_options: list[TaskOptions | None] = []  # the options of each item, if they differ
+    frame_count: int = 0
 
     def __post_init__(self) -> None:
-        """Refuse a message whose tasks have no certain options."""
+        """Refuse a message whose tasks have no certain options or arguments."""
+        check_frame_count(self.items, self.frame_count)
         if self.each_options and len(self.each_options) != len(self.items):
             raise ValueError("a map has options for another number of tasks")
 
@@ -264,8 +267,9 @@ class RunBatch(Message, frozen=True):
     first_number: int
     run: int  # as in `RunTask`
     digest: Digest
-    items: list[bytes]  # each like `RunTask.data`
+    items: list[bytes] | RangeCalls  # see `slices`
     numbers: list[int] = []  # of the tasks; []: they are consecutive from `first_number` on
+    frame_count: int = 0
 
     @property
     def each_number(self) -> Sequence[int]:
@@ -317,7 +321,7 @@ class TaskFinished(Message, frozen=True):
 class BatchFinished(Message, frozen=True):
     """Engine to controller: tasks of a client have succeeded, and these are their results.
 
-    It stands for a `TaskFinished` for each task, without buffers and output.
+    It stands for a `TaskFinished` for each task, without output.
     """
 
     session_id: SessionId
@@ -325,11 +329,14 @@ class BatchFinished(Message, frozen=True):
     run: int  # as in `RunTask`
     started_s: list[float]  # of each task, as in `TaskFinished`
     completed_s: list[float]
-    data: list[bytes]
+    data: list[bytes]  # see `slices`
     numbers: list[int] = []  # as in `RunBatch`
+    head: bytes = b""  # what each pickle in `data` begins with: the classes that they need
+    frame_count: int = 0
 
     def __post_init__(self) -> None:
         """Refuse a message that does not say the same of all tasks."""
+        check_frame_count(self.data, self.frame_count)
         count = len(self.data)
         if not len(self.started_s) == len(self.completed_s) == count:
             raise ValueError("a batch has results of different lengths")
@@ -344,24 +351,29 @@ class BatchFinished(Message, frozen=True):
     def part(self, indexes: Sequence[int]) -> BatchFinished:
         """Return the message for some of the tasks."""
         numbers = [self.each_number[index] for index in indexes]
+        data = [self.data[index] for index in indexes]
         return BatchFinished(
             self.session_id,
             numbers[0],
             self.run,
             [self.started_s[index] for index in indexes],
             [self.completed_s[index] for index in indexes],
-            [self.data[index] for index in indexes],
+            data,
             numbers,
+            self.head,
+            data.count(b"") if self.frame_count else 0,
         )
 
     def single(self, index: int) -> TaskFinished:
         """Return the message for one of the tasks."""
+        data = self.data[index]
         return TaskFinished(
             task_id_of(self.session_id, self.each_number[index]),
             "ok",
             self.started_s[index],
             self.completed_s[index],
-            self.data[index],
+            data and self.head + data,
+            int(not data and self.frame_count > 0),
             run=self.run,
         )
 
@@ -495,7 +507,7 @@ class TaskEnded(Message, frozen=True):
 class BatchEnded(Message, frozen=True):
     """Controller to client: the final answer for tasks that succeeded.
 
-    It stands for a `TaskEnded` for each task, without buffers and output.
+    It stands for a `TaskEnded` for each task, without output.
     """
 
     first_number: int
@@ -505,6 +517,8 @@ class BatchEnded(Message, frozen=True):
     data: list[bytes]
     retries: int = 0
     numbers: list[int] = []  # as in `RunBatch`
+    head: bytes = b""  # as in `BatchFinished`
+    frame_count: int = 0
 
     @property
     def each_number(self) -> Sequence[int]:
@@ -836,6 +850,7 @@ class StoreRecords(Message, frozen=True):
     """Controller to recorder: store these records."""
 
     records: list[msgspec.Raw]  # see store/record.py
+    frame_count: int = 0  # of the slices in them
 
 
 class StoreTrouble(Message, frozen=True):

@@ -55,6 +55,8 @@ T = TypeVar("T")
 
 _BLOCK = 1
 _PICKLE = 0x80  # the first bytes of every pickle
+PLAIN_PROTOCOL = 4
+"""A pickle with this protocol has only built-in types, so nobody has to search it."""
 _LARGE = 2**62
 _CHANGEABLE = 2**63
 _ALIGNMENT = 16  # marks arrays and the memory of bytes objects
@@ -178,7 +180,7 @@ def dump(
                 stream = _dump_by_name(obj, buffers, found, links, memo)
             else:
                 stream = pickle.dumps(obj, 5)
-            by_value = any(mark in stream for mark in _MAIN_MARKS) or _names_by_value(stream)
+            by_value = names_program(stream)
     except Exception as error:  # noqa: BLE001 - the user's own __reduce__ may raise anything
         pass_on_signal_error(error)
         by_value = True
@@ -209,28 +211,14 @@ def dump_simple_call(call: Call) -> bytes | None:
     _, args, kwargs = call
     if kwargs or serializers or not SIMPLE_TYPES.issuperset(map(type, args)):
         return None
-    stream = pickle.dumps(call, 5)
+    stream = pickle.dumps(call, PLAIN_PROTOCOL)
     return stream if len(stream) < INLINE_BYTES_MAX else None
-
-
-def dump_simple_calls(calls: Sequence[Call]) -> list[bytes] | None:
-    """Pickle calls whose arguments are only numbers and short texts.
-
-    Return None if any call has other arguments.
-    """
-    if serializers or any(kwargs for _, _, kwargs in calls):
-        return None
-    types = set(map(type, itertools.chain.from_iterable(args for _, args, _ in calls)))
-    if not SIMPLE_TYPES.issuperset(types):
-        return None
-    streams = [pickle.dumps(call, 5) for call in calls]
-    return streams if max(map(len, streams), default=0) < INLINE_BYTES_MAX else None
 
 
 def dump_small(obj: object) -> bytes | None:
     """Pickle a number or a short text, much faster than `dump`; return None for others."""
     if type(obj) in SIMPLE_TYPES and not serializers:
-        stream = pickle.dumps(obj, 5)
+        stream = pickle.dumps(obj, PLAIN_PROTOCOL)
         if len(stream) < INLINE_BYTES_MAX:
             return stream
     return None
@@ -252,9 +240,20 @@ def load(data: bytes, frames: Sequence[Buffer] = (), *, are_ours: bool = False) 
     """
     if data and not frames and data[0] == _PICKLE:
         loaded = pickle.loads(data)
-        return with_fixed_arrays(loaded) if _NUMPY_MARK in data else loaded
+        has_arrays = data[1] != PLAIN_PROTOCOL and data.find(_NUMPY_MARK) >= 0
+        return with_fixed_arrays(loaded) if has_arrays else loaded
     pickled, buffers = pickle_in(data, frames, are_ours=are_ours)
     return with_fixed_arrays(pickle.loads(pickled, buffers=buffers))
+
+
+def is_pickle(data: bytes) -> bool:
+    """Return whether the data of a payload is a pickle, and not a block."""
+    return data[0] == _PICKLE
+
+
+def are_plain(items: Sequence[bytes]) -> bool:
+    """Return whether all payloads are marked as having only built-in types."""
+    return bytes([_PICKLE]) < min(items) and max(items) < bytes([_PICKLE, PLAIN_PROTOCOL + 1])
 
 
 def pickle_in(
@@ -296,30 +295,49 @@ def _take_apart(
     return block[position:], buffers
 
 
+def block_of(
+    stream: bytes, buffers: Sequence[pickle.PickleBuffer], bytes_max: int
+) -> bytes | None:
+    """Return a block that includes all buffers, or None if it may exceed `bytes_max`."""
+    views = [buffer.raw() for buffer in buffers]
+    nbytes = len(stream) + sum(view.nbytes + 2 * _ALIGNMENT for view in views)
+    return _block(stream, views, bytes_max) if nbytes <= bytes_max else None
+
+
+def _block(stream: bytes, views: Sequence[memoryview], large_bytes: int) -> bytes:
+    """Return a block that includes the buffers which are smaller than `large_bytes`."""
+    lengths = [
+        (view.nbytes if view.nbytes < large_bytes else _LARGE)
+        | (0 if view.readonly else _CHANGEABLE)
+        for view in views
+    ]
+    header = struct.pack(f"<BxxxI{len(views)}Q", _BLOCK, len(views), *lengths)
+    parts: list[Frame] = [header]
+    position = len(header)
+    for view in views:
+        if view.nbytes < large_bytes:
+            gap = -position % _ALIGNMENT
+            parts += (bytes(gap), view)
+            position += gap + view.nbytes
+    return b"".join([*parts, stream])
+
+
 def lay_out(stream: bytes, buffers: Sequence[pickle.PickleBuffer]) -> Payload:
     """Return the payload for a pickle and its buffers."""
     views = [buffer.raw() for buffer in buffers]
     large = [view for view in views if view.nbytes >= INLINE_BYTES_MAX]
     if len(large) < len(views) or not all(view.readonly for view in large):
-        lengths = [
-            (view.nbytes if view.nbytes < INLINE_BYTES_MAX else _LARGE)
-            | (0 if view.readonly else _CHANGEABLE)
-            for view in views
-        ]
-        block = bytearray(struct.pack(f"<BxxxI{len(views)}Q", _BLOCK, len(views), *lengths))
-        for view in views:
-            if view.nbytes < INLINE_BYTES_MAX:
-                block += bytes(-len(block) % _ALIGNMENT)
-                block += view
-        block += stream
-        stream = bytes(block)
+        stream = _block(stream, views, INLINE_BYTES_MAX)
     if len(stream) < INLINE_BYTES_MAX:
         return Payload(stream, tuple(large))
     return Payload(b"", (stream, *large))
 
 
-def _names_by_value(stream: bytes) -> bool:
-    """Return whether a pickle may name an object that the user wants to send by value."""
+def names_program(stream: bytes) -> bool:
+    """Return whether a pickle may name an object that must be sent by value."""
+    for mark in _MAIN_MARKS:
+        if stream.find(mark) >= 0:  # `in` takes three times as long
+            return True
     registered = list_registry_pickle_by_value()
     return bool(registered) and any(name.encode() in stream for name in registered)
 
@@ -397,6 +415,18 @@ def _dump_class(kind: type) -> bytes | None:
         return None
     pickled = lay_out(file.getvalue(), buffers)
     return None if pickled.buffers else pickled.data
+
+
+def reduce_class(kind: type, classes: Classes) -> tuple[object, ...] | None:
+    """Add a class of the program to `classes`, and return how pickle can refer to it.
+
+    Return None if the class must be pickled in place.
+    """
+    pickled = classes.get(id(kind)) or _classes.find(kind)
+    if pickled is None:
+        return None
+    classes[id(kind)] = pickled
+    return (_class_of, (pickled.id, pickled.digest))
 
 
 def _class_of(class_id: str, digest: Digest, data: bytes | None = None) -> object:

@@ -7,6 +7,8 @@ unpickles it only if it is new.
 
 from __future__ import annotations
 
+import io
+import pickle
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
@@ -128,6 +130,31 @@ def bring(digest: Digest, data: bytes) -> BroughtClass:
     if brought is None:
         brought = _brought[digest] = BroughtClass(data)
     return brought
+
+
+def head_of(classes: Classes) -> bytes:
+    """Return the beginning of a pickle that brings these classes for the rest of it.
+
+    It leaves them at the bottom of pickle's stack, and adds nothing to its memo.
+    """
+    file = io.BytesIO()
+    pickler = pickle.Pickler(file, 3)  # which has no frames
+    pickler.fast = True
+    pickler.dump([_Bringer(each.digest, each.data) for each in classes.values()])
+    return b"\x80\x05" + file.getvalue()[2:-1]
+
+
+def load_head(head: bytes) -> object:
+    """Bring the classes of a head while the caller keeps the returned object."""
+    return pickle.loads(head + pickle.STOP) if head else None
+
+
+class _Bringer(NamedTuple):
+    digest: Digest
+    data: bytes
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return (bring, tuple(self))
 
 
 def arrived_class(

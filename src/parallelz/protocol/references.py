@@ -38,7 +38,7 @@ class Reference:
 
 def may_mention_reference(pickled: bytes) -> bool:
     """Return whether a pickle may contain a `Reference`, which is rare."""
-    return _REFERENCE_MARK in pickled
+    return pickled.find(_REFERENCE_MARK) >= 0  # `in` takes three times as long
 
 
 _REFERENCE_MARK = Reference.__name__.encode()

@@ -45,6 +45,7 @@ class SharedRef(msgspec.Struct, frozen=True, array_like=True):
     generation: int  # of the content, because segments are reused
     offset: int
     nbytes: int
+    is_packed: bool = False  # other tasks have data in the segment, so readers take a copy
 
 
 class MemoryHolder(Protocol):

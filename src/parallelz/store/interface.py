@@ -97,6 +97,7 @@ class Store(ABC):
     """
 
     has_journal = False
+    accepts_views = False  # whether payloads in records may be memoryviews
 
     @abstractmethod
     def begin_run(self, run: Run, now_s: float) -> int:
@@ -158,6 +159,12 @@ class Store(ABC):
         """
         raise NotImplementedError(f"{type(self).__name__} has no journal")
 
+    def hurry(self) -> None:  # noqa: B027 - most stores have nothing to put off
+        """Put off slow housekeeping until `rest`, because much data is arriving."""
+
+    def rest(self) -> None:  # noqa: B027 - likewise
+        """Do what `hurry` has put off."""
+
     @abstractmethod
     def pending(self, after: int, bytes_max: int) -> tuple[list[dict[str, object]], int]:
         """Return a page of pending tasks of this run, in the order of their arrival.
@@ -173,7 +180,7 @@ class Store(ABC):
         -------
         tuple
             Records with `RESTORED_KEYS`, and the position for the next page; 0 if there is
-            none.
+            none. A record with the key ``items`` stands for a slice with these arguments.
         """
 
     @abstractmethod

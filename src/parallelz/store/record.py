@@ -12,7 +12,9 @@ be much larger (`ended_unclaimed`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+from typing import Any
 
 import msgspec
 
@@ -21,12 +23,14 @@ from parallelz.ids import Digest, SessionId
 from parallelz.protocol.messages import (
     BatchEnded,
     EngineInfo,
+    Message,
     SubmitDirect,
     SubmitMap,
     SubmitMessage,
     TaskEnded,
 )
 from parallelz.protocol.shared import Buffer, Frame, size_of, view_of
+from parallelz.protocol.slices import inline_bytes, with_frames
 from parallelz.settings import PAYLOAD_BYTES_MAX, UNCLAIMED_BYTES_MAX
 
 VERSION = 2
@@ -105,6 +109,48 @@ Record = (
     | AbsenceRecord
 )
 
+
+class WithFrames:
+    """The record of a slice whose larger items came beside it, perhaps in shared memory."""
+
+    def __init__(
+        self, record: SubmissionRecord | BatchEndRecord, frames: Sequence[Buffer]
+    ) -> None:
+        self._record = record
+        self._frames = frames
+        self._nbytes = _size_of(frames)
+
+    def __len__(self) -> int:
+        return self._nbytes
+
+    def whole(self, *, as_views: bool) -> Record:
+        """Return the record with all items; raise SerializationError if one is gone."""
+        views = map(view_of, self._frames)
+        frames: Iterator[Any] = views if as_views else map(bytes, views)
+        message: Message = self._record.message
+        if isinstance(message, BatchEnded):
+            data = [message.head + item if item else next(frames) for item in message.data]
+            message = msgspec.structs.replace(message, data=data, head=b"", frame_count=0)
+        elif isinstance(message, SubmitMap):
+            items = [item or next(frames) for item in message.items]
+            message = msgspec.structs.replace(message, items=items, frame_count=0)
+        return msgspec.structs.replace(self._record, message=message)
+
+
+def with_their_frames(
+    raws: Sequence[msgspec.Raw], frames: Iterator[Buffer]
+) -> Iterator[msgspec.Raw | WithFrames]:
+    """Yield the records of a `StoreRecords` that has frames; take these from an iterator."""
+    for raw in raws:
+        record = decode(raw)
+        if isinstance(record, SubmissionRecord | BatchEndRecord):
+            message = record.message
+            if isinstance(message, SubmitMap | BatchEnded) and message.frame_count:
+                yield WithFrames(record, [*islice(frames, message.frame_count)])
+                continue
+        yield raw
+
+
 _encode = msgspec.msgpack.Encoder().encode
 decode: Callable[[Frame | msgspec.Raw], Record] = msgspec.msgpack.Decoder(Record).decode
 
@@ -122,7 +168,7 @@ def keeps(size: int, count: int = 1) -> bool:
 def payload_bytes(message: SubmitMessage, buffers: Sequence[Buffer]) -> int:
     """Return the total size of the arguments of these tasks in bytes."""
     if isinstance(message, SubmitMap):
-        return sum(map(len, message.items))
+        return inline_bytes(message.items) + _size_of(buffers)
     count = len(message.engine_ids) if isinstance(message, SubmitDirect) else 1
     return (len(message.data) + _size_of(buffers)) * count
 
@@ -134,7 +180,7 @@ def keeps_payload(message: SubmitMessage, buffers: Sequence[Buffer]) -> bool:
     if isinstance(message, SubmitMap):
         if any(options is not None and options.is_private for options in message.each_options):
             return False
-        return sum(map(len, message.items)) <= RECORD_BYTES_MAX
+        return payload_bytes(message, buffers) <= RECORD_BYTES_MAX
     count = len(message.engine_ids) if isinstance(message, SubmitDirect) else 1
     return keeps(len(message.data) + (_size_of(buffers) if buffers else 0), count)
 
@@ -164,9 +210,9 @@ def submitted(
     frames = b""
     sizes: list[int] = []
     if isinstance(message, SubmitMap):
-        if not has_room or sum(map(len, message.items)) > RECORD_BYTES_MAX:
-            sizes = [len(item) for item in message.items]
-            message = msgspec.structs.replace(message, items=[b""] * len(sizes))
+        if not has_room or payload_bytes(message, buffers) > RECORD_BYTES_MAX:
+            sizes = [*map(size_of, with_frames([*message.items], buffers))]
+            message = msgspec.structs.replace(message, items=[b""] * len(sizes), frame_count=0)
     else:
         size = len(message.data)
         count = 1

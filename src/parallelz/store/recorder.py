@@ -52,6 +52,7 @@ from typing import Any, cast
 
 import msgspec
 
+from parallelz.errors import SerializationError
 from parallelz.ids import Digest, SessionId, TaskId
 from parallelz.moved_modules import PICKLE_VERSION
 from parallelz.protocol.envelope import DECODE_ERRORS
@@ -63,13 +64,14 @@ from parallelz.protocol.messages import (
     StoreTrouble,
     TaskOptions,
 )
-from parallelz.protocol.shared import INLINE_BYTES_MAX
+from parallelz.protocol.shared import INLINE_BYTES_MAX, Buffer
 from parallelz.store import record
 from parallelz.store.choice import NO_LIMITS, HistoryOptions
 from parallelz.store.folding import (
     ENTRY_BYTES_MAX,
     FOLDED_BYTES_MAX,
     FOLDED_COUNT_MAX,
+    QUIET_S,
     SMALL_BYTES_MAX,
     Folding,
 )
@@ -104,6 +106,7 @@ ANSWER_S = 20.0
 # Questions of users; the others have no time limit.
 BOUNDED = ("query", "history", "runs", "engines", "result", "status")
 
+Unwritten = msgspec.Raw | record.WithFrames
 Answer = tuple[Reply | StoreTrouble, tuple[bytes, ...]]  # and its frames
 
 
@@ -180,7 +183,8 @@ class Recorder:
         self._wall_clock = wall_clock
         self._is_wanted = is_wanted
         self._store: Store | None = None
-        self._kept: list[msgspec.Raw] = []  # not written yet
+        self._kept: list[Unwritten] = []
+        self._rest_s = math.inf  # when to let the store rest
         self._folding = Folding()
         self._trouble: str | None = None  # the current error of the database
         self._retry_s = float("-inf")
@@ -197,10 +201,13 @@ class Recorder:
         """Return when to call `handle` even if no message has arrived."""
         if self._trouble is not None:
             return self._retry_s
-        return min(self._cull_s, self._folding.due_s())
+        return min(self._cull_s, self._folding.due_s(), self._rest_s)
 
     def handle(
-        self, messages: Iterable[StoreRecords | AskHistory], now_s: float
+        self,
+        messages: Iterable[StoreRecords | AskHistory],
+        now_s: float,
+        frames: Iterable[Buffer] = (),
     ) -> list[Answer]:
         """Handle messages in order; return the answers to questions among them.
 
@@ -211,10 +218,18 @@ class Recorder:
         ----------
         now_s
             The time by any monotonic clock.
+        frames
+            Those of all messages, in order.
         """
+        frames = iter(frames)
         for message in messages:
             if isinstance(message, StoreRecords):
-                self._kept += message.records
+                raws = message.records
+                self._kept += (
+                    record.with_their_frames(raws, frames) if message.frame_count else raws
+                )
+                if self._rest_s < math.inf:
+                    self._rest_s = now_s + QUIET_S
             else:
                 self._write(now_s, as_rows=True)
                 self._answers.append(self._answer(message, now_s))
@@ -271,15 +286,18 @@ class Recorder:
                 self._fold_all(self._store)
             elif now_s >= self._folding.due_s():
                 self._fold(self._store)
+            elif now_s >= self._rest_s:
+                self._rest_s = math.inf
+                self._store.rest()
         except StoreError as error:
             self._fail(error, now_s)
         else:
             self._recover()
 
-    def _keep(self, store: Store, raws: Sequence[msgspec.Raw], now_s: float) -> None:
-        size = sum(map(len, raws))
-        is_small = size <= max(ENTRY_BYTES_MAX, len(raws) * SMALL_BYTES_MAX)
-        if store.has_journal and is_small:
+    def _keep(self, store: Store, records: Sequence[Unwritten], now_s: float) -> None:
+        raws = [each for each in records if isinstance(each, msgspec.Raw)]
+        is_small = sum(map(len, raws)) <= max(ENTRY_BYTES_MAX, len(raws) * SMALL_BYTES_MAX)
+        if store.has_journal and is_small and len(raws) == len(records):
             while raws:
                 count = _fitting_count(raws, ENTRY_BYTES_MAX)
                 store.append(raws[:count])
@@ -287,8 +305,11 @@ class Recorder:
                 raws = raws[count:]
             return
         self._fold_all(store)  # to keep the order
+        if store.has_journal:
+            self._rest_s = now_s + QUIET_S
+            store.hurry()
         bad: list[Exception] = []
-        _apply(store.apply, _decoded(raws, bad), bad)
+        _apply(store.apply, _decoded(records, bad, as_views=store.accepts_views), bad)
         self._lose(bad)
 
     def _fold_all(self, store: Store) -> None:
@@ -486,6 +507,7 @@ def _restored_task(record: dict[str, object]) -> RestoredTask:
         values["payload"] or b"",
         [] if frames is None else msgspec.msgpack.decode(frames),
         values["payload"] is not None,
+        values.get("items"),
     )
 
 
@@ -501,7 +523,7 @@ def _restored_functions(store: Store, digests: Sequence[Digest]) -> list[Restore
     ]
 
 
-def _fitting_count(raws: Sequence[msgspec.Raw], bytes_max: int) -> int:
+def _fitting_count(raws: Sequence[Unwritten], bytes_max: int) -> int:
     """Return how many records fit into one transaction, at least one."""
     count = size = 0
     for raw in raws[:WRITTEN_COUNT_MAX]:
@@ -512,13 +534,18 @@ def _fitting_count(raws: Sequence[msgspec.Raw], bytes_max: int) -> int:
     return count
 
 
-def _decoded(raws: Iterable[msgspec.Raw], bad: list[Exception]) -> list[Record]:
+def _decoded(
+    raws: Iterable[Unwritten], bad: list[Exception], *, as_views: bool = False
+) -> list[Record]:
     """Decode records; append the errors of invalid ones to `bad`."""
     records = []
     for raw in raws:
         try:
-            records.append(record.decode(raw))
-        except DECODE_ERRORS as error:
+            if isinstance(raw, msgspec.Raw):
+                records.append(record.decode(raw))
+            else:
+                records.append(raw.whole(as_views=as_views))
+        except (SerializationError, *DECODE_ERRORS) as error:
             bad.append(error)
     return records
 

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import msgspec
 
-from parallelz.ids import Digest, EngineId, SessionId, TaskId
+from parallelz.ids import Digest, EngineId, SessionId, TaskId, number_of, task_id_of
 from parallelz.protocol.messages import EngineInfo, TaskOptions
+from parallelz.protocol.slices import RangeCalls
 
 PAGE_BYTES_MAX = 4 * 1024 * 1024
 
@@ -22,7 +23,7 @@ class RestoreTasks(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class RestoredTask(msgspec.Struct, frozen=True):
-    """A pending task."""
+    """A pending task, or a slice of them."""
 
     task_id: TaskId
     client: SessionId
@@ -33,6 +34,18 @@ class RestoredTask(msgspec.Struct, frozen=True):
     data: bytes
     frames: list[bytes]
     is_whole: bool  # False: the payload was too large for the history
+    items: list[bytes] | RangeCalls | None = None  # of a slice that begins with this task
+
+    def singles(self) -> list[RestoredTask]:
+        """Return each task of a slice, or this one."""
+        if self.items is None:
+            return [self]
+        return [
+            msgspec.structs.replace(
+                self, task_id=task_id_of(self.client, number), data=data, items=None
+            )
+            for number, data in enumerate(self.items, number_of(self.task_id))
+        ]
 
 
 class RestoredFunction(msgspec.Struct, frozen=True):

@@ -144,14 +144,15 @@ class Batch:
         self.functions: dict[bytes, FunctionRow] = {}
         self.absent: dict[str, None] = {}
         for record in records:
-            self._add(record)
+            self.add(record)
 
-    def _add(self, record: Record) -> None:
+    def add(self, record: Record) -> None:
+        """Add the rows of a record."""
         match record:
             case EndRecord():
                 self._end(record)
             case BatchEndRecord():
-                self._end_batch(record)
+                self.end_some(record, range(len(record.message.data)))
             case SubmissionRecord():
                 self._submit(record)
             case EngineRecord(engine, cause, changed_s):
@@ -246,15 +247,16 @@ class Batch:
         )
         self._put_end(task_id, end)
 
-    def _end_batch(self, record: BatchEndRecord) -> None:
-        ended, ended_s = record.message, record.ended_s
+    def end_some(self, record: BatchEndRecord, places: Iterable[int]) -> None:
+        """Add the ends of the tasks at these places of a record."""
+        ended, ended_s, numbers = record.message, record.ended_s, record.message.each_number
         head: Row = (_valid(ended.engine_id), "ok", record.engine_uuid or None)
         retries = ended.retries if -INT_MAX <= ended.retries <= INT_MAX else None
-        times = (ended.started_s, ended.completed_s, ended.data)
-        for number, started_s, completed_s, data in zip(ended.each_number, *times, strict=True):
-            task_id = task_id_of(record.client, number)
+        for place in places:
+            task_id = task_id_of(record.client, numbers[place])
             if task_id not in self.ends:
-                times_s = _times(started_s, completed_s, ended_s)
+                times_s = _times(ended.started_s[place], ended.completed_s[place], ended_s)
+                data = ended.head + ended.data[place] if ended.head else ended.data[place]
                 payload = (retries, data, None, len(data))
                 self._put_end(task_id, (*head, *times_s, *payload, *_NO_ERROR, *_NO_OUTPUTS))
 
@@ -264,6 +266,13 @@ class Batch:
             self.ends.setdefault(task_id, end)
         else:
             self.tasks[task_id] = ended_row(row, end)
+
+
+def map_values(record: SubmissionRecord) -> Row:
+    """Return the columns from `name` to `options`, which the tasks of a map share."""
+    message = record.message
+    times_s = (_number(message.submitted_s), record.arrived_s)
+    return (record.name, message.digest, *times_s, *_marks(message.options))
 
 
 def lost_end(now_s: float, why: str, engine_id: object = None) -> Row:

@@ -23,14 +23,17 @@ _PLACES = [COLUMNS.index(name) for name in SHARED_COLUMNS]
 _OPTIONS = COLUMNS.index("options")  # they include the dependencies, so they are the longest
 
 TOTAL_BYTES = "SELECT coalesce(sum(length(data)), 0) FROM shared_values"
-_EXCEPT_USED = " ".join(
-    f'EXCEPT SELECT "{name}" FROM tasks WHERE length("{name}") = {KEY_BYTES}'
-    for name in SHARED_COLUMNS
-)
-DELETE_UNUSED = (
-    f"DELETE FROM shared_values WHERE key IN (SELECT key FROM shared_values {_EXCEPT_USED})"
-)
-"""Valid in SQLite and PostgreSQL. It reads all tasks."""
+
+
+def delete_unused(tasks: str) -> str:
+    """Return the statement, for SQLite and PostgreSQL. It reads the whole table `tasks`."""
+    except_used = " ".join(
+        f'EXCEPT SELECT "{name}" FROM {tasks} WHERE length("{name}") = {KEY_BYTES}'
+        for name in SHARED_COLUMNS
+    )
+    return (
+        f"DELETE FROM shared_values WHERE key IN (SELECT key FROM shared_values {except_used})"
+    )
 
 
 def key_of(value: bytes) -> bytes:

@@ -19,7 +19,6 @@ import os
 import sqlite3
 import time
 from collections.abc import Iterator, Sequence
-from itertools import groupby
 from pathlib import Path
 
 import msgspec
@@ -51,16 +50,11 @@ from parallelz.store.query import Condition, to_sql
 from parallelz.store.record import Record
 from parallelz.store.recorded_run import EngineChange
 from parallelz.store.rows import (
-    COLUMNS,
     DATA_COLUMNS,
-    END_COLUMNS,
     INT_MAX,
     PENDING,
     TASK_BYTES,
-    Batch,
     FunctionRow,
-    Row,
-    orphan_row,
 )
 from parallelz.store.sqlite_file import open_for_writing
 from parallelz.store.sqlite_limits import (
@@ -69,17 +63,15 @@ from parallelz.store.sqlite_limits import (
     delete_unused_functions,
     delete_unused_values,
 )
-from parallelz.store.sqlite_put import PUT_END, PUT_ENDED, PUT_PENDING
+from parallelz.store.sqlite_slices import arguments_of
+from parallelz.store.sqlite_writing import write
 
 CACHE_SIZE_KIB = 32 * 1024
-CHECKPOINT_PAGES = 4000
-ROW_PAYLOAD_BYTES_MAX = 8 * 1024  # larger payloads are in a separate table
+LOG_BYTES = 16 * 1024 * 1024  # a larger write-ahead log is moved into the file
+HURRIED_LOG_BYTES = 256 * 1024 * 1024
 VACUUM_PAGES = 2000
 PROGRESS_STEPS = 1_000_000  # instructions of SQLite's virtual machine, about 10 ms
 
-_PAYLOAD, _DATA = COLUMNS.index("payload"), COLUMNS.index("data")
-_PAYLOAD_BYTES, _DATA_BYTES = COLUMNS.index("payload_bytes"), COLUMNS.index("data_bytes")
-_END_DATA = END_COLUMNS.index("data")
 _NOWHERE = (0, 0)
 _DAMAGE = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 _PASSING = (
@@ -98,42 +90,37 @@ _REFUSALS = (
 _decode_info = msgspec.msgpack.Decoder(EngineInfo).decode
 _decode_entry = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
-_PUT_ENGINE = (
-    "INSERT OR REPLACE INTO engines"
-    " (engine_uuid, engine_id, host, pid, changed, cause, info, run)"
-    " VALUES (?, ?, ?, ?, ?, ?, ?, {run})"
-)
-_RENEW_FUNCTION = (  # so that the functions are in the order in which they came last
-    "UPDATE functions SET rowid = (SELECT max(rowid) + 1 FROM functions) WHERE digest = ?"
-)
-_PUT_FUNCTION = "INSERT OR IGNORE INTO functions VALUES (?, ?, ?, ?)"
-# The first values are kept. The row shows whether its payload is in the other table.
-_PUT_ARGUMENTS = (
-    "INSERT OR IGNORE INTO payloads SELECT msg_id, 0, ?, ? FROM tasks"
-    " WHERE msg_id = ? AND payload IS NULL AND payload_bytes = ?"
-)
-_PUT_RESULT = (
-    "INSERT OR IGNORE INTO payloads SELECT msg_id, 1, ?, ? FROM tasks"
-    " WHERE msg_id = ? AND data IS NULL AND data_bytes = ?"
-)
 _APPEND = f"INSERT INTO journal (run, count, data, version) VALUES (?, ?, ?, {record.VERSION})"
 _JOURNAL = "SELECT number, run, count, data, version FROM journal ORDER BY number"
-_PUT_SHARED = "INSERT OR IGNORE INTO shared_values VALUES (?, ?)"
 _LAST_LIMIT = "SELECT max_bytes FROM runs WHERE max_bytes IS NOT NULL ORDER BY run DESC"
-_PUT_ABSENT = "INSERT OR IGNORE INTO absent_clients VALUES (?)"
 _FORGET_ABSENT = """
-DELETE FROM absent_clients WHERE NOT EXISTS (SELECT 1 FROM tasks
+DELETE FROM absent_clients WHERE NOT EXISTS (SELECT 1 FROM task_rows
     WHERE msg_id > absent_clients.client_uuid || '-'
     AND msg_id < absent_clients.client_uuid || '.')
 """
-_DELETE = "DELETE FROM tasks WHERE rowid = ?"
-_DELETE_DATA = (
-    "DELETE FROM payloads WHERE msg_id = (SELECT msg_id FROM tasks WHERE rowid = ?)",
-    f"UPDATE tasks SET {', '.join(f'{name} = NULL' for name in DATA_COLUMNS)} WHERE rowid = ?",
+_DELETE = "DELETE FROM task_rows WHERE rowid >= ?1 AND rowid < ?1 + ?2"
+# If only so many of its tasks are to be deleted, a slice first becomes rows.
+_SPLIT = (
+    "DELETE FROM slices"
+    " WHERE msg_id = (SELECT msg_id FROM task_rows WHERE rowid = ? AND count > ?)"
 )
+_DELETE_DATA = (
+    "DELETE FROM payloads WHERE msg_id = (SELECT msg_id FROM task_rows WHERE rowid = ?)",
+    "UPDATE slices SET results = NULL, arguments = NULL"
+    " WHERE msg_id = (SELECT msg_id FROM task_rows WHERE rowid = ?)",
+    f"UPDATE task_rows SET {', '.join(f'{name} = NULL' for name in DATA_COLUMNS)}"
+    " WHERE rowid = ?",
+)
+_PENDING = (
+    f"SELECT number, NULL, {', '.join(RESTORED_KEYS)} FROM single_records"
+    f" WHERE run = ?1 AND status = '{PENDING}' AND number > ?2"
+    f" UNION ALL SELECT rowid, count, {', '.join(RESTORED_KEYS)} FROM task_rows"
+    f" WHERE run = ?1 AND status = '{PENDING}' AND rowid > ?2 AND count ORDER BY 1"
+)
+_ITEMS = "SELECT range_start, range_step, items, arguments FROM slices WHERE msg_id = ?"
 _END_LOST = (
-    "UPDATE tasks SET status = 'lost', ename = 'ClusterError', evalue = ?, traceback = '',"
-    f" completed = ?, received = ?, retries = 0 WHERE status = '{PENDING}' AND run "
+    "UPDATE task_rows SET status = 'lost', ename = 'ClusterError', evalue = ?, traceback = '',"
+    " completed = ?, received = ?, retries = 0"
 )
 
 
@@ -154,6 +141,7 @@ class SqliteStore(Store):
     """
 
     has_journal = True
+    accepts_views = True
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -182,11 +170,12 @@ class SqliteStore(Store):
             sqlite_schema.prepare(db, self._path)
             db.execute("PRAGMA journal_mode = WAL")
             db.execute("PRAGMA synchronous = NORMAL")
-            db.execute(f"PRAGMA wal_autocheckpoint = {CHECKPOINT_PAGES}")
+            db.execute(f"PRAGMA journal_size_limit = {LOG_BYTES}")
+            _limit_log(db, LOG_BYTES)
             sqlite_old_journal.fold(db)
             if self._run is not None:
                 self._run_number = _register(db, *self._run)
-            db.execute("SELECT 1 FROM tasks LIMIT 1")  # creates the write-ahead log
+            db.execute("SELECT 1 FROM task_rows LIMIT 1")  # creates the write-ahead log
             self._place, self._log_place = _place_of(self._path), _place_of(self._log_path)
         except BaseException:
             db.close()
@@ -299,8 +288,7 @@ class SqliteStore(Store):
             number = _register(db, run, now_s)
             db.execute(_FORGET_ABSENT)
             delete_unused_values(db, shared_values.SEARCHED_BYTES_MIN)
-            values = [CLUSTER_ENDED, now_s, now_s, number]
-            count = 0 if is_known else db.execute(f"{_END_LOST} <> ?", values).rowcount
+            count = 0 if is_known else _end_as_lost(db, CLUSTER_ENDED, now_s, "<>", number)
         self._run = (run, now_s)
         self._run_number = number
         return count
@@ -322,18 +310,15 @@ class SqliteStore(Store):
 
     def end_run(self, now_s: float) -> int:
         """See `Store.end_run`."""
-        values = [CLUSTER_STOPPED, now_s, now_s, self._run_number]
         with self._transaction() as db:
-            return db.execute(f"{_END_LOST} = ?", values).rowcount
+            return _end_as_lost(db, CLUSTER_STOPPED, now_s, "=", self._run_number)
 
     # -- keeping ---------------------------------------------------------------------------
 
     def apply(self, records: Sequence[Record]) -> None:
         """See `Store.apply`."""
-        batch = Batch(records)
-        arguments, results = _taken_out(batch)
         with self._transaction() as db:
-            _put(db, batch, arguments, results, self._run_number)
+            write(db, records, self._run_number)
 
     def append(self, records: Sequence[msgspec.Raw]) -> None:
         """See `Store.append`."""
@@ -363,11 +348,20 @@ class SqliteStore(Store):
 
     def fold(self, journaled: Journaled, records: Sequence[Record]) -> None:
         """See `Store.fold`."""
-        batch = Batch(records)
-        arguments, results = _taken_out(batch)
         with self._transaction() as db:
-            _put(db, batch, arguments, results, journaled.run)
+            write(db, records, journaled.run)
             db.execute("DELETE FROM journal WHERE number <= ?", [journaled.last])
+
+    def hurry(self) -> None:
+        """Let the write-ahead log grow, because moving it into the file waits for the disk."""
+        with self._failures():
+            _limit_log(self._connected(), HURRIED_LOG_BYTES)
+
+    def rest(self) -> None:
+        """Move the write-ahead log into the file."""
+        with self._failures():
+            _limit_log(self._connected(), LOG_BYTES)
+            self._connected().execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
 
     # -- finding ---------------------------------------------------------------------------
 
@@ -396,19 +390,22 @@ class SqliteStore(Store):
 
     def pending(self, after: int, bytes_max: int) -> tuple[list[dict[str, object]], int]:
         """See `Store.pending`."""
-        statement = (
-            f"SELECT number, {', '.join(RESTORED_KEYS)} FROM records"
-            f" WHERE run = ? AND status = '{PENDING}' AND number > ? ORDER BY number"
-        )
         found: list[dict[str, object]] = []
         nbytes = 0
         with self._failures():
             db = self._connected()
-            for number, *values in db.execute(statement, [self._run_number, after]):
+            for number, count, *values in db.execute(_PENDING, [self._run_number, after]):
                 if nbytes > bytes_max:
                     return found, after
-                found.append(dict(zip(RESTORED_KEYS, values, strict=True)))
-                nbytes += TASK_BYTES + (found[-1]["payload_bytes"] or 0)  # type: ignore[operator]
+                record = dict(zip(RESTORED_KEYS, values, strict=True))
+                nbytes += TASK_BYTES + (record["payload_bytes"] or 0)
+                if count:
+                    arguments, _ = arguments_of(
+                        *db.execute(_ITEMS, [record["msg_id"]]).fetchone()
+                    )
+                    record["items"] = [b""] * count if arguments is None else arguments
+                    record["payload"] = None if arguments is None else b""
+                found.append(record)
                 after = number
         return found, 0
 
@@ -437,12 +434,17 @@ class SqliteStore(Store):
 
     def delete(self, condition: Condition) -> int:
         """See `Store.delete`."""
-        where, values = to_sql(condition)
-        matching = f"SELECT number FROM records AS tasks WHERE {where}"
         self._culling.forget_count()
         with self._transaction() as db:
-            statement = f"DELETE FROM tasks WHERE rowid IN ({matching})"
-            count = db.execute(statement, values).rowcount
+            where, values = sqlite_select.sliced_where(db, condition)
+            counting = f"SELECT stored_row, count(*) FROM sliced_records AS tasks WHERE {where}"
+            sliced = db.execute(f"{counting} GROUP BY stored_row", values).fetchall()
+            whole = [each for each in sliced if not db.execute(_SPLIT, each).rowcount]
+            db.executemany(_DELETE, whole)
+            where, values = to_sql(condition)
+            matching = f"SELECT number FROM single_records AS tasks WHERE {where}"
+            statement = f"DELETE FROM task_rows WHERE rowid IN ({matching})"
+            count = db.execute(statement, values).rowcount + sum(int(n) for _, n in whole)
             delete_unused_values(db)
         with self._failures():
             _give_back(self._connected())
@@ -458,20 +460,39 @@ class SqliteStore(Store):
                 delete_unused_functions(db)
                 delete_unused_values(db, shared_values.SEARCHED_BYTES_MIN)
         with self._failures():
-            rowids, keeps_rows = self._culling.doomed(self._connected(), limits, now_s)
-        if rowids:
+            rows, keeps_rows = self._culling.doomed(self._connected(), limits, now_s)
+        count = sum(rows.values())
+        if rows:
             with self._transaction() as db:
-                for statement in _DELETE_DATA if keeps_rows else (_DELETE,):
-                    db.executemany(statement, [(rowid,) for rowid in rowids])
+                values = [(rowid,) for rowid in rows] if keeps_rows else [*rows.items()]
+                for statement in _DELETE_DATA if keeps_rows else (_SPLIT, _DELETE):
+                    db.executemany(statement, values)
             with self._failures():
                 db = self._connected()
-                self._culling.forgot(db, 0 if keeps_rows else len(rowids))
-        if rowids or is_full:
+                self._culling.forgot(db, 0 if keeps_rows else count)
+        if rows or is_full:
             with self._failures():
                 db = self._connected()
                 # As a script, because `execute` would stop after the first page.
                 db.executescript(f"PRAGMA incremental_vacuum({VACUUM_PAGES})")
-        return len(rowids)
+        return count
+
+
+def _limit_log(db: sqlite3.Connection, nbytes: int) -> None:
+    (page_bytes,) = db.execute("PRAGMA page_size").fetchone()
+    db.execute(f"PRAGMA wal_autocheckpoint = {nbytes // page_bytes}")
+
+
+def _end_as_lost(
+    db: sqlite3.Connection, why: str, now_s: float, relation: str, run: int
+) -> int:
+    """End the pending tasks whose run is `relation` to this one; return their number."""
+    where = f"WHERE status = '{PENDING}' AND run {relation} ?"
+    (count,) = db.execute(
+        f"SELECT total(coalesce(count, 1)) FROM task_rows {where}", [run]
+    ).fetchone()
+    db.execute(f"{_END_LOST} {where}", [why, now_s, now_s, run])
+    return int(count)
 
 
 def _give_back(db: sqlite3.Connection) -> None:
@@ -520,65 +541,3 @@ def _records_of(data: bytes) -> list[msgspec.Raw]:
         return _decode_entry(data)
     except DECODE_ERRORS:
         return [msgspec.Raw(data)]  # will be reported and dropped as an invalid record
-
-
-def _put(
-    db: sqlite3.Connection,
-    batch: Batch,
-    arguments: Sequence[Row],
-    results: Sequence[Row],
-    run: int,
-) -> None:
-    """Write the rows of a batch, with large payloads in their own table."""
-    if shared := shared_values.take_out(batch.tasks):
-        db.executemany(_PUT_SHARED, shared)
-    for length, rows in groupby(batch.tasks.values(), len):
-        put = PUT_ENDED if length == len(COLUMNS) else PUT_PENDING
-        put.execute(db, rows, run)
-    if batch.ends:
-        _end(db, batch.ends, run)
-    if arguments:
-        db.executemany(_PUT_ARGUMENTS, arguments)
-    if results:
-        db.executemany(_PUT_RESULT, results)
-    if batch.engines:
-        db.executemany(_PUT_ENGINE.format(run=run), batch.engines.values())
-    if batch.absent:
-        db.executemany(_PUT_ABSENT, [(client,) for client in batch.absent])
-    if batch.functions:
-        db.executemany(_RENEW_FUNCTION, [(digest,) for digest in batch.functions])
-        db.executemany(_PUT_FUNCTION, batch.functions.values())
-
-
-def _end(db: sqlite3.Connection, ends: dict[str, Row], run: int) -> None:
-    updates = [(*end, task_id) for task_id, end in ends.items()]
-    if PUT_END.execute(db, updates, run) < len(ends):
-        orphans = [orphan_row(task_id, end) for task_id, end in ends.items()]
-        PUT_ENDED.execute(db, orphans, run)
-
-
-def _taken_out(batch: Batch) -> tuple[list[Row], list[Row]]:
-    """Remove large arguments and results from a batch, and return them."""
-    arguments: list[Row] = []
-    results: list[Row] = []
-    for task_id, row in batch.tasks.items():
-        if _is_large(row[_PAYLOAD_BYTES]):
-            batch.tasks[task_id] = row = _without(row, _PAYLOAD, task_id, arguments)
-        if len(row) == len(COLUMNS) and _is_large(row[_DATA_BYTES]):
-            batch.tasks[task_id] = _without(row, _DATA, task_id, results)
-    for task_id, end in batch.ends.items():
-        if _is_large(end[_END_DATA + 2]):
-            batch.ends[task_id] = _without(end, _END_DATA, task_id, results)
-    return arguments, results
-
-
-def _is_large(size: object) -> bool:
-    return isinstance(size, int) and size > ROW_PAYLOAD_BYTES_MAX
-
-
-def _without(row: Row, place: int, task_id: object, elsewhere: list[Row]) -> Row:
-    data, frames, size = row[place : place + 3]
-    if data is None:
-        return row  # only its size was recorded
-    elsewhere.append((data, frames, task_id, size))
-    return (*row[:place], None, None, *row[place + 2 :])

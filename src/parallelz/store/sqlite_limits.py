@@ -19,19 +19,25 @@ from parallelz.store.interface import (
     ROW_BYTES,
     rows_max,
 )
-from parallelz.store.rows import PENDING
+from parallelz.store.rows import INT_MAX, PENDING
+from parallelz.store.sqlite_slices import NEXT_ROWID
 
 CULL_BYTES_MAX = 32 * 1024 * 1024  # deleted at once, apart from the last task
 FUNCTIONS_BYTES_MIN = 16 * 1024 * 1024  # less is not worth a search through all tasks
 
-_SIZE = f"{ROW_BYTES} + coalesce(payload_bytes, 0) + coalesce(data_bytes, 0)"
+SLICED_BYTES = 60  # approximate size of a task in a slice without its data
+
+_SIZE = (
+    f"{ROW_BYTES} + coalesce(count * {SLICED_BYTES}, 0) + coalesce(payload_bytes, 0)"
+    " + coalesce(data_bytes, 0), coalesce(count, 1)"
+)
 _TOO_OLD = (
     # The index finds tasks that were submitted long ago, or at an unknown time.
-    f"SELECT rowid, {_SIZE} FROM tasks WHERE (submitted < ? OR submitted IS NULL)"
+    f"SELECT rowid, {_SIZE} FROM task_rows WHERE (submitted < ? OR submitted IS NULL)"
     f" AND received < ? LIMIT {CULL_COUNT_MAX}"
 )
 _OLDEST = (
-    f"SELECT rowid, {_SIZE} FROM tasks WHERE rowid > ? AND status <> '{PENDING}'"
+    f"SELECT rowid, {_SIZE} FROM task_rows WHERE rowid > ? AND status <> '{PENDING}'"
     " ORDER BY rowid LIMIT ?"
 )
 _OLDEST_WITH_DATA = _OLDEST.replace("ORDER BY", "AND digest IS NOT NULL ORDER BY")
@@ -40,7 +46,7 @@ _OLDEST_RECEIVED = _OLDEST_WITH_DATA.replace(
 )
 # Of larger arguments, only the size was recorded.
 _PENDING_BYTES = (
-    f"SELECT coalesce(sum(payload_bytes), 0) FROM tasks WHERE status = '{PENDING}'"
+    f"SELECT coalesce(sum(payload_bytes), 0) FROM task_rows WHERE status = '{PENDING}'"
     f" AND payload_bytes <= {PAYLOAD_BYTES_MAX}"
 )
 _JOURNAL_BYTES = "SELECT coalesce(sum(length(data)), 0) FROM journal"
@@ -50,18 +56,15 @@ _FUNCTIONS = (
 )
 _UNUSED = (
     "DELETE FROM functions WHERE rowid <= ?"
-    " AND digest NOT IN (SELECT digest FROM tasks WHERE digest IS NOT NULL)"
+    " AND digest NOT IN (SELECT digest FROM task_rows WHERE digest IS NOT NULL)"
 )
-_ENDS = (
-    "SELECT coalesce((SELECT min(rowid) FROM tasks), 1),"
-    " coalesce((SELECT max(rowid) FROM tasks), 0)"
-)
+_ENDS = f"SELECT coalesce((SELECT min(rowid) FROM task_rows), 1), {NEXT_ROWID} - 1"
 
 
 class Doomed(NamedTuple):
     """Tasks that exceed the limits."""
 
-    rowids: list[int]
+    rows: dict[int, int]  # by rowid: how many of the tasks there, from the first one on
     keeps_rows: bool = False  # whether to delete only their data
 
 
@@ -93,7 +96,7 @@ class Culling:
             if rowids:
                 return Doomed(rowids)
         if limits.bytes_max is None:
-            return Doomed([])
+            return Doomed({})
         return self._to_make_room(db, limits.bytes_max)
 
     def _to_make_room(self, db: sqlite3.Connection, bytes_max: int) -> Doomed:
@@ -105,19 +108,19 @@ class Culling:
                 return Doomed(rowids, keeps_rows=True)
             surplus -= int(db.execute(_PENDING_BYTES).fetchone()[0])
         if surplus <= 0:
-            return Doomed([])
-        return Doomed(self._oldest(db, CULL_COUNT_MAX, min(surplus, CULL_BYTES_MAX)))
+            return Doomed({})
+        return Doomed(self._oldest(db, INT_MAX, min(surplus, CULL_BYTES_MAX)))
 
-    def _oldest(self, db: sqlite3.Connection, count: int, size: int) -> list[int]:
+    def _oldest(self, db: sqlite3.Connection, count: int, size: int) -> dict[int, int]:
         """Return the oldest ended tasks: at most `count`, or as many as take `size`."""
-        rowids = []
+        found: dict[int, int] = {}
         if count > 0:
-            values = [self._passed, min(count, CULL_COUNT_MAX)]
-            rowids = _some(db.execute(_OLDEST, values), size, _function_bytes_per_task(db))
-        self._passed = rowids[-1] if rowids else 0
-        return rowids
+            rows = db.execute(_OLDEST, [self._passed, min(count, CULL_COUNT_MAX)])
+            found = _some(rows, size, _function_bytes_per_task(db), count)
+        self._passed = max(found, default=0)
+        return found
 
-    def _oldest_with_data(self, db: sqlite3.Connection, size: int) -> list[int]:
+    def _oldest_with_data(self, db: sqlite3.Connection, size: int) -> dict[int, int]:
         """Return the oldest ended tasks whose data takes `size`, if possible received ones."""
         for statement in (_OLDEST_RECEIVED, _OLDEST_WITH_DATA):
             passed = self._emptied.pop(statement, 0)
@@ -125,9 +128,9 @@ class Culling:
                 rows = db.execute(statement, [after, CULL_COUNT_MAX])
                 rowids = _some(rows, size, _function_bytes_per_task(db))
                 if rowids:
-                    self._emptied[statement] = rowids[-1]
+                    self._emptied[statement] = max(rowids)
                     return rowids
-        return []
+        return {}
 
     def _count(self, db: sqlite3.Connection, count_max: int) -> int:
         """Return the number of tasks, or an upper bound of it if that is within the limit."""
@@ -140,7 +143,9 @@ class Culling:
         elif last - first < count_max:
             return int(last - first + 1)
         else:
-            (count,) = db.execute("SELECT count(*) FROM tasks").fetchone()
+            (count,) = db.execute(
+                "SELECT coalesce(sum(coalesce(count, 1)), 0) FROM task_rows"
+            ).fetchone()
         self._counted = (count, last, version)
         return int(count)
 
@@ -175,7 +180,7 @@ def delete_unused_values(db: sqlite3.Connection, bytes_min: int = 1) -> None:
     """Delete the shared values that no task has, if the table takes at least `bytes_min`."""
     (size,) = db.execute(shared_values.TOTAL_BYTES).fetchone()
     if size >= bytes_min:
-        db.execute(shared_values.DELETE_UNUSED)
+        db.execute(shared_values.delete_unused("task_rows"))
 
 
 def _function_bytes_per_task(db: sqlite3.Connection) -> int:
@@ -184,22 +189,30 @@ def _function_bytes_per_task(db: sqlite3.Connection) -> int:
     return sum(size for _, size in db.execute(_FUNCTIONS)) // int(last - first + 1 or 1)
 
 
-def _some(rows: Iterable[tuple[int, int]], bytes_max: int, more_bytes: int = 0) -> list[int]:
-    """Return the first rowids, until their rows reach `bytes_max`.
+def _some(
+    rows: Iterable[tuple[int, int, int]],
+    bytes_max: int,
+    more_bytes: int = 0,
+    count_max: int = INT_MAX,
+) -> dict[int, int]:
+    """Return the first rows, as in `Doomed`, until they reach `bytes_max` or `count_max`.
 
     Parameters
     ----------
+    rows
+        The rowid of each, its size, and its number of tasks.
     more_bytes
-        What each row takes elsewhere.
+        What each task takes elsewhere.
     """
-    rowids: list[int] = []
+    found: dict[int, int] = {}
     size = 0
-    for rowid, row_bytes in rows:
-        rowids.append(rowid)
-        size += row_bytes + more_bytes
-        if size >= bytes_max:
+    for rowid, row_bytes, count in rows:
+        found[rowid] = min(count, count_max)
+        count_max -= count
+        size += row_bytes + more_bytes * count
+        if size >= bytes_max or count_max <= 0:
             break
-    return rowids
+    return found
 
 
 def bytes_used(db: sqlite3.Connection) -> int:

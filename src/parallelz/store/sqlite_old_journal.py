@@ -211,7 +211,7 @@ def _write(db: sqlite3.Connection, record: _Record, run: int) -> None:
             common: Values = {"client_uuid": record.client, "name": record.name, "run": run}
             common |= {"arrived": record.arrived_s, "digest": record.message.digest}
             for task in _submissions(record):
-                _insert(db, "OR IGNORE INTO tasks", {**common, **task, "status": "pending"})
+                _insert(db, "OR IGNORE INTO task_rows", {**common, **task, "status": "pending"})
         case _EndRecord():
             _end(db, record, run)
         case _BatchEndRecord():
@@ -312,7 +312,7 @@ def _end(db: sqlite3.Connection, record: _EndRecord, run: int) -> None:
     }
     changes = ", ".join(f"{name} = excluded.{name}" for name in end)
     first_end_counts = f"ON CONFLICT (msg_id) DO UPDATE SET {changes} WHERE status = 'pending'"
-    _insert(db, "INTO tasks", task | end, first_end_counts)
+    _insert(db, "INTO task_rows", task | end, first_end_counts)
 
 
 def _insert(

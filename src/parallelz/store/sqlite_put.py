@@ -13,6 +13,7 @@ from itertools import groupby
 from operator import itemgetter
 
 from parallelz.store.rows import COLUMNS, END_COLUMNS, PENDING, PENDING_COLUMNS, Row
+from parallelz.store.sqlite_slices import NEXT_ROWID
 
 _USUAL_IN_PENDING: dict[str, object] = {
     "label": "",
@@ -84,8 +85,8 @@ class Put:
 def _insert(passed: Sequence[str], empty: Sequence[str]) -> str:
     places = ["?"] * len(passed) + ["''"] * len(empty)
     return (
-        f"INSERT INTO tasks ({', '.join([*passed, *empty])}, run)"
-        f" VALUES ({', '.join(places)}, {{run}}) ON CONFLICT (msg_id) "
+        f"INSERT INTO task_rows ({', '.join([*passed, *empty])}, run, rowid)"
+        f" VALUES ({', '.join(places)}, {{run}}, {NEXT_ROWID}) ON CONFLICT (msg_id) "
     )
 
 
@@ -102,7 +103,9 @@ def _update(passed: Sequence[str], empty: Sequence[str]) -> str:
     *passed, last = passed
     assert last == "msg_id"
     changes = [*(f"{name} = ?" for name in passed), *(f"{name} = ''" for name in empty)]
-    return f"UPDATE tasks SET {', '.join(changes)} WHERE msg_id = ? AND status = '{PENDING}'"
+    return (
+        f"UPDATE task_rows SET {', '.join(changes)} WHERE msg_id = ? AND status = '{PENDING}'"
+    )
 
 
 PUT_PENDING = Put(PENDING_COLUMNS, _USUAL_IN_PENDING, _insert_pending)

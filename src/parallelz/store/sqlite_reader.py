@@ -10,7 +10,8 @@ import contextlib
 import json
 import sqlite3
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from pathlib import Path
 
 from parallelz.store import sqlite_schema, sqlite_select
@@ -19,9 +20,24 @@ from parallelz.store.query import check_keys, parse
 from parallelz.store.recorded_run import EngineChange, RecordedRun, recorded_runs
 from parallelz.store.rows import PENDING, Row
 from parallelz.store.sqlite_file import open_for_reading
+from parallelz.store.sqlite_slices import NEXT_ROWID
 
 OLDEST_VERSION = 4  # of the tables that the queries here work with, without a migration
 PROGRESS_STEPS = 100_000  # instructions of SQLite's virtual machine, about 1 ms
+
+
+_WITHOUT_SLICES = """
+PRAGMA temp_store = MEMORY;
+CREATE TEMP VIEW task_rows AS SELECT rowid AS rowid, NULL AS count, * FROM tasks;
+CREATE TEMP VIEW slices AS SELECT '' AS msg_id, '' AS client, 0 AS first WHERE 0;
+CREATE TEMP VIEW single_records AS SELECT number AS stored_row, * FROM records;
+CREATE TEMP VIEW sliced_records AS SELECT * FROM single_records WHERE 0;
+"""
+_ROWS = "SELECT rowid, coalesce(count, 1) FROM task_rows WHERE"
+_PENDING_ROWS = f"{_ROWS} status = '{PENDING}' AND run = ? ORDER BY rowid"
+_ENDED = f"AND run = ? AND status <> '{PENDING}'"
+_OF_RUN = f"{_ROWS} submitted BETWEEN ? AND ? {_ENDED} ORDER BY submitted DESC, rowid DESC"
+_BETWEEN = f"{_ROWS} rowid >= ? AND rowid < ? {_ENDED} ORDER BY rowid DESC"
 
 
 class SqliteReader:
@@ -53,11 +69,11 @@ class SqliteReader:
         until_s = time.monotonic() + self._patience_s
         try:
             with contextlib.closing(open_for_reading(self.path)) as db:
+                self._adapt(db)
                 db.execute("PRAGMA query_only = 1")
                 sqlite_select.add_functions(db)
                 db.set_progress_handler(lambda: time.monotonic() > until_s, PROGRESS_STEPS)
                 db.execute("BEGIN")
-                self._check_version(db)
                 yield db
         except sqlite3.Error as error:
             if time.monotonic() > until_s:
@@ -65,12 +81,15 @@ class SqliteReader:
                 raise StoreError(f"{text}; ask for fewer tasks") from error
             raise StoreError(f"{self.path}: {error}") from error
 
-    def _check_version(self, db: sqlite3.Connection) -> None:
-        if sqlite_schema.version_of(db, self.path) < OLDEST_VERSION:
+    def _adapt(self, db: sqlite3.Connection) -> None:
+        version = sqlite_schema.version_of(db, self.path)
+        if version < OLDEST_VERSION:
             raise StoreError(
                 f"an older parallelz has written {self.path}; start a cluster once with this"
                 " version, which updates the file"
             )
+        if version < sqlite_schema.SLICES_VERSION:
+            db.executescript(_WITHOUT_SLICES)
 
     def query(
         self,
@@ -129,51 +148,50 @@ class EndedTasks:
     ) -> None:
         self._reader = reader
         self._run = run
-        self._select = f"SELECT {', '.join(columns)} FROM tasks"
+        self._columns = ", ".join(columns)
         self._count_max = count_max
-        self._last: int | None = None  # the row that was the last one
-        self._pending: set[int] = set()  # rows
+        self._next: int | None = None  # the rowid that was free at the last call
+        self._pending: list[list[int]] = []  # ranges of rowids, with the gaps of slices
 
     def read(self) -> list[Row]:
         """Return the tasks that have ended since the last call, in order of submission."""
         run = self._run.number
         with self._reader.opened() as db:
-            (last,) = db.execute("SELECT max(rowid) FROM tasks").fetchone()
-            unfinished = db.execute(
-                f"SELECT rowid FROM tasks WHERE status = '{PENDING}' AND run = ?", [run]
-            )
-            pending = {rowid for (rowid,) in unfinished}
-            if self._last is None:
-                rows = self._first(db)
+            (next_rowid,) = db.execute(f"SELECT {NEXT_ROWID}").fetchone()
+            pending = _ranges(db.execute(_PENDING_ROWS, [run]))
+            if self._next is None:
+                rowids = self._latest(db.execute(_OF_RUN, [*self._run.submission_times(), run]))
             else:
-                rows = self._returned(db, self._pending - pending)
-                rows += self._new(db, self._last)
-        self._last, self._pending = last or 0, pending
-        return rows
+                spans = [*self._pending, [self._next, next_rowid]]
+                found = (db.execute(_BETWEEN, [*span, run]) for span in reversed(spans))
+                rowids = self._latest(chain.from_iterable(found))
+            parts = (
+                f"SELECT {self._columns}, number FROM {view}"
+                " WHERE stored_row IN (SELECT value FROM json_each(?1))"
+                for view in ("single_records", "sliced_records")
+            )
+            statement = f"{' UNION ALL '.join(parts)} ORDER BY number"
+            rows = db.execute(statement, [json.dumps(rowids)]).fetchall()
+        self._next, self._pending = next_rowid, pending
+        return [row[:-1] for row in rows[-self._count_max :]]
 
-    def _first(self, db: sqlite3.Connection) -> list[Row]:
-        found = db.execute(
-            f"{self._select} WHERE submitted BETWEEN ? AND ? AND run = ?"
-            f" AND status <> '{PENDING}' ORDER BY submitted DESC LIMIT ?",
-            [*self._run.submission_times(), self._run.number, self._count_max],
-        )
-        return found.fetchall()[::-1]
+    def _latest(self, rows: Iterable[tuple[int, int]]) -> list[int]:
+        """Return the first rowids, until their rows have enough tasks."""
+        rowids: list[int] = []
+        left_count = self._count_max
+        for rowid, count in rows:
+            rowids.append(rowid)
+            if (left_count := left_count - count) <= 0:
+                break
+        return rowids
 
-    def _returned(self, db: sqlite3.Connection, rowids: set[int]) -> list[Row]:
-        """Return tasks that were pending at the last call."""
-        if not rowids:
-            return []
-        latest = sorted(rowids)[-self._count_max :]
-        return db.execute(
-            f"{self._select} WHERE rowid IN (SELECT value FROM json_each(?)) ORDER BY rowid",
-            [json.dumps(latest)],
-        ).fetchall()
 
-    def _new(self, db: sqlite3.Connection, last: int) -> list[Row]:
-        """Return tasks that were submitted and ended since the last call."""
-        found = db.execute(
-            f"{self._select} WHERE rowid > ? AND run = ? AND status <> '{PENDING}'"
-            " ORDER BY rowid DESC LIMIT ?",
-            [last, self._run.number, self._count_max],
-        )
-        return found.fetchall()[::-1]
+def _ranges(rows: Iterable[tuple[int, int]]) -> list[list[int]]:
+    """Combine rows, given by rowid and number of tasks, into ranges with a start and an end."""
+    ranges: list[list[int]] = []
+    for rowid, count in rows:
+        if ranges and ranges[-1][1] == rowid:
+            ranges[-1][1] += count
+        else:
+            ranges.append([rowid, rowid + count])
+    return ranges

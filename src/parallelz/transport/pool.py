@@ -2,7 +2,8 @@
 
 A buffer is written once, and every process on the host reads it in place. Segments are reused,
 because writing into used memory is several times faster than into new memory, which the kernel
-must find and clear first.
+must find and clear first. The items of a map are too small for a segment each, so they are
+*packed*: appended to one segment until it is full.
 """
 
 from __future__ import annotations
@@ -40,6 +41,8 @@ SEGMENTS_COUNT_MAX = 512
 UNUSED_S = 1.0
 """A segment that has been unused for so long is returned to the system."""
 
+PACKING_S = 0.1  # after so long without a new item, a segment gets no more
+PACKED_BYTES = 4 * 1024 * 1024  # the size of a segment for packed items
 ALIGNMENT = 64
 WRITE_BYTES = 64 * 1024 * 1024  # in one call, so that other threads get a turn
 USED_MAX = 0.5  # share of the file system that all processes together may use
@@ -55,10 +58,14 @@ class _Segment:
         self.nbytes = 0
         self.idle_since_s = 0.0
 
-    def write(self, generation: int, views: Iterable[memoryview]) -> list[int]:
-        """Write buffers into this segment, which is locked; return their offsets."""
+    def begin(self, generation: int) -> None:
+        """Mark this segment, which is locked, as having new content, and unlock it."""
         os.pwrite(self.fd, HEADER.pack(MAGIC, generation), 0)
-        position = DATA_START
+        os.ftruncate(self.fd, self.nbytes)  # readers may map it before it is full
+        unlock(self.fd)
+
+    def write(self, position: int, views: Iterable[memoryview]) -> list[int]:
+        """Write buffers from this position on; return their offsets."""
         offsets = []
         for view in views:
             offsets.append(position)
@@ -69,7 +76,6 @@ class _Segment:
                     position += count
                     part = part[count:]
             position += -position % ALIGNMENT
-        self.nbytes = max(self.nbytes, position)
         return offsets
 
     def remove(self) -> None:
@@ -81,23 +87,24 @@ class _Segment:
 class _Placed:
     """Keeps the content of a segment; the segment is free when nothing refers to this."""
 
-    __slots__ = ("_released", "_segment", "generation")
+    __slots__ = ("_released", "end", "generation", "segment")
 
     def __init__(self, segment: _Segment, generation: int, released: deque[_Segment]) -> None:
-        self._segment = segment
+        self.segment = segment
         self._released = released
         self.generation = generation
+        self.end = DATA_START  # of the part that is in use
 
     def __del__(self) -> None:
-        self._released.append(self._segment)
+        self._released.append(self.segment)
 
     def view(self, ref: SharedRef) -> memoryview:
         """Return the bytes of a buffer in the segment."""
-        return Lease(self._segment.path, self.generation).view(ref)
+        return Lease(self.segment.path, self.generation).view(ref)
 
     def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
         """Return the bytes of buffers in the segment, for one reader who may change them."""
-        return Lease(self._segment.path, self.generation).own_views(refs)
+        return Lease(self.segment.path, self.generation).own_views(refs)
 
 
 class Pool:
@@ -128,6 +135,8 @@ class Pool:
         self._segments: dict[int, _Segment] = {}
         self._idle: list[_Segment] = []
         self._released: deque[_Segment] = deque()
+        self._packing: _Placed | None = None  # the segment that gets the next packed item
+        self._packed_s = 0.0  # when it got the last one
         self._numbers = itertools.count()
         self._generations = itertools.count(1)
         self._is_closed = False
@@ -147,48 +156,68 @@ class Pool:
         if any(isinstance(buffer, SharedBuffer) for buffer in buffers):
             return buffers
         views = [view_of(buffer).cast("B") for buffer in buffers]
-        needed = DATA_START + total + ALIGNMENT * len(views)
+        return self._write(views, total + ALIGNMENT * len(views), is_packed=False) or buffers
+
+    def pack(self, item: memoryview) -> SharedBuffer | None:
+        """Copy an item into a segment of many; return None if there is no room."""
+        nbytes = len(item) + -len(item) % ALIGNMENT
+        written = self._write([item], nbytes, is_packed=True)
+        return written[0] if written else None
+
+    def _write(
+        self, views: Sequence[memoryview], nbytes: int, *, is_packed: bool
+    ) -> list[SharedBuffer]:
+        """Copy buffers that need `nbytes` into a segment; return [] if there is no room."""
         try:
             with self._lock:
                 if self._is_changing:  # a destructor interrupts this thread and sends data
-                    return buffers
+                    return []
                 self._is_changing = True
                 try:
-                    segment = self._take(needed)
+                    placed = self._room_for(nbytes, is_packed=is_packed)
                 finally:
                     self._is_changing = False
-                if segment is None:
-                    return buffers
-                generation = next(self._generations)
+                if placed is None:
+                    return []
+                position, placed.end = placed.end, placed.end + nbytes
                 self._writers.add(threading.get_ident())
-            offsets = self._write(segment, generation, views)
+            try:  # without the lock, because this may take long; the file stays open
+                offsets = placed.segment.write(position, views)
+            finally:
+                with self._lock:
+                    self._writers.discard(threading.get_ident())
+                    if self._is_closed:
+                        self._written.notify_all()
         except OSError as error:
             self._warn(str(error))
-            return buffers
-        placed = _Placed(segment, generation, self._released)
+            return []
+        where = (self._session_id, placed.segment.number, placed.generation)
         return [
-            SharedBuffer(
-                SharedRef(self._session_id, segment.number, generation, offset, view.nbytes),
-                placed,
-            )
+            SharedBuffer(SharedRef(*where, offset, view.nbytes, is_packed), placed)
             for offset, view in zip(offsets, views, strict=True)
         ]
 
-    def _write(
-        self, segment: _Segment, generation: int, views: Sequence[memoryview]
-    ) -> list[int]:
-        """Write without holding the lock, because that may take long; the file stays open."""
-        offsets: list[int] | None = None
+    def _room_for(self, nbytes: int, *, is_packed: bool) -> _Placed | None:
+        """Return a segment that has `nbytes` free, or None if there is no room."""
+        if not is_packed:
+            return self._begin(DATA_START + nbytes)
+        placed = self._packing
+        if placed is None or placed.end + nbytes > placed.segment.nbytes:
+            placed = self._packing = self._begin(max(DATA_START + nbytes, PACKED_BYTES))
+        self._packed_s = time.monotonic()
+        return placed
+
+    def _begin(self, nbytes: int) -> _Placed | None:
+        segment = self._take(nbytes)
+        if segment is None:
+            return None
+        generation = next(self._generations)
         try:
-            offsets = segment.write(generation, views)
-            unlock(segment.fd)
-        finally:
-            with self._lock:
-                if offsets is None:
-                    self._drop(segment)
-                self._writers.discard(threading.get_ident())
-                self._written.notify_all()
-        return offsets
+            segment.begin(generation)
+        except BaseException:
+            self._drop(segment)
+            raise
+        return _Placed(segment, generation, self._released)
 
     def _take(self, nbytes: int) -> _Segment | None:
         """Return a locked segment that holds `nbytes`, or None if there is no room."""
@@ -263,7 +292,9 @@ class Pool:
 
     def tick(self, now_s: float) -> float:
         """Free segments that have been idle for a while; return when to call this again."""
-        if not (self._released or self._idle):
+        if self._packing is not None and now_s - self._packed_s >= PACKING_S:
+            self._packing = None
+        if not (self._released or self._idle or self._packing):
             return now_s + 3600.0
         with self._lock:
             if self._is_changing:  # as in `place`
@@ -274,7 +305,7 @@ class Pool:
                 self._trim(now_s - UNUSED_S)
             finally:
                 self._is_changing = False
-            return now_s + (UNUSED_S if self._idle else 3600.0)
+            return now_s + (UNUSED_S if self._idle or self._packing else 3600.0)
 
     def _trim(self, before_s: float) -> None:
         """Remove segments that have been idle since `before_s` and have no reader."""
@@ -295,6 +326,7 @@ class Pool:
             self._is_closed = True
             # An interrupt may have kept this thread from leaving them.
             self._written.wait_for(lambda: self._writers <= {threading.get_ident()})
+            self._packing = None
             self._collect()
             self._trim(math.inf)
             with contextlib.suppress(OSError):  # not empty, or never created
@@ -304,6 +336,7 @@ class Pool:
     def disown(self) -> None:
         """Close the files in a forked child, whose parent goes on using the pool."""
         self._is_closed = True
+        self._packing = None
         self._let_go()
 
     def _let_go(self) -> None:
@@ -340,6 +373,11 @@ class Sharing:
     def place(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
         """Copy buffers into shared memory if possible; see `Pool.place`."""
         return buffers if self._pool is None else self._pool.place(buffers)
+
+    def pack(self, item: memoryview) -> Buffer:
+        """Move an item of a slice into shared memory if possible; see `Pool.pack`."""
+        packed = None if self._pool is None else self._pool.pack(item)
+        return item if packed is None else packed
 
     def tick(self, now_s: float) -> float:
         """Do what is due at `now_s`; return when to call this again."""

@@ -172,9 +172,11 @@ class Leases:
         the buffer raises an error that says so.
         """
         buffer = self.hold(ref, wait=True)
-        if len(self._leases) + len(self._mappings) > MAPPINGS_COUNT_MAX:
-            holder = buffer.holder
-            if isinstance(holder, Lease):
+        holder = buffer.holder
+        if isinstance(holder, Lease):
+            if ref.is_packed:
+                return os.pread(holder.fd, ref.nbytes, ref.offset)
+            if len(self._leases) + len(self._mappings) > MAPPINGS_COUNT_MAX:
                 return memoryview(holder.copy(ref)).toreadonly()
         return buffer
 

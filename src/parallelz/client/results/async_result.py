@@ -10,7 +10,7 @@ import contextlib
 import threading
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Generator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from datetime import datetime, timedelta
@@ -34,6 +34,7 @@ from parallelz.client.results.outcomes import (
     outcome_of,
 )
 from parallelz.client.results.progress import progress_bar
+from parallelz.client.results.slice_values import SliceValues
 from parallelz.client.results.streaming import OutputStream
 from parallelz.client.results.task_group import (
     CANCEL_GRACE_S,
@@ -59,7 +60,6 @@ from parallelz.client.results.task_group import (
 )
 from parallelz.client.wire import arguments
 from parallelz.client.wire.answer import Answer
-from parallelz.client.wire.collection_pause import collection_paused
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.notebook import is_notebook
 from parallelz.client.wire.submission import Submission
@@ -106,7 +106,15 @@ class AsyncResult(Future[Any]):
     You can also pass it to `concurrent.futures.wait`, `as_completed` and `asyncio.wrap_future`.
     """
 
-    __slots__ = ("_connection", "_is_single", "_name", "_picked", "_submission", "_values")
+    __slots__ = (
+        "_connection",
+        "_is_single",
+        "_name",
+        "_picked",
+        "_slices",
+        "_submission",
+        "_values",
+    )
 
     def __init__(
         self,
@@ -120,10 +128,11 @@ class AsyncResult(Future[Any]):
         self._connection = connection
         self._is_single = is_single
         self._values: dict[int, object] | None = None
+        self._slices: SliceValues | None = None
         # All tasks of one submission, which is the usual case and must cost little, or a
         # selection of tasks from several submissions.
         self._submission: Submission | None = None
-        self._picked: list[Place] | None = None
+        self._picked: Sequence[Place] | None = None
         if isinstance(tasks, Submission):
             self._submission = tasks
             self._name = name or tasks.name
@@ -145,14 +154,14 @@ class AsyncResult(Future[Any]):
 
     def _failed_tasks(self) -> Iterator[FailedTask]:
         """Yield the tasks that have failed so far. An aborted task is no failure."""
-        for number, (submission, index) in enumerate(self._places):
+        for number, (submission, index) in self._notable_places():
             answer = submission.answers[index]
             if answer is not None and is_failure(answer.status):
                 yield FailedTask(submission.name, answer, self._failed_items(number))
 
     def _unsuccessful(self) -> tuple[int, list[str]]:
         """Return how many tasks have failed, and phrases for these and the aborted ones."""
-        places = list(filter(has_failed, self._places))
+        places = [place for _, place in self._notable_places() if has_failed(place)]
         aborted_count = sum(map(was_aborted, places))
         failed_count = len(places) - aborted_count
         texts = [failures_text(failed_count)] if failed_count else []
@@ -174,7 +183,7 @@ class AsyncResult(Future[Any]):
         return ", ".join(parts)
 
     @property
-    def _places(self) -> list[Place]:
+    def _places(self) -> Sequence[Place]:
         if self._picked is None:
             assert self._submission is not None
             self._picked = places_of(self._submission)
@@ -182,8 +191,14 @@ class AsyncResult(Future[Any]):
 
     @property
     def _task_count(self) -> int:
-        # Without the places if possible, because there may be millions.
-        return len(self._places if self._submission is None else self._submission.answers)
+        return len(self._places) if self._submission is None else self._submission.count
+
+    def _notable_places(self) -> Iterable[tuple[int, Place]]:
+        """Return the tasks that may have failed, with their numbers."""
+        submission = self._submission
+        if submission is None:
+            return enumerate(self._places)
+        return ((index, (submission, index)) for index, _ in submission.notable_answers())
 
     def _submissions(self) -> list[Submission]:
         return submissions_of(self._places) if self._submission is None else [self._submission]
@@ -215,6 +230,8 @@ class AsyncResult(Future[Any]):
 
     def _done_count(self) -> int:
         """Return the same, as far as this client knows without asking."""
+        if self._submission is not None:
+            return self._submission.count - self._submission.pending_count
         return sum(submission.answers[index] is not None for submission, index in self._places)
 
     @overload
@@ -365,7 +382,7 @@ class AsyncResult(Future[Any]):
         return not self._count_failures()
 
     def _count_failures(self) -> int:
-        return sum(map(has_failed, self._places))
+        return sum(has_failed(place) for _, place in self._notable_places())
 
     # -- the value -------------------------------------------------------------------------
 
@@ -404,6 +421,8 @@ class AsyncResult(Future[Any]):
         """
         if return_when is not None and not return_exceptions:
             self._raise_first(return_when, timeout)
+        if timeout is None and return_when is None and not self._is_single:
+            self._sliced.load_as_they_come(self._wait_until)
         if not self._is_done() and not self.wait(0 if return_when else timeout):
             raise self._not_ready()
         if self._is_single:
@@ -413,9 +432,7 @@ class AsyncResult(Future[Any]):
                     return value.error
                 raise value.error.with_traceback(None)
             return value
-        with collection_paused():
-            values = [self._value(index) for index in range(self._task_count)]
-        failures = [value for value in values if type(value) is Failed]
+        values, failures = self._sliced.all(self._task_count, self._value)
         if failures and not return_exceptions:
             raise self._error_of(failures, len(self))
         if failures:
@@ -449,7 +466,7 @@ class AsyncResult(Future[Any]):
         except BaseException as error:
             # This result keeps the error, and the traceback of the error keeps this result.
             # Break that cycle, so that the values are freed without the garbage collector.
-            self._values = None
+            self._values = self._slices = None
             # The handler of a signal may raise anything.
             if not self.done() and not isinstance(error, ClusterError):
                 self.cancel_soon()
@@ -515,7 +532,7 @@ class AsyncResult(Future[Any]):
 
     def _first_failure(self) -> int | None:
         """Return the number of the first task that has failed; None if none has."""
-        return next((n for n, place in enumerate(self._places) if has_failed(place)), None)
+        return next((n for n, place in self._notable_places() if has_failed(place)), None)
 
     def _names(self) -> str:
         """Return the names of the functions that were called."""
@@ -530,6 +547,8 @@ class AsyncResult(Future[Any]):
             self._values = {}
         value = self._values.get(number, _UNREAD)
         if value is _UNREAD:
+            if not self._is_single and (found := self._sliced.around(number)) is not None:
+                return found[1][number - found[0]]
             ledger = self._connection.ledger
             if self._submission is not None:
                 value = outcome_of(ledger, self._submission, number, self._name)
@@ -540,10 +559,17 @@ class AsyncResult(Future[Any]):
             value = self._values.setdefault(number, value)
         return value
 
+    @property
+    def _sliced(self) -> SliceValues:
+        if self._slices is None:
+            self._slices = SliceValues(self._submission)
+        return self._slices
+
     def _value_or_raise(self, number: int) -> object:
         """Wait for a task; return its value or raise its error."""
         submission, index = self._places[number]
-        self._wait_until(lambda: submission.answers[index] is not None)
+        if submission.is_pending(index):
+            self._wait_until(partial(submission.has_ended, index))
         value = self._value(number)
         if isinstance(value, Failed):
             raise value.error.with_traceback(None)

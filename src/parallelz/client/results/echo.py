@@ -128,8 +128,8 @@ def echo_outputs(submissions: Iterable[Submission], *, has_headings: bool) -> No
     """Write the output of all tasks that have ended; see `OutputEcho`."""
     echo: OutputEcho | None = None
     for submission in submissions:
-        for index, answer in enumerate(submission.answers):
-            if answer is not None and answer.outputs is not None:
+        for index, answer in submission.notable_answers():
+            if answer.outputs is not None:
                 echo = echo or OutputEcho(has_headings=has_headings)
                 echo.add(submission, index)
     if echo is not None:

@@ -132,8 +132,8 @@ def _displays_of(submission: Submission) -> Iterator[tuple[int, list[dict[str, A
     """Yield what tasks have displayed, with their indices."""
     for index, task in list((submission.live or {}).items()):
         yield index, task.displays
-    for index, answer in enumerate(submission.answers):
-        outputs = None if answer is None else answer.outputs
+    for index, answer in submission.notable_answers():
+        outputs = answer.outputs
         if outputs is not None and outputs.displays:
             yield index, msgspec.msgpack.decode(outputs.displays)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from bisect import bisect_right
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from functools import partial
 
 from parallelz.client.results.async_result import AsyncResult, ReturnWhen, Value
@@ -16,7 +16,6 @@ from parallelz.client.results.task_group import (
     Place,
     cancel_soon,
     noted_ends,
-    places_of,
 )
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.submission import Submission
@@ -76,9 +75,22 @@ class AsyncMapResult(AsyncResult):
 
     def __iter__(self) -> Iterator[Value]:
         """Yield each item as soon as it arrives; raise the error of a task in its place."""
-        indices = range(len(self._places)) if self._is_ordered else self._as_they_end()
-        values = map(self._item, indices)
+        values = self._in_order() if self._is_ordered else map(self._item, self._as_they_end())
         return values if self._chunk_lengths is None else itertools.chain.from_iterable(values)  # type: ignore[arg-type]
+
+    def _in_order(self) -> Iterator[object]:
+        """Return an iterator over the values, which can continue after a failed item."""
+        number, count = 0, self._task_count
+
+        def next_values() -> Sequence[object]:
+            nonlocal number
+            if number >= count:
+                return ()
+            values = self._sliced.starting_at(number)
+            number += 1 if values is None else len(values)
+            return values or [self._item(number - 1)]
+
+        return itertools.chain.from_iterable(iter(next_values, ()))
 
     def _done_count(self) -> int:
         if self._chunk_lengths is None:
@@ -115,26 +127,22 @@ class AsyncMapResult(AsyncResult):
         )
 
     def _stop_at_first_failure(self) -> None:
-        """Cancel the other tasks of a submission as soon as one of them fails."""
+        """Cancel the other tasks as soon as one of them fails."""
         connection = self._connection
         call = connection.callbacks.call
+        # It does not refer to this result, which may be dropped before.
+        cancel = partial(cancel_soon, connection, self._places)
+        once = iter([cancel])  # several threads may look at the same time
         for submission in self._submissions():
-            # It does not refer to this result, which may be dropped before.
-            cancel = partial(cancel_soon, connection, places_of(submission))
-            once = iter([cancel])  # several threads may look at the same time
 
-            def look(
-                index: int,
-                task: Submission = submission,
-                once: Iterator[Callable[[], None]] = once,
-            ) -> None:
+            def look(index: int, task: Submission = submission) -> None:
                 answer = task.answers[index]
                 if answer and answer.status not in ("ok", "aborted"):
                     for function in once:
                         call(function)
 
             submission.watch(look)
-            for index in range(submission.count):
+            for index, _ in submission.notable_answers():
                 look(index)
 
     def _first_failure(self) -> int | None:
@@ -143,7 +151,7 @@ class AsyncMapResult(AsyncResult):
             return super()._first_failure()
         failed = [
             (answer.status == "aborted", answer.received_s, index)
-            for index, (submission, place) in enumerate(self._places)
+            for index, (submission, place) in self._notable_places()
             if (answer := submission.answers[place]) is not None and answer.status != "ok"
         ]
         return min(failed)[2] if failed else None

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import datetime
+import itertools
 import operator
+import pickle
 import threading
 from collections.abc import Sequence
 from typing import NoReturn
@@ -12,7 +14,8 @@ import msgspec
 
 from parallelz import errors
 from parallelz.client.results.failed_argument import make_impossible
-from parallelz.client.wire.answer import Answer
+from parallelz.client.wire.answer import Answer, SliceAnswer
+from parallelz.client.wire.collection_pause import collection_paused
 from parallelz.client.wire.ledger import Ledger
 from parallelz.client.wire.live import published
 from parallelz.client.wire.submission import Submission
@@ -23,7 +26,9 @@ from parallelz.protocol.executed import ExecuteReply
 from parallelz.protocol.failures import FailedItem, rebuild
 from parallelz.protocol.messages import EngineInfo, ErrorInfo, TaskOptions
 from parallelz.protocol.outputs import Outputs
-from parallelz.protocol.payload import load
+from parallelz.protocol.payload import are_plain, load
+from parallelz.protocol.pickled_classes import load_head
+from parallelz.protocol.slices import payload_of, without_frames
 from parallelz.protocol.texts import text_of
 from parallelz.signal_errors import pass_on_signal_error
 
@@ -181,6 +186,26 @@ def value_of(ledger: Ledger, submission: Submission, index: int, method: str = "
             )
         return value
     raise _failure_of(ledger, answer, submission.task_id(index), method)
+
+
+def values_of(answer: SliceAnswer) -> list[object]:
+    """Return the values of all tasks in a slice, or [] if one of them needs `outcome_of`."""
+    items = answer.columns[2]
+    inline, frames = without_frames(items)
+    try:
+        with collection_paused():
+            if not frames and are_plain(inline):
+                return list(map(pickle.loads, inline))
+            _classes = load_head(answer.head)  # they are known while this refers to them
+            values = [load(*payload_of(item)) for item in items]
+    except BaseException as error:  # it runs code of the user's classes, which may exit
+        if _is_by_the_user(error):
+            raise
+        pass_on_signal_error(error)
+        return []
+    lists = (value for value in values if type(value) is list)
+    kinds = set(map(type, itertools.chain(values, *lists)))
+    return values if kinds.isdisjoint((FailedItem, ExecuteReply)) else []
 
 
 def _is_by_the_user(error: BaseException) -> bool:

@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import partial
+from itertools import repeat
 from typing import Any
 
 from parallelz.client.wire.connection import Connection
@@ -48,9 +49,23 @@ def failures_text(count: int) -> str:
     return f"{count} failure{'' if count == 1 else 's'}"
 
 
-def places_of(submission: Submission) -> list[Place]:
-    """Return the places of all tasks of a submission."""
-    return [(submission, index) for index in range(submission.count)]
+def places_of(submission: Submission) -> Sequence[Place]:
+    """Return the places of all tasks of a submission, of which there may be millions."""
+    return _Places(submission)
+
+
+class _Places(Sequence[Place]):
+    def __init__(self, submission: Submission) -> None:
+        self._submission = submission
+
+    def __len__(self) -> int:
+        return self._submission.count
+
+    def __getitem__(self, index: int) -> Place:  # type: ignore[override]
+        return self._submission, range(self._submission.count)[index]
+
+    def __iter__(self) -> Iterator[Place]:
+        return zip(repeat(self._submission), range(self._submission.count), strict=False)
 
 
 def submissions_of(places: Iterable[Place]) -> list[Submission]:
@@ -89,7 +104,7 @@ def was_aborted(place: Place) -> bool:
 
 def pending_of(places: Iterable[Place]) -> list[Place]:
     """Return the tasks that have not ended."""
-    return [place for place in places if place[0].answers[place[1]] is None]
+    return [place for place in places if place[0].is_pending(place[1])]
 
 
 def pending_ids(places: Iterable[Place]) -> list[TaskId]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import time
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from itertools import chain
 from types import MappingProxyType
 from typing import Never, SupportsIndex, TypeVar
 
@@ -14,6 +15,7 @@ from parallelz.client.guesses import OF_BALANCED_VIEWS, explaining
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.joined_results import AsyncJoinedResult
 from parallelz.client.results.map_results import AsyncMapResult
+from parallelz.client.results.task_group import places_of
 from parallelz.client.views.dependencies import depends_on
 from parallelz.client.views.graphs import Graph, as_call, order_of, predecessors_of
 from parallelz.client.views.keywords import refuse
@@ -130,6 +132,14 @@ class LoadBalancedView(View):
             self._note(submission)
             return submission
         return Submission(self._connection.session_id, 0, time.time()).with_tasks(0)
+
+    def _submit_items(
+        self, function: Function, kind: int, sequences: Sequence[Iterable[object]]
+    ) -> list[Submission]:
+        submissions = self._connection.submit_items(function, kind, sequences, self._options())
+        for submission in submissions:
+            self._note(submission)
+        return submissions or [self._submit_map(function, [])]
 
     def submit_graph(
         self, graph: Graph[N], jobs: Mapping[N, Callable[[], object]]
@@ -249,26 +259,23 @@ class LoadBalancedView(View):
         check_iterable(sequences)
         size = 1 if chunksize is None else check_chunksize(chunksize)
         is_bound = self.bound if bound is None else bound
+        view = self.marked(label, tags)
         lengths: list[int] | None = None
-        if size == 1:
-            kind = BOUND if is_bound else PLAIN
-            kwargs: dict[str, object] = {}
-            arguments = list(zip(*sequences, strict=False))
-        else:
-            kind = BOUND_CHUNK if is_bound else CHUNK
-            kwargs = {"return_exceptions": True} if return_exceptions else {}
-            arguments = list(chunks_of_columns(sequences, size))
-            lengths = [len(chunk[0]) for chunk in arguments]
-        with (
-            items_named(2 if size == 1 else 3, lambda call, at: call * size + at % size),
-            collection_paused(),
-        ):
-            calls: list[Call] = [(kind, args, kwargs) for args in arguments]
-            submission = self.marked(label, tags)._submit_map(f, calls)
-            del calls
+        with items_named(2 if size == 1 else 3, lambda call, at: call * size + at % size):
+            if size == 1:
+                submissions = view._submit_items(f, BOUND if is_bound else PLAIN, sequences)
+            else:
+                kind = BOUND_CHUNK if is_bound else CHUNK
+                kwargs: dict[str, object] = (
+                    {"return_exceptions": True} if return_exceptions else {}
+                )
+                chunks = list(chunks_of_columns(sequences, size))
+                lengths = [len(chunk[0]) for chunk in chunks]
+                submissions = [view._submit_map(f, [(kind, args, kwargs) for args in chunks])]
         return AsyncMapResult(
             self._connection,
-            submission,
+            submissions[0] if len(submissions) == 1 else [*chain(*map(places_of, submissions))],
+            submissions[0].name,
             chunk_lengths=lengths,
             ordered=ordered,
             return_exceptions=return_exceptions,

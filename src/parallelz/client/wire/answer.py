@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Sequence
+from typing import cast
 
 import msgspec
 
@@ -10,6 +12,7 @@ from parallelz.ids import EngineId
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import ErrorInfo, Status, TaskEnded
 from parallelz.protocol.outputs import Outputs
+from parallelz.protocol.slices import payload_of
 
 
 class Answer(msgspec.Struct, frozen=True, gc=False):
@@ -61,3 +64,65 @@ class Answer(msgspec.Struct, frozen=True, gc=False):
             ended.outputs,
             engine_uuid,
         )
+
+
+Columns = tuple[list[float], list[float], list[Buffer]]
+"""When tasks started, when they completed, and their results as items of a slice."""
+
+_unpacked = functools.lru_cache(maxsize=2)(
+    msgspec.msgpack.Decoder(tuple[list[float], list[float], list[bytes]]).decode
+)
+
+
+class SliceAnswer(msgspec.Struct, frozen=True, gc=False):
+    """The ends of consecutive tasks of a map that succeeded without output.
+
+    Attributes
+    ----------
+    first, end
+        The indices of these tasks in their submission.
+    kept
+        The `columns`, or their msgpack, which takes a fourth of the memory for numbers.
+    """
+
+    first: int
+    end: int
+    engine_id: EngineId
+    received_s: float
+    retries: int
+    head: bytes  # as in `BatchFinished`
+    kept: Columns | bytes
+
+    @property
+    def columns(self) -> Columns:
+        """What differs from task to task."""
+        kept = self.kept
+        return cast("Columns", _unpacked(kept)) if isinstance(kept, bytes) else kept
+
+    def answer(self, index: int) -> Answer:
+        """Return the end of one of the tasks, given its index in the submission."""
+        started_s, completed_s, items = self.columns
+        place = index - self.first
+        data, buffers = payload_of(items[place], self.head)
+        times_s = (started_s[place], completed_s[place])
+        return Answer(
+            "ok", self.engine_id, *times_s, data, self.received_s, self.retries, buffers
+        )
+
+
+class Answers(Sequence[Answer | None]):
+    """The answers of several tasks. Those in slices become objects only when they are read."""
+
+    __slots__ = ("_kept",)
+
+    def __init__(self, kept: list[Answer | SliceAnswer | None]) -> None:
+        self._kept = kept
+
+    def __len__(self) -> int:
+        return len(self._kept)
+
+    def __getitem__(self, index: int) -> Answer | None:  # type: ignore[override]
+        found = self._kept[index]
+        if isinstance(found, SliceAnswer):
+            return found.answer(index % len(self._kept))
+        return found

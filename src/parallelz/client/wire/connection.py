@@ -13,7 +13,7 @@ import math
 import sys
 import weakref
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import NamedTuple, NoReturn
 
@@ -21,6 +21,7 @@ from parallelz.client.wire import arguments
 from parallelz.client.wire.again import Again
 from parallelz.client.wire.arguments import pickling, without_partial
 from parallelz.client.wire.callbacks import CallbackThread
+from parallelz.client.wire.collection_pause import collection_paused
 from parallelz.client.wire.copies import Copies
 from parallelz.client.wire.debuggers import Debuggers
 from parallelz.client.wire.definitions import Definitions, Fixed, Function
@@ -32,17 +33,18 @@ from parallelz.client.wire.ledger import Ledger
 from parallelz.client.wire.lending import wait_in_task
 from parallelz.client.wire.limits import OUTSTANDING_MAX, WhenFull
 from parallelz.client.wire.merging import FOLLOWING, Unsent, unsent_of
+from parallelz.client.wire.open_map import OpenMap, Part, slices_of
 from parallelz.client.wire.outgoing import (
     direct_message,
-    submit_message,
     unix_now_s,
     with_inputs,
 )
 from parallelz.client.wire.pump import Pump
 from parallelz.client.wire.receipts import Receipts
-from parallelz.client.wire.registration import Registration
+from parallelz.client.wire.registration import CANCELLED_NOTE, Registration
 from parallelz.client.wire.repeated import CallPickler, Dumped, Seen
 from parallelz.client.wire.signals import ending
+from parallelz.client.wire.slicing import Slicer, range_slices
 from parallelz.client.wire.submission import Submission
 from parallelz.client.wire.tracing import API, with_trace
 from parallelz.errors import ClientClosed, ClusterError, QueueFull, SerializationError
@@ -57,10 +59,9 @@ from parallelz.protocol.messages import (
     LinkName,
     Message,
     Reply,
-    SubmitMap,
     TaskOptions,
 )
-from parallelz.protocol.payload import Call, Payload, dump_simple_call, dump_simple_calls
+from parallelz.protocol.payload import Call, Payload, dump_simple_call
 from parallelz.protocol.reducers import copied_generators
 from parallelz.protocol.roles import ToClient
 from parallelz.system_calls import fill_standard_streams
@@ -70,7 +71,6 @@ from parallelz.transport.tunnel import Tunnel
 from parallelz.waiting import lenders
 
 WAITING_COUNT_MAX = 200_000  # unsent submissions; beyond this, submitting waits
-MAP_ITEMS_MAX = 1000  # per message, because the controller forwards tasks after each message
 NO_BUFFERS: Sequence[Buffer] = ()
 
 
@@ -383,7 +383,11 @@ class Connection:
         return Payload(payload.data, self._copies.of(self._sharing.place(payload.buffers)))
 
     def _dumped(
-        self, function: Function, definition: Definition, calls: Sequence[Call]
+        self,
+        function: Function,
+        definition: Definition,
+        calls: Sequence[Call],
+        first_index: int = 0,
     ) -> list[Dumped]:
         """Pickle calls; return them with their functions. Errors have the index of the call."""
         made: list[Dumped] = []
@@ -393,7 +397,7 @@ class Connection:
                 (called, payload), _ = pickling(None, pickler.dump, definition, call)
                 made.append((called, self._placed(payload)))
         except SerializationError as error:
-            error.call_index = len(made)
+            error.call_index = first_index + len(made)
             raise
         self.generators.check(definition.name, calls, function=function)
         brings = self.definitions.with_classes(definition, pickler.classes or {})
@@ -404,64 +408,84 @@ class Connection:
     ) -> Submission:
         """Submit many tasks of one function for any free engines, all or none."""
         self._check_room()
-        options = with_trace(options)
-        definition = self.definitions.of(function)
-        if (simple := dump_simple_calls(calls)) is not None:
-            self.generators.check(definition.name, calls, function=function)
-            return self._submit_items(definition, simple, options)
-        made = self._dumped(function, definition, calls)
-        now_s = unix_now_s()
-        with self._registration:
-            definition = made[0][0]
-            submission = self._start(len(made), now_s, None, options, definition)
-            first = submission.first_number
-            items: list[bytes] = []
-            for number, (called, (data, buffers)) in enumerate(made, first):
-                if buffers or len(items) == MAP_ITEMS_MAX or called.digest != definition.digest:
-                    self._put_map(number, items, definition, now_s, options)
-                    items = []
-                if called.digest != definition.digest:
-                    definition = called
-                    self._define(definition, submission)
-                if buffers:
-                    submission.watch_sending(buffers, self.pump.nudge)
-                    task_id = task_id_of(self.session_id, number)
-                    payload = Payload(data, buffers)
-                    self.pump.waiting.append(
-                        submit_message(task_id, definition, now_s, payload, options)
-                    )
-                else:
-                    items.append(data)
-            self._put_map(first + len(made), items, definition, now_s, options)
-        self.pump.wake()
-        return submission
+        with collection_paused(), self._open_map(options) as sent:
+            made = self._dumped(function, self.definitions.of(function), calls)
+            self._add_to_map(sent, slices_of(made))
+        return sent.submissions[0]
 
-    def _submit_items(
-        self, definition: Definition, items: list[bytes], options: TaskOptions | None
-    ) -> Submission:
-        """Submit a task for each of these pickled calls."""
-        now_s = unix_now_s()
-        with self._registration:
-            submission = self._start(len(items), now_s, None, options, definition)
-            for start in range(0, len(items), MAP_ITEMS_MAX):
-                part = items[start : start + MAP_ITEMS_MAX]
-                end = submission.first_number + start + len(part)
-                self._put_map(end, part, definition, now_s, options)
-        self.pump.wake()
-        return submission
-
-    def _put_map(
+    def submit_items(
         self,
-        end: int,
-        items: list[bytes],
-        definition: Definition,
-        now_s: float,
-        options: TaskOptions | None,
-    ) -> None:
-        if items:
-            first = end - len(items)
-            message = SubmitMap(first, definition.digest, now_s, items, options)
-            self.pump.waiting.append((message, ()))
+        function: Function,
+        kind: int,
+        sequences: Sequence[Iterable[object]],
+        options: TaskOptions | None = None,
+    ) -> list[Submission]:
+        """Submit a task for each item of the sequences, one slice after another.
+
+        If an item cannot be read or pickled, the slices that have left are cancelled.
+
+        Returns
+        -------
+        list of Submission
+            One, unless there are no items or other tasks were submitted in between.
+        """
+        self._check_room()
+        definition = self.definitions.of(function)
+        with self._open_map(options) as sent:
+            if (ranges := range_slices(kind, sequences)) is not None:
+                self._add_to_map(sent, [(definition, each) for each in ranges])
+                return sent.submissions
+            slicer = Slicer(kind, sequences, self._sharing.pack)
+            shares = CallPickler(self.definitions, function, ()).shares
+            while slicer.read():
+                if sent.submissions:
+                    self.spin()  # the engines can begin
+                items, _ = pickling(None, slicer.pickled, shares)
+                if items is None:
+                    rest = slicer.calls()
+                    with collection_paused():
+                        made = self._dumped(function, definition, rest, sent.count)
+                        self._add_to_map(sent, slices_of(made))
+                    break
+                if copied_generators:
+                    self.generators.check(
+                        definition.name, slicer.calls(len(items)), function=function
+                    )
+                brings = self.definitions.with_classes(definition, slicer.classes)
+                self._add_to_map(sent, [(brings, items)])
+                del slicer.rows[: len(items)]
+        return sent.submissions
+
+    @contextlib.contextmanager
+    def _open_map(self, options: TaskOptions | None) -> Iterator[OpenMap]:
+        """Yield a map to which the block adds tasks; cancel them if the block fails."""
+        sent = OpenMap(self.ledger, unix_now_s(), with_trace(options))
+        try:
+            yield sent
+        except BaseException as error:
+            for each in sent.submissions:
+                each.see_failures()
+                with contextlib.suppress(ClientClosed, ClusterError):
+                    self._cancel_unreturned(each.first_number, each.first_number + each.count)
+            if sent.submissions and CANCELLED_NOTE not in getattr(error, "__notes__", ()):
+                error.add_note(CANCELLED_NOTE)
+            raise
+        finally:
+            sent.close()
+
+    def _add_to_map(self, sent: OpenMap, parts: Sequence[tuple[Definition, Part]]) -> None:
+        defined = None
+        with self._registration:
+            for definition, part in parts:
+                number = self._registration.next_number
+                submission, message = sent.add(number, definition, part)
+                self._registration.next_number = submission.first_number + submission.count
+                if definition is not defined:
+                    self._define(defined := definition, submission)
+                if isinstance(part, Payload):
+                    submission.watch_sending(part.buffers, self.pump.nudge)
+                self.pump.waiting.append(message)
+        self.pump.wake()
 
     def submit_direct(
         self,

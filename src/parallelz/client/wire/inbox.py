@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
-from itertools import chain, takewhile
+from itertools import chain
 
 import msgspec
 
@@ -76,7 +76,7 @@ class Inbox:
         """Handle one message."""
         match message:
             case BatchEnded():
-                self._ledger.end_batch(message)
+                self._ledger.end_batch(message, buffers)
             case TaskEnded():
                 self._ledger.end(message, buffers)
             case LiveOutput():
@@ -173,9 +173,9 @@ class Inbox:
 
     def _definitions_from(self, first: float) -> Iterator[Definition]:
         """Yield the definitions of unfinished tasks with this number or a higher one."""
-        awaited = self._ledger.awaited
-        numbers = takewhile(lambda number: number >= first, reversed(awaited))
-        for submission in dict.fromkeys(map(awaited.__getitem__, numbers)):
+        for submission in reversed(self._ledger.awaited.submissions()):
+            if submission.first_number + submission.count <= first:
+                return
             yield from submission.definitions
 
     def introduce_control(self, _: int) -> list[Item]:

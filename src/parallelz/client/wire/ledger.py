@@ -12,7 +12,10 @@ import weakref
 from bisect import bisect_right
 from collections.abc import Sequence
 
-from parallelz.client.wire.answer import Answer
+import msgspec
+
+from parallelz.client.wire.answer import Answer, SliceAnswer
+from parallelz.client.wire.awaited import Awaited
 from parallelz.client.wire.submission import Submission
 from parallelz.ids import EngineId, SessionId, TaskId, parse_task_id, task_id_of
 from parallelz.protocol.envelope import Buffer
@@ -29,7 +32,9 @@ from parallelz.protocol.messages import (
     Welcome,
 )
 from parallelz.protocol.roles import ToClient
+from parallelz.protocol.slices import payload_of, with_frames
 
+PACKED_COUNT_MIN = 500_000  # tasks of a map whose answers are kept in less memory
 REMEMBERED_SLACK = 1024  # how many submissions to add before looking for dropped ones
 
 
@@ -47,7 +52,7 @@ class Ledger:
 
     def __init__(self, session_id: SessionId) -> None:
         self.session_id = session_id
-        self.awaited: dict[int, Submission] = {}
+        self.awaited = Awaited()
         self.remembered: dict[int, weakref.ref[Submission]] = {}
         self.sweep_count = REMEMBERED_SLACK
         self.replies: dict[int, tuple[Reply, Sequence[Buffer]]] = {}
@@ -70,10 +75,10 @@ class Ledger:
         """Expect answers to a submission. The caller must hold the connection's lock."""
         first = submission.first_number
         if submission.several is None:
-            self.awaited[first] = submission
+            self.awaited.singles[first] = submission
         else:
             end = first + len(submission.several)
-            self.awaited.update(dict.fromkeys(range(first, end), submission))
+            self.awaited.singles.update(dict.fromkeys(range(first, end), submission))
         self.remembered[first] = weakref.ref(submission)
         if len(self.remembered) > self.sweep_count:
             self.sweep()
@@ -155,25 +160,44 @@ class Ledger:
     def end(self, ended: TaskEnded, buffers: Sequence[Buffer]) -> None:
         """Store the end of a task, if it is awaited."""
         number = int(ended.task_id[self._prefix_length :])
-        submission = self.awaited.pop(number, None)
+        single = self.awaited.singles.pop(number, None)
+        submission = single or self.awaited.map_of(number)
         if submission is not None:
             answer = Answer.of(ended, buffers, time.time())
             submission.take(number - submission.first_number, answer)
+            if single is None:
+                self.awaited.end_in_map(submission, 1)
             if ended.status == "error":
                 self.last_failure = (ended.task_id, ended.engine_id)
 
-    def end_batch(self, ended: BatchEnded) -> None:
+    def end_batch(self, ended: BatchEnded, frames: Sequence[Buffer] = ()) -> None:
         """Store the ends of tasks that succeeded, as far as they are awaited."""
         now_s = time.time()
-        engine_id, retries, pop = ended.engine_id, ended.retries, self.awaited.pop
-        each = zip(
-            ended.each_number, ended.started_s, ended.completed_s, ended.data, strict=True
-        )
-        for number, started_s, completed_s, data in each:
-            submission = pop(number, None)
-            if submission is not None:
-                answer = Answer("ok", engine_id, started_s, completed_s, data, now_s, retries)
+        engine_id, retries, head = ended.engine_id, ended.retries, ended.head
+        numbers, items = ended.each_number, with_frames(ended.data, frames)
+        pop, place = self.awaited.singles.pop, 0
+        while place < len(items):
+            number, end = numbers[place], place + 1
+            if (submission := pop(number, None)) is not None:
+                data, buffers = payload_of(items[place], head)
+                times_s = (ended.started_s[place], ended.completed_s[place])
+                answer = Answer("ok", engine_id, *times_s, data, now_s, retries, buffers)
                 submission.take(number - submission.first_number, answer)
+            elif (submission := self.awaited.map_of(number)) is not None:
+                count = _pending_count(submission, numbers[place:])
+                first, end = number - submission.first_number, place + count
+                kept = (
+                    ended.started_s[place:end],
+                    ended.completed_s[place:end],
+                    items[place:end],
+                )
+                is_packed = submission.count >= PACKED_COUNT_MIN and not frames
+                columns = msgspec.msgpack.encode(kept) if is_packed else kept
+                submission.take_slice(
+                    SliceAnswer(first, first + count, engine_id, now_s, retries, head, columns)
+                )
+                self.awaited.end_in_map(submission, count)
+            place = end
 
     def end_all(self, reason: str) -> None:
         """End all awaited tasks as lost."""
@@ -202,3 +226,16 @@ class Ledger:
         self.engines = remaining
         if left is not None:
             self.past_engines[engine_id] = left
+
+
+def _pending_count(submission: Submission, numbers: Sequence[int]) -> int:
+    """Return how many of the first numbers are consecutive, and pending in a map."""
+    assert submission.several is not None
+    count, first = len(numbers), numbers[0]
+    if not isinstance(numbers, range):
+        count = next((n for n, number in enumerate(numbers) if number != first + n), count)
+    index = first - submission.first_number
+    kept = submission.several[index : index + count]
+    if kept.count(None) == len(kept):
+        return len(kept)
+    return next(n for n, answer in enumerate(kept) if answer is not None)

@@ -33,6 +33,7 @@ from parallelz.protocol.envelope import Buffer, Item
 from parallelz.protocol.messages import Goodbye, Message
 from parallelz.protocol.roles import ToClient
 from parallelz.protocol.shared import size_of
+from parallelz.protocol.slices import inline_bytes
 from parallelz.protocol.warn_user import warn_user
 from parallelz.transport.peer import PeerLink, PeerPoller, Waker
 
@@ -528,7 +529,7 @@ def _size_of(message: Message, buffers: Sequence[Buffer]) -> int:
     size = len(getattr(message, "data", b""))
     items = getattr(message, "items", ())
     if items:
-        size += sum(map(len, items))
+        size += inline_bytes(items)
     for buffer in buffers:
         size += size_of(buffer)
     return size

@@ -20,7 +20,7 @@ from parallelz.ids import Digest
 
 CANCELLED_NOTE = "The tasks of this call were cancelled."
 
-_HAS_GIL = bool(getattr(sys, "_is_gil_enabled", lambda: True)())
+HAS_GIL = bool(getattr(sys, "_is_gil_enabled", lambda: True)())
 # Returns what a tool watches: 0 is the debugger, 1 measures coverage.
 _events_of: Callable[[int], object]
 if sys.version_info >= (3, 12):
@@ -130,14 +130,14 @@ class Registration:
         submission.definitions = latest
         task, reference = SmallTask(submission, digest, data), weakref.ref(submission)
         next_number = -1
-        if not _HAS_GIL or sys.gettrace() or sys.getprofile() or _events_of(0) or _events_of(1):
+        if not HAS_GIL or sys.gettrace() or sys.getprofile() or _events_of(0) or _events_of(1):
             return False
         try:
             if self._is_open or self._definitions.latest is not latest:
                 return False
             next_number = self.next_number + 1
             submission.first_number = self.next_number
-            self._ledger.awaited[self.next_number] = submission
+            self._ledger.awaited.singles[self.next_number] = submission
             self._ledger.remembered[self.next_number] = reference
             self.next_number = next_number
             self._waiting.append(task)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Sequence
+import itertools
+import operator
+from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
-from parallelz.client.wire.answer import Answer
+from parallelz.client.wire.answer import Answer, Answers, SliceAnswer
 from parallelz.client.wire.live import LiveTask
 from parallelz.client.wire.sending import SendWatch
 from parallelz.client.wire.unseen import UnseenFailures
@@ -33,6 +35,8 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         That of a single task. None: it has not ended.
     several
         The answers if this is not a single task; see `with_tasks`.
+    unsliced
+        The indices of those among them that are an `Answer`.
     pending_count
         How many tasks have not ended.
     inputs
@@ -60,7 +64,8 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
     options: TaskOptions | None = None
     name: str = ""
     answer: Answer | None = None
-    several: list[Answer | None] | None = None
+    several: list[Answer | SliceAnswer | None] | None = None
+    unsliced: list[int] | None = None
     pending_count: int = 1
     inputs: tuple[Submission, ...] = ()
     definitions: tuple[Definition, ...] = ()
@@ -73,13 +78,44 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
     def with_tasks(self, count: int) -> Submission:
         """Return this submission after giving it another number of tasks than one."""
         self.several = [None] * count
+        self.unsliced = []
         self.pending_count = count
         return self
+
+    def extend(self, count: int) -> None:
+        """Add tasks to a map whose items are still being pickled."""
+        assert self.several is not None
+        self.pending_count += count
+        self.several += itertools.repeat(None, count)
+
+    def is_pending(self, index: int) -> bool:
+        """Return whether there is a task with this index, and it has not ended."""
+        several = self.several
+        if several is None:
+            return self.answer is None and not index
+        return index < len(several) and several[index] is None
+
+    def has_ended(self, index: int) -> bool:
+        """Return whether the task at `index` has its answer."""
+        return not self.is_pending(index)
+
+    def pending_numbers(self) -> Iterator[int]:
+        """Yield the numbers of the tasks that have not ended."""
+        kept = [self.answer] if self.several is None else self.several
+        are_pending = map(operator.is_, kept, itertools.repeat(None))
+        return itertools.compress(itertools.count(self.first_number), are_pending)
+
+    def notable_answers(self) -> Iterator[tuple[int, Answer]]:
+        """Yield the answers that may have output or errors, in order, with their indices."""
+        answers = self.answers
+        for index in (0,) if self.unsliced is None else sorted(self.unsliced):
+            if (answer := answers[index]) is not None:
+                yield index, answer
 
     @property
     def answers(self) -> Sequence[Answer | None]:
         """One per task. None: the task has not ended."""
-        return (self.answer,) if self.several is None else self.several
+        return (self.answer,) if self.several is None else Answers(self.several)
 
     @property
     def count(self) -> int:
@@ -102,7 +138,7 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
     @property
     def has_failed(self) -> bool:
         """Whether any task has failed."""
-        return any(answer is not None and answer.status != "ok" for answer in self.answers)
+        return any(answer.status != "ok" for _, answer in self.notable_answers())
 
     def task_id(self, index: int) -> TaskId:
         """Return the id of the task at `index`."""
@@ -117,16 +153,17 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
 
     def take(self, index: int, answer: Answer) -> None:
         """Store an answer, unless the task already has one."""
-        if self.answers[index] is not None:
+        if not self.is_pending(index):
             return
         if answer.status != "ok":
             # First, because a thread that sees the answer may check this.
             self._note_failure(answer)
         if self.live is not None:
             self._settle_live(index, answer)
-        if self.several is None:
+        if self.several is None or self.unsliced is None:
             self.answer = answer
         else:
+            self.unsliced.append(index)
             self.several[index] = answer
         self.pending_count -= 1
         if not self.pending_count:
@@ -136,9 +173,24 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         if self.watchers or self.live_watchers:
             self._tell_watchers(index)
 
-    def _tell_watchers(self, index: int) -> None:
+    def take_slice(self, answer: SliceAnswer) -> None:
+        """Store the answers of pending tasks of a map."""
+        assert self.several is not None
+        indices = range(answer.first, answer.end)
+        for index in [index for index in self.live or () if index in indices]:
+            self._settle_live(index, answer.answer(index))
+        count = len(indices)
+        self.several[answer.first : answer.end] = [answer] * count
+        self.pending_count -= count
+        if not self.pending_count:
+            self.definitions = ()
+        if self.watchers or self.live_watchers:
+            self._tell_watchers(*indices)
+
+    def _tell_watchers(self, *indices: int) -> None:
         for watcher in (*self.live_watchers, *(self.watchers or ())):
-            watcher(index)
+            for index in indices:
+                watcher(index)
         if not self.pending_count:
             self.watchers = None  # they may refer to this object
 

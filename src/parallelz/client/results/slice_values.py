@@ -1,0 +1,72 @@
+"""Unpickles the results of a map slice by slice, with no object per task but its value."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from parallelz.client.results.outcomes import Failed, values_of
+from parallelz.client.wire.answer import SliceAnswer
+from parallelz.client.wire.collection_pause import collection_paused
+from parallelz.client.wire.submission import Submission
+
+
+class SliceValues:
+    """The values of those tasks of a submission that have succeeded in slices.
+
+    Parameters
+    ----------
+    submission
+        None: the tasks belong to several, and none counts as being in a slice.
+    """
+
+    def __init__(self, submission: Submission | None) -> None:
+        self._submission = submission
+        self._answers = None if submission is None else submission.several
+        self._values: dict[int, list[object]] = {}  # by `SliceAnswer.first`
+
+    def around(self, index: int) -> tuple[int, list[object]] | None:
+        """Return the first index and the values of the slice with this task, if any."""
+        answer = None if self._answers is None else self._answers[index]
+        if not isinstance(answer, SliceAnswer):
+            return None
+        values = self._values.get(answer.first)
+        if values is None:
+            values = self._values.setdefault(answer.first, values_of(answer))
+        return (answer.first, values) if values else None
+
+    def starting_at(self, index: int) -> list[object] | None:
+        """Return the values of the slice that begins with this task, if there is one."""
+        found = self.around(index)
+        return found[1] if found is not None and found[0] == index else None
+
+    def load_as_they_come(self, wait_until: Callable[[Callable[[], bool]], object]) -> None:
+        """Wait for the tasks in order, and unpickle each slice while later ones run."""
+        submission, index = self._submission, 0
+        while submission is not None and submission.pending_count and index < submission.count:
+            if submission.is_pending(index):
+                wait_until(partial(submission.has_ended, index))
+            values = self.starting_at(index)
+            index += 1 if values is None else len(values)
+
+    def all(
+        self, count: int, value_of: Callable[[int], object]
+    ) -> tuple[list[object], list[Failed]]:
+        """Return the values of all tasks, which have ended, and the failures among them.
+
+        Parameters
+        ----------
+        value_of
+            Returns the value of a task that is in no slice, or `Failed`.
+        """
+        values: list[object] = []
+        failures: list[Failed] = []
+        with collection_paused():
+            while (index := len(values)) < count:
+                if (sliced := self.starting_at(index)) is not None:
+                    values += sliced
+                else:
+                    values.append(value := value_of(index))
+                    if type(value) is Failed:
+                        failures.append(value)
+        return values, failures

@@ -1,0 +1,88 @@
+"""A map that is being submitted, slice by slice."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from parallelz.client.wire.ledger import Ledger
+from parallelz.client.wire.outgoing import submit_message
+from parallelz.client.wire.registration import HAS_GIL
+from parallelz.client.wire.submission import Submission
+from parallelz.ids import task_id_of
+from parallelz.protocol.envelope import Buffer, Item
+from parallelz.protocol.functions import Definition
+from parallelz.protocol.messages import SubmitMap, TaskOptions
+from parallelz.protocol.payload import Payload
+from parallelz.protocol.slices import SLICE_COUNT_MAX, RangeCalls, without_frames
+
+Part = list[Buffer] | RangeCalls | Payload
+"""What one message submits: the items of a slice, or one task with buffers."""
+
+
+class OpenMap:
+    """Gives the parts of a map their numbers, and turns them into messages.
+
+    A submission grows while another thread stores its answers. Both change its `pending_count`,
+    which needs the GIL.
+
+    Attributes
+    ----------
+    submissions
+        A new one begins where another call has taken numbers in between.
+    count
+        How many tasks it has so far.
+    """
+
+    def __init__(self, ledger: Ledger, now_s: float, options: TaskOptions | None) -> None:
+        self._ledger = ledger
+        self._now_s = now_s
+        self._options = options
+        self.submissions: list[Submission] = []
+        self.count = 0
+
+    def add(self, number: int, definition: Definition, part: Part) -> tuple[Submission, Item]:
+        """Expect the tasks of a part, from `number` on. The caller must hold the lock."""
+        session_id, now_s, options = self._ledger.session_id, self._now_s, self._options
+        last = self.submissions[-1] if self.submissions else None
+        if last is None or last.first_number + last.count != number or not HAS_GIL:
+            last = Submission(session_id, number, now_s, None, options, definition.name)
+            self._ledger.expect(last.with_tasks(0))
+            last.pending_count = int(HAS_GIL)  # it must not finish while it may grow
+            self.submissions.append(last)
+        count = 1 if isinstance(part, Payload) else len(part)
+        self._ledger.awaited.add_to_map(last, count)
+        self.count += count
+        if isinstance(part, Payload):
+            task_id = task_id_of(session_id, number)
+            return last, submit_message(task_id, definition, now_s, part, options)
+        items, frames = (part, []) if isinstance(part, RangeCalls) else without_frames(part)
+        message = SubmitMap(
+            number, definition.digest, now_s, items, options, [], [], len(frames)
+        )
+        return last, (message, frames)
+
+    def close(self) -> None:
+        """Let the submissions finish, because no more tasks will be added."""
+        for submission in self.submissions if HAS_GIL else ():
+            submission.pending_count -= 1
+            if not submission.pending_count:
+                submission.definitions = ()
+            self._ledger.awaited.end_in_map(submission, 0)
+
+
+def slices_of(calls: Iterable[tuple[Definition, Payload]]) -> list[tuple[Definition, Part]]:
+    """Combine pickled calls that have no buffers and the same function into slices."""
+    parts: list[tuple[Definition, Part]] = []
+    for definition, pickled in calls:
+        before, items = parts[-1] if parts else (definition, None)
+        if pickled.buffers:
+            parts.append((definition, pickled))
+        elif (
+            isinstance(items, list)
+            and len(items) < SLICE_COUNT_MAX
+            and before.digest == definition.digest
+        ):
+            items.append(pickled.data)
+        else:
+            parts.append((definition, [pickled.data]))
+    return parts

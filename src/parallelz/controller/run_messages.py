@@ -1,0 +1,82 @@
+"""Sends placed tasks to an engine in as few messages as possible."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from parallelz.controller.work import KeptResult, Work
+from parallelz.core.events import PlaceBatch
+from parallelz.ids import Digest, task_id_of
+from parallelz.protocol.envelope import Buffer, Sender
+from parallelz.protocol.messages import Input, RunBatch, RunTask
+from parallelz.protocol.slices import RangeCalls, payload_of, without_frames
+
+
+class Runs:
+    """Collects tasks of one client with the same function and number of runs."""
+
+    def __init__(self, sender: Sender) -> None:
+        self._sender = sender
+        self._first: PlaceBatch | None = None
+        self._digest = Digest(b"")
+        self._items: list[Buffer] | RangeCalls = []
+        self._numbers: list[int] = []  # as in `RunBatch`
+
+    def calls(self, digest: Digest) -> bool:
+        """Return whether tasks with this function are waiting to be put."""
+        return self._first is not None and digest == self._digest
+
+    def add(self, placed: PlaceBatch, digest: Digest, items: list[Buffer] | RangeCalls) -> None:
+        """Add tasks without buffers and inputs; this object may change `items`."""
+        first = self._first
+        if (
+            first is None
+            or (first.run, first.session_id, self._digest)
+            != (placed.run, placed.session_id, digest)
+            or not self._extend(first, placed, items)
+        ):
+            self.put()
+            self._first, self._digest, self._items, self._numbers = placed, digest, items, []
+
+    def _extend(
+        self, first: PlaceBatch, placed: PlaceBatch, items: list[Buffer] | RangeCalls
+    ) -> bool:
+        """Append items to the waiting ones; return whether that is possible."""
+        if isinstance(self._items, RangeCalls) or isinstance(items, RangeCalls):
+            return False
+        end = first.number + len(self._items)
+        if not self._numbers and placed.number != end:
+            self._numbers.extend(range(first.number, end))
+        if self._numbers:
+            self._numbers.extend(range(placed.number, placed.number + len(items)))
+        self._items += items
+        return True
+
+    def put(self) -> None:
+        """Put the waiting tasks on the link."""
+        first, self._first = self._first, None
+        if first is None:
+            return
+        if len(self._items) == 1:
+            data, buffers = payload_of(self._items[0])
+            task_id = task_id_of(first.session_id, first.number)
+            task = RunTask(task_id, first.run, self._digest, data, len(buffers))
+            self._sender.put(task, buffers)
+            return
+        items, frames = (
+            (self._items, [])
+            if isinstance(self._items, RangeCalls)
+            else without_frames(self._items)
+        )
+        where = (first.session_id, first.number, first.run, self._digest)
+        self._sender.put(RunBatch(*where, items, self._numbers, len(frames)), frames)
+
+    def put_task(self, placed: PlaceBatch, work: Work, values: Sequence[KeptResult]) -> None:
+        """Put a task that has buffers or inputs on the link, after the waiting ones."""
+        self.put()
+        data, own = payload_of(work.items[0])
+        buffers = [*own, *work.buffers, *(each for value in values for each in value.buffers)]
+        inputs = [Input(value.data, len(value.buffers)) for value in values]
+        task_id = task_id_of(placed.session_id, placed.number)
+        task = RunTask(task_id, placed.run, work.digest, data, len(buffers), inputs)
+        self._sender.put(task, buffers)
