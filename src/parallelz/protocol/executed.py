@@ -74,7 +74,7 @@ class ExecuteReply:
     def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - any metadata
         # Replies that earlier releases pickled lack some attributes.
         count = (vars(self).get("execute_result") or {}).get("execution_count")
-        missing = {"execution_count": count, "outputs": [], "metadata": {}}
+        missing: dict[str, Any] = {"execution_count": count, "outputs": [], "metadata": {}}
         known = missing | vars(self).get("metadata", {})
         if name in known:
             return known[name]
