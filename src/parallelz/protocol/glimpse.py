@@ -17,6 +17,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from parallelz.protocol.payload import CHUNK, JOINT, pickle_in
+from parallelz.protocol.writable import WRITABLE
 
 ITEMS_COUNT_MAX = 20  # of each container
 TEXT_LENGTH_MAX = 500  # of each text
@@ -115,6 +116,7 @@ def describe_call(data: bytes, frames: Sequence[bytes] = ()) -> list[tuple[str, 
             value = call
     match value:
         case (int(kind), tuple(args), dict(kwargs)) if not trouble:
+            kwargs.pop(WRITABLE, None)
             names = [*("" for _ in args), *map(str, kwargs)]
             if kind >= CHUNK:
                 names = [name or "items" for name in names]
