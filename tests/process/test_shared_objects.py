@@ -8,6 +8,8 @@ import numpy as np
 import pytest
 
 from parallelz import depend
+from parallelz.protocol.carried import members_of
+from parallelz.protocol.members import overlap
 
 pytestmark = pytest.mark.process
 
@@ -188,6 +190,20 @@ def test_the_closure_of_a_helper_counts(rc):
     names = learning(3, "read = (lambda model: lambda: float(model.weights[0]))(model)")
     exec("task = (lambda given: lambda rate: given.step(rate) or read())(optimizer)", names)
     assert [rc[0].apply_sync(names["task"], rate) for rate in (1, 2)] == [1, 2]
+
+
+def test_a_map_that_copies_much_for_each_task_says_so(lv, monkeypatch):
+    monkeypatch.setattr("parallelz.client.wire.repeated.COPIED_BYTES_MAX", 100)
+    names = program("rows = [[n] for n in range(20)]\ndef place(row): return rows.index(row)")
+    with pytest.warns(UserWarning, match="Pass indices"):
+        assert lv.map_sync(names["place"], names["rows"]) == list(range(20))
+
+
+def test_slices_of_a_table_do_not_count_as_shared():
+    pandas = pytest.importorskip("pandas")
+    table = pandas.DataFrame({"x": 1.5, "n": range(4)}, pandas.date_range("2020", periods=4))
+    assert not overlap(members_of(table), members_of((table[:2], table.copy(), table["x"])))
+    assert overlap(members_of(table), members_of([table]))
 
 
 def test_what_a_task_has_prepared_survives_a_function_that_reads_a_part_of_it(rc):

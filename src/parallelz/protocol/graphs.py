@@ -261,7 +261,8 @@ class Splitter:
             Those of their members that the surrounding pickle has, too.
         """
         values = self._values
-        reached = members_of(tuple(carried), is_carried=True) if common else {}
+        others = tuple(each for each in carried if id(each) not in copies)
+        reached = members_of(others, is_carried=True) if common else {}
         if all(map(payload.is_bare, carried)):
             common = {key: each for key, each in common.items() if key not in reached}
         waiting = [reached, *(values[key].own for key in copies)]
