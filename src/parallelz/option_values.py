@@ -30,6 +30,9 @@ T = TypeVar("T")
 Countable = str | SupportsIndex
 Measurable = str | SupportsFloat | SupportsIndex
 
+_WORKER_COUNTS = ("n_workers", "max_workers", "num_workers", "processes", "n_jobs", "num_cpus")
+"""What other libraries call the number of engines."""
+
 
 def nearest(name: str, known: Collection[str]) -> str:
     """Return a hint for an unknown name: the most similar one, or all names."""
@@ -51,6 +54,8 @@ def suggesting(function: Callable[P, T]) -> Callable[P, T]:
             if name not in known:
                 called = function.__qualname__.removesuffix(".__init__")
                 hint = nearest(name, [each for each in known if each != "self"])
+                if name in _WORKER_COUNTS:
+                    hint = "to choose the number of engines, start them with Cluster(n=...)"
                 raise TypeError(f"{called}() has no argument {name!r}: {hint}")
         return function(*args, **keywords)
 

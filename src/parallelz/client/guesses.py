@@ -28,7 +28,16 @@ OF_CLIENTS = {
 OF_CLIENTS = {
     name: f"a view: lv = rc.load_balanced_view(), then {call}"
     for name, call in OF_CLIENTS.items()
-} | {"sync_imports": "rc[:].sync_imports()", "upload_file": "rc.upload(path)"}
+} | {
+    "sync_imports": "rc[:].sync_imports()",
+    "upload_file": "rc.upload(path)",
+    "dashboard_link": "rc.dashboard().url",
+    "get_executor": "rc.executor()",
+    "restart": "rc.cluster.restart_engines_sync()",
+    "wait_for_workers": "rc.wait_for_engines(n)",
+    **dict.fromkeys(("ncores", "nthreads"), "len(rc), the number of engines"),
+    **dict.fromkeys(("scheduler_info", "status"), "rc.queue_status(), or rc.dashboard()"),
+}
 
 _CONNECT = "a client: rc = cluster.connect_client_sync(), or start_and_connect_sync() at first"
 
@@ -40,8 +49,17 @@ OF_CLUSTERS = {
     ),
     **{
         name: f"{_CONNECT}; then rc.{name}"
-        for name in ("load_balanced_view", "direct_view", "executor", "apply", "map", "ids")
+        for name in (
+            "load_balanced_view",
+            "direct_view",
+            "executor",
+            "apply",
+            "map",
+            "ids",
+            "dashboard",
+        )
     },
+    "dashboard_link": f"{_CONNECT}; then rc.dashboard().url",
     **dict.fromkeys(("close", "shutdown", "stop"), "cluster.stop_cluster_sync()"),
     "start": "cluster.start_and_connect_sync(), which returns a client",
     "scale": "cluster.start_engines_sync(n), which adds engines",

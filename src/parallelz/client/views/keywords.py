@@ -22,6 +22,18 @@ _REASONS = {
     ("reduce", "return_exceptions"): "an exception cannot be combined with other items",
 }
 
+_ADVICE = {  # on keywords of other libraries
+    **dict.fromkeys(("chunk_size", "batch_size"), "Did you mean chunksize? "),
+    **dict.fromkeys(
+        ("progress", "progress_bar"),
+        "For a progress bar, use map_async(...).wait_interactive(). ",
+    ),
+    **dict.fromkeys(
+        ("n_jobs", "max_workers"),
+        "To use fewer engines, choose them: rc.load_balanced_view([0, 1]). ",
+    ),
+}
+
 
 def refuse(method: str, keywords: Iterable[str]) -> None:
     """Raise TypeError for the first of these unsupported keywords."""
@@ -35,7 +47,8 @@ def refuse(method: str, keywords: Iterable[str]) -> None:
             )
         if reason is None:
             raise TypeError(
-                f"{method}() got an unexpected keyword argument {name!r}. If it is for your"
-                f" function, pass functools.partial(f, {name}=...)"
+                f"{method}() got an unexpected keyword argument {name!r}."
+                f" {_ADVICE.get(name, '')}If it is for your function, pass"
+                f" functools.partial(f, {name}=...)"
             )
         raise TypeError(f"{method} takes no {name}: {reason}")
