@@ -57,6 +57,11 @@ BEFORE = Moment(100.0, EARLIER, {})
 NOW = Moment(102.0, LATER, {EngineId(0): Usage(99.6, 120_000_000)})
 
 
+def test_the_latest_failures_are_not_taken_for_all_of_them() -> None:
+    many = Moment(102.0, replace(LATER, ended_counts={"error": 1000}), {})
+    assert lines_of(BEFORE, many)[-1].endswith("and at least 1 more)")
+
+
 def test_all_of_it_on_one_screen() -> None:
     assert lines_of(BEFORE, NOW) == [
         "3 engines: 1 busy, 2 idle",

@@ -165,10 +165,12 @@ def _failure_lines(overview: Overview) -> list[str]:
         return cause_of(failed.function, error, message)
 
     lines = []
+    # The controller keeps only the latest failures.
+    bound = "at least " if task_counts(overview).failed > len(overview.failures) else ""
     groups = group_failures(overview.failures, cause).values()
     for latest, *others in sorted(groups, key=lambda group: group[0].ago_s):
         where = "" if latest.engine_id is None else f" on engine {latest.engine_id}"
-        more = f", and {len(others)} more" if others else ""
+        more = f", and {bound}{len(others)} more" if others else ""
         what = " ".join(f"{latest.function} {latest.cause}".split())
         lines.append(f"{what} ({latest.task}{where}, {span_text(latest.ago_s)} ago{more})")
     return lines
