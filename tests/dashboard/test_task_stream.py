@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import struct
+from types import SimpleNamespace
 from typing import Any
 
 from parallelz.dashboard import stream
@@ -54,6 +55,22 @@ def test_it_reads_again_only_after_a_pause() -> None:
     tasks.update()
     tasks.update()
     assert len(reads) == 1
+
+
+def test_waiting_for_a_core_does_not_multiply_the_pause(monkeypatch) -> None:
+    clock = SimpleNamespace(now_s=0.0, time=float, thread_time=float)
+    clock.monotonic = lambda: clock.now_s
+    monkeypatch.setattr(stream, "time", clock)
+
+    def read() -> list[Row]:
+        clock.now_s += 1.0
+        return [row(0)]
+
+    tasks = TaskStream(1, read)
+    tasks.update()
+    clock.now_s += 1.5
+    tasks.update()
+    assert decoded(tasks.encode(0))["count"] == 2
 
 
 def test_tasks_that_never_ran_or_lost_their_submission() -> None:

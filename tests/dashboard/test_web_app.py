@@ -195,3 +195,14 @@ def test_logs_of_engines_are_named_and_sorted_by_id(tmp_path: Path) -> None:
     for pid, text in ((50, "= engine 10\n"), (900, "= engine 2\n"), (70, "it never joined\n")):
         (directory / f"ipenginez-{pid}.log").write_text(f"12:00:00 I parallelz: {text}")
     assert [log["engine_id"] for log in Site(tmp_path).ask("logs")] == [None, 2, 10]
+
+
+@pytest.mark.parametrize(("count_max", "is_cut"), [(999, True), (1000, False)])
+def test_the_stream_says_when_a_run_has_too_many_tasks(
+    profile_dir: Path, monkeypatch: pytest.MonkeyPatch, count_max: int, is_cut: bool
+) -> None:
+    monkeypatch.setattr(records, "TASKS_KEPT_MAX", count_max)
+    site = Site(profile_dir)
+    _, _, body = site.get("/api/stream", **{TOKEN_HEADER: site.access.token})
+    head = json.loads(body[4 : 4 + int.from_bytes(body[:4], "little")])
+    assert head["has_skipped"] is is_cut

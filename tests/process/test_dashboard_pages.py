@@ -201,6 +201,21 @@ def test_the_first_page_shows_how_far_a_run_is(page: Page, tmp_path: Path) -> No
         assert night.exception() is not None
 
 
+def test_progress_does_not_wait_for_the_history(page: Page, live: tuple[Client, str]) -> None:
+    rc, url = live
+    hold_stream = """{
+        const original = fetch;
+        fetch = (url, options) => url.startsWith('api/stream')
+            ? new Promise(() => window.isHeld = true) : original(url, options);
+    }"""
+    page.ask("Page.enable")
+    page.ask("Page.addScriptToEvaluateOnNewDocument", source=hold_stream)
+    page.go(url)
+    page.wait_for("window.isHeld")
+    rc.load_balanced_view().map_sync(hex, range(17))
+    page.wait_for_text("17 of 17 done")
+
+
 def test_a_thousand_engines(page: Page, tmp_path: Path) -> None:
     with (
         Cluster(n=1, profile_dir=tmp_path / "profile") as rc,

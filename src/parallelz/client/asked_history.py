@@ -74,6 +74,7 @@ class AskedEndedTasks:
         self._run = run
         self._columns = columns
         self._count_max = count_max
+        self.has_skipped = False
         self._last_s = 0.0  # when the result of the last one arrived; 0: none was read
         self._seen: set[object] = set()  # the ids of those that arrived then
 
@@ -83,11 +84,12 @@ class AskedEndedTasks:
             {"status": {"$ne": PENDING}, "received": {"$gte": self._last_s}},
             [*self._columns, "received"],
             order=["received" if self._last_s else "-received"],
-            limit=self._count_max,
+            limit=self._count_max if self._last_s else self._count_max + 1,
             run=self._run,
         )
         if not self._last_s:
-            found.reverse()
+            self.has_skipped = len(found) > self._count_max
+            found = found[: self._count_max][::-1]
         new = [record for record in found if record["msg_id"] not in self._seen]
         if new:
             last_s = cast("float", new[-1]["received"])

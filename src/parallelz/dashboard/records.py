@@ -114,14 +114,18 @@ class Records:
         key = run.number, type(history)
         with self._lock:
             if key not in self._streams:
-                if isinstance(history, SqliteReader):
-                    read = EndedTasks(history, run, COLUMNS, TASKS_KEPT_MAX).read
-                else:
-                    read = AskedEndedTasks(history, run, COLUMNS, ASKED_COUNT_MAX).read
+                ended = (
+                    EndedTasks(history, run, COLUMNS, TASKS_KEPT_MAX)
+                    if isinstance(history, SqliteReader)
+                    else AskedEndedTasks(history, run, COLUMNS, ASKED_COUNT_MAX)
+                )
                 while len(self._streams) > 1:  # each takes some megabytes
                     del self._streams[next(iter(self._streams))]
                 self._streams[key] = TaskStream(
-                    run.number, read, partial(history.engine_changes, run)
+                    run.number,
+                    ended.read,
+                    partial(history.engine_changes, run),
+                    lambda: ended.has_skipped,
                 )
             return self._streams[key]
 

@@ -36,7 +36,7 @@ COLUMNS = (
 TASKS_KEPT_MAX = 200_000
 NAMES_COUNT_MAX = 65_000  # functions and clients have numbers of two bytes
 OTHERS = "(others)"
-PAUSE_PER_READ = 30.0  # how many times as long as a reading took it pauses: costs 3 % of a core
+PAUSE_PER_READ = 30.0  # times the CPU time of a reading, so reading costs 3 % of a core
 PERIOD_S = 0.5
 DURATIONS_KEPT = 101  # of each function
 _TYPES = "dffIIHHB"
@@ -68,6 +68,8 @@ class TaskStream:
         Returns tasks that have ended since its last call, with `COLUMNS`.
     read_changes
         Returns when the engines of the run joined or left.
+    has_skipped
+        Returns whether `read` has ever left out tasks, because there were too many.
     """
 
     def __init__(
@@ -75,10 +77,12 @@ class TaskStream:
         run: int,
         read: Callable[[], Sequence[Row]],
         read_changes: Callable[[], Sequence[EngineChange]] = tuple,
+        has_skipped: Callable[[], bool] = bool,
     ) -> None:
         self.run = run
         self._read = read
         self._read_changes = read_changes
+        self._has_skipped = has_skipped
         self._changes: Sequence[EngineChange] = ()
         self._first_task_s: dict[int, float] = {}  # by engine
         self._lock = threading.Lock()
@@ -95,11 +99,14 @@ class TaskStream:
             begin_s = time.monotonic()
             if begin_s < self._due_s:
                 return
+            begin_cpu_s = time.thread_time()
             self._add(self._read())
             self._changes = self._read_changes()
             self._drop()
             end_s = time.monotonic()
-            self._due_s = end_s + max(PERIOD_S, PAUSE_PER_READ * (end_s - begin_s))
+            # Beside busy engines, this process mostly waits for a core. That costs nothing.
+            pause_s = PAUSE_PER_READ * (time.thread_time() - begin_cpu_s)
+            self._due_s = end_s + max(PERIOD_S, end_s - begin_s, pause_s)
 
     def usual_durations(self, functions: Sequence[str]) -> dict[str, float]:
         """Return the median duration in seconds of the latest calls of these functions."""
@@ -128,6 +135,7 @@ class TaskStream:
                 "count": len(columns[0]),
                 "next": end,
                 "left_out": self._first,
+                "has_skipped": self._has_skipped(),
                 "functions": self._functions.all(),
                 "clients": self._clients.all(),
                 "statuses": self._statuses.all(),

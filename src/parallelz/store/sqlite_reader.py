@@ -141,6 +141,7 @@ class EndedTasks:
         Columns of the table of tasks.
     count_max
         The first call returns at most this many tasks, the latest, and so does each later one.
+        `has_skipped` says whether a call has left out tasks for this reason.
     """
 
     def __init__(
@@ -150,6 +151,7 @@ class EndedTasks:
         self._run = run
         self._columns = ", ".join(columns)
         self._count_max = count_max
+        self.has_skipped = False
         self._next: int | None = None  # the rowid that was free at the last call
         self._pending: list[list[int]] = []  # ranges of rowids, with the gaps of slices
 
@@ -173,15 +175,16 @@ class EndedTasks:
             statement = f"{' UNION ALL '.join(parts)} ORDER BY number"
             rows = db.execute(statement, [json.dumps(rowids)]).fetchall()
         self._next, self._pending = next_rowid, pending
+        self.has_skipped |= len(rows) > self._count_max
         return [row[:-1] for row in rows[-self._count_max :]]
 
     def _latest(self, rows: Iterable[tuple[int, int]]) -> list[int]:
-        """Return the first rowids, until their rows have enough tasks."""
+        """Return the first rowids, until their rows have more tasks than a call returns."""
         rowids: list[int] = []
         left_count = self._count_max
         for rowid, count in rows:
             rowids.append(rowid)
-            if (left_count := left_count - count) <= 0:
+            if (left_count := left_count - count) < 0:
                 break
         return rowids
 

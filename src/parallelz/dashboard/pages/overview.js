@@ -16,6 +16,7 @@ const REMARKS_MAX = 4;
 const WATCH = "Where do tasks spend their time?";
 const FAILURES_MAX = 4;
 const FAILURES_PERIOD_MS = 3000;
+const FAILURES_PERIOD_MAX_MS = 10000;
 const PAUSE_PER_READ = 20;
 
 const ENGINES = [
@@ -121,7 +122,20 @@ export class Page {
     this.showWaiting(seen);
     this.engines.update(engines);
     await this.recent.update(seen);
-    await this.showFailures(seen.counts.failed);
+    // The history takes seconds to read after a large map, and the figures above must not wait for it.
+    this.reading ??= this.readHistory(seen);
+    if (this.readingError) throw this.readingError;
+  }
+
+  async readHistory(seen) {
+    try {
+      await this.recent.readHistory();
+      await this.showFailures(seen.counts.failed);
+      this.readingError = null;
+    } catch (error) {
+      this.readingError = error;
+    }
+    this.reading = null;
   }
 
   showWaiting(seen) {
@@ -142,7 +156,8 @@ export class Page {
       if (error instanceof Refused) return []; // there is no history
       throw error;
     });
-    this.failuresDue = Date.now() + Math.max(FAILURES_PERIOD_MS, PAUSE_PER_READ * (Date.now() - begin));
+    const pause = Math.max(FAILURES_PERIOD_MS, PAUSE_PER_READ * (Date.now() - begin));
+    this.failuresDue = Date.now() + Math.min(pause, FAILURES_PERIOD_MAX_MS);
     // The history may lag behind the controller.
     if (groups.reduce((sum, group) => sum + group.count, 0) >= failedCount) this.failedCount = failedCount;
     const items = groups.slice(0, FAILURES_MAX).map((group) => [

@@ -24,6 +24,7 @@ export class Recent {
     const key = h(
       "span",
       { class: "key" },
+      (this.truncated = h("span", { hidden: true }, "too many tasks to show all")),
       h("i", { class: "swatch failed" }),
       "failed",
       (this.running = h("i", { class: "swatch", style: `opacity: ${RUNNING_SHARE}` })),
@@ -52,6 +53,7 @@ export class Recent {
   }
 
   close() {
+    this.isClosed = true;
     this.chart.close();
     this.sizes.disconnect();
     scheme.removeEventListener("change", this.recolour);
@@ -59,30 +61,41 @@ export class Recent {
 
   async update(seen) {
     this.samples = await ask("usage");
+    this.seen = seen;
+    this.show();
+  }
+
+  // Add the tasks that have finished since the last call.
+  async readHistory() {
+    if (this.refusal) return;
     try {
-      if (!this.refusal) {
-        const answer = await askBytes("stream", { after: this.tasks.next });
-        if (!(this.tasks.add(answer) && this.tasks.count < TASKS_MAX)) this.begin();
-      }
+      const answer = await askBytes("stream", { after: this.tasks.next });
+      if (this.isClosed) return;
+      if (!(this.tasks.add(answer) && this.tasks.count < TASKS_MAX)) this.begin();
     } catch (error) {
       if (!(error instanceof Refused)) throw error;
       this.told.textContent = `Only running tasks are shown: ${error.message}`;
       this.refusal = setTimeout(() => (this.refusal = 0), 10000);
     }
+    this.show();
+  }
+
+  show() {
+    const { seen } = this;
     this.chart.running = runningOf(seen);
     this.chart.present = seen.engines.map((engine) => engine.engine_id);
     this.running.style.background = colourOf(this.chart.running[0]?.name);
     this.chart.isBehind = isBehind(this.tasks, seen);
     this.behind.hidden = !this.chart.isBehind;
-    this.now = seen.now_s;
+    this.truncated.hidden = !this.tasks.isTruncated;
     this.draw();
   }
 
   draw() {
-    if (!this.now) return;
+    if (!this.seen || this.isClosed) return;
     this.chart.height = this.place.clientHeight;
     this.chart.recolour();
-    this.chart.refresh(this.now);
+    this.chart.refresh(this.seen.now_s);
     for (const strip of this.strips) strip.draw(this.samples, this.chart.from, this.chart.to);
   }
 }

@@ -168,7 +168,7 @@ export class Page {
       row.share = busy > 0 ? row.total / busy : 0;
       row.median = row.rans.length ? Float32Array.from(row.rans).sort()[row.rans.length >> 1] : null;
     }
-    const left = tasks.leftOut ? `; ${count(tasks.leftOut)} earlier ones are not shown` : "";
+    const left = tasks.isTruncated ? "; the run has more tasks than this page can show" : "";
     this.range.textContent = `${counted(total, "task")} in ${span(to - from)}, engines busy ${Math.round(100 * share)} % of it${left}`;
     for (const button of this.modes) button.setAttribute("aria-pressed", String(button.value === chart.mode));
     this.table.update([...rows.values()]);

@@ -34,7 +34,7 @@ export class Tasks {
     if (this.made != null && this.made !== head.made_s) return false;
     this.made = head.made_s;
     this.next = head.next;
-    this.leftOut = head.left_out;
+    this.isTruncated = head.left_out > 0 || head.has_skipped;
     this.names = head;
     this.reserve(this.count + head.count);
     let place = 4 + length;
