@@ -186,6 +186,17 @@ def test_the_globals_of_the_methods_of_an_argument_count(lv):
     ]
 
 
+def test_the_globals_of_the_methods_of_items_count(lv):
+    names = learning(3, "Optimizer.run = lambda self: train(model, self, 4)")
+    assert lv.map_sync(lambda given: given.run(), [names["optimizer"]] * 3) == [4] * 3
+
+
+def test_tasks_of_one_map_may_or_may_not_share_objects_with_their_function(lv):
+    names = program("seen = []\ndef add(given): given.append(1); return len(seen)")
+    items = [names["seen"] if n % 3 == 2 else [] for n in range(600)]
+    assert lv.map_sync(names["add"], items, chunksize=1) == [0, 0, 1] * 200
+
+
 def test_the_closure_of_a_helper_counts(rc):
     names = learning(3, "read = (lambda model: lambda: float(model.weights[0]))(model)")
     exec("task = (lambda given: lambda rate: given.step(rate) or read())(optimizer)", names)

@@ -71,7 +71,7 @@ class Runner:
     is_forked
         Whether this process is one that a task has forked.
     is_disturbed
-        Set when the running task forks, or other tasks run inside it.
+        Set when the running task forks, is joint, or other tasks run inside it.
     """
 
     def __init__(self, main: Main) -> None:
@@ -248,8 +248,11 @@ class Runner:
         function = task.function.resolve()  # first, because it may bring modules
         kind, args, kwargs = loaded or load_call(task, task.function)
         if kind == JOINT:
-            kind, args, kwargs, function = cast("tuple[Any, ...]", args)
+            # `resolve` has replaced the global values that came with a call loaded earlier.
+            joint: Any = load_call(task, task.function)[1] if loaded else args
+            kind, args, kwargs, function = joint
             task.function.adopt_globals()
+            self.is_disturbed = True  # the next task needs the usual global values again
         if kwargs and kwargs.pop(WRITABLE, False):
             args, kwargs = cast("Any", with_writable_arrays((args, kwargs)))
         if task.inputs:  # results bring classes and variables as they were when their task ran

@@ -9,7 +9,6 @@ from __future__ import annotations
 import enum
 import gc
 import operator
-from collections.abc import Callable
 from functools import partial
 from itertools import compress
 from types import BuiltinFunctionType, CodeType, MethodType, ModuleType
@@ -70,10 +69,9 @@ def is_mutable(kind: type) -> bool:
     """Return whether a task may change objects of a class, apart from compiling them."""
     if not kind.__dictoffset__ and kind.__hash__ not in (None, object.__hash__):  # type: ignore[comparison-overlap]
         return False  # its hash comes from its content, as that of a string or a date does
+    is_callable = any("__call__" in vars(base) for base in kind.__mro__)
     # Also those of Cython and `functools.cache`. A partial has `__get__` since Python 3.13.
-    is_function = (
-        hasattr(kind, "__get__") and issubclass(kind, Callable) and kind is not partial
-    )  # type: ignore[arg-type]
+    is_function = hasattr(kind, "__get__") and is_callable and kind is not partial
     is_code = is_function or issubclass(kind, (*_CODE, enum.Enum))
     return not (is_code or kind in (object, *left_behind.kinds) or _is_constant(kind))
 

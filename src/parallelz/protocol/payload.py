@@ -392,7 +392,7 @@ def _dump_by_value(
     pickler = ByValuePickler(file, buffers.append, share, reduce_class)
     try:
         stream = _dump(pickler, file, obj, links, memo)
-        shared = classes and _classes.members_of(classes)
+        shared = classes and members_of_classes(classes)
         if not shared or shared.isdisjoint(pickler.memo.copy()):
             return stream
     finally:
@@ -402,6 +402,11 @@ def _dump_by_value(
     buffers.clear()
     file = io.BytesIO()
     return _dump(ByValuePickler(file, buffers.append), file, obj, links, memo)
+
+
+def members_of_classes(classes: Classes) -> set[int]:
+    """Return the ids of objects that must be pickled together with these classes."""
+    return _classes.members_of(classes)
 
 
 def _dump_class(kind: type) -> bytes | None:

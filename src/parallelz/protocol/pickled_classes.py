@@ -84,9 +84,11 @@ class PickledClasses:
         return kept.pickled
 
     def members_of(self, class_ids: Iterable[int]) -> set[int]:
-        """Return the ids of the mutable objects that are in the pickles of these classes."""
+        """Return the ids of the members of those classes whose methods read global data."""
         found = filter(None, map(self._kept.get, class_ids))
-        return set[int]().union(*(kept.watch.members for kept in found))
+        return set[int]().union(
+            *(kept.watch.members for kept in found if kept.watch.reads_data)
+        )
 
     def has_objects_in(self, items: Iterable[object]) -> bool:
         """Return whether any item is an object of a class that was pickled here."""

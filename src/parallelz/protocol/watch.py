@@ -34,7 +34,7 @@ from parallelz.protocol.pickling import (
     goes_by_value,
     is_sent_by_value,
 )
-from parallelz.protocol.reducers import by_name
+from parallelz.protocol.reducers import MAIN_MODULES, by_name
 from parallelz.protocol.supplies import MISSING
 from parallelz.signal_errors import pass_on_signal_error
 
@@ -85,6 +85,14 @@ class Watch:
     def nbytes(self) -> int:
         """The memory that this object needs for comparing."""
         return self._nbytes_max - self._data_bytes_left
+
+    @functools.cached_property
+    def reads_data(self) -> bool:
+        """Whether any of the functions reads a mutable global value of the program."""
+        return any(
+            id(value) in self.members and namespace.get("__name__") in MAIN_MODULES
+            for namespace, _, value in self._globals
+        )
 
     def is_unchanged(self) -> bool:
         """Return whether everything is as it was."""

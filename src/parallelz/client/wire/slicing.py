@@ -8,8 +8,15 @@ from itertools import chain, islice
 
 from parallelz.client.wire.copies import BYTES_MAX
 from parallelz.protocol.arrays import array_type
+from parallelz.protocol.carried import members_of
 from parallelz.protocol.item_pickler import NUMBER_TYPES, ItemPickler, is_bare
-from parallelz.protocol.payload import PLAIN, PLAIN_PROTOCOL, SIMPLE_TYPES, Call
+from parallelz.protocol.payload import (
+    PLAIN,
+    PLAIN_PROTOCOL,
+    SIMPLE_TYPES,
+    Call,
+    members_of_classes,
+)
 from parallelz.protocol.pickled_classes import Classes
 from parallelz.protocol.shared import INLINE_BYTES_MAX, Buffer
 from parallelz.protocol.slices import SLICE_COUNT_MAX, RangeCalls, fits
@@ -110,4 +117,11 @@ class Slicer:
                 items.append(self._pack(item))
             if nbytes >= SLICE_BYTES:
                 break
-        return None if not types <= SIMPLE_TYPES and shares(rows[: len(items)]) else items
+        taken = rows[: len(items)]
+        if not types <= SIMPLE_TYPES and (shares(taken) or self._overlaps_classes(taken)):
+            return None
+        return items
+
+    def _overlaps_classes(self, rows: list[Row]) -> bool:
+        ids = members_of_classes(self.classes)
+        return bool(ids) and not ids.isdisjoint(members_of(rows, is_carried=True))
