@@ -75,7 +75,7 @@ def test_a_result_shows_each_error_once(cluster: ThreadCluster, rc: Client) -> N
     result.wait(TIMEOUT_S)
     heading, row = cells(result._repr_html_())
     assert heading == ["failures", "engines", "error"]
-    assert row[:2] == ["2", "0, 1"]
+    assert row[:2] == ["2", "0 to 1"]
     assert row[2].startswith("ValueError: invalid literal")
     assert "&lt;x&gt;" in row[2]
 

@@ -56,43 +56,13 @@ def overview(
     """
     roster, board = scheduler.roster, scheduler.board
     engines = list(roster.engines.values())
-    counts: Counter[tuple[str, SessionId]] = Counter()
-    places: dict[str, Lane | Engine] = {}  # by needs
-    queues: dict[tuple[str, SessionId], FairQueue] = {}
-    for lane in roster.lanes.values():
-        needs = "" if lane.needs == ANY else str(lane.needs)
-        for session_id, count in lane.queue.counts().items():
-            counts[needs, session_id] += count
-            places[needs] = lane
-            queues[needs, session_id] = lane.queue
-    for engine in engines:
-        for session_id, count in engine.direct.counts().items():
-            counts[ONE_ENGINE, session_id] += count
-            queues[ONE_ENGINE, session_id] = engine.direct
-    if engines:
-        places[ONE_ENGINE] = max(engines, key=lambda engine: engine.direct.count)
-    ready_count = counts.total()
+    ready_count, queues = _queues(scheduler, now_s, function_of, client_of)
     placed_count = sum(len(engine.placed) for engine in engines)
-    longest = nlargest(QUEUES_SHOWN_MAX, counts.items(), key=lambda item: item[1])
-    causes = {
-        needs: why_queued(scheduler, places[needs], now_s)
-        for needs in dict.fromkeys(needs for (needs, _), _ in longest)
-    }
     waiting_count = len(scheduler.tasks) - ready_count - placed_count
     return Overview(
         controller_pid,
         [_load(engine, now_s, function_of) for engine in engines],
-        [
-            Queue(
-                needs,
-                who,
-                client_of(who),
-                count,
-                causes[needs],
-                _calls(queues[needs, who].first_of(who), function_of),
-            )
-            for (needs, who), count in longest
-        ],
+        queues,
         ready_count,
         waiting_count,
         {str(status): count for status, count in board.ended_counts.items()},
@@ -120,6 +90,48 @@ def overview(
         _balanced_count(roster),
         *progress,
     )
+
+
+def _queues(
+    scheduler: Scheduler,
+    now_s: float,
+    function_of: Callable[[Batch], str],
+    client_of: Callable[[SessionId], str],
+) -> tuple[int, list[Queue]]:
+    """Return how many tasks are queued at the controller, and the longest of their queues."""
+    roster = scheduler.roster
+    engines = roster.engines.values()
+    counts: Counter[tuple[str, SessionId]] = Counter()
+    places: dict[str, Lane | Engine] = {}  # by needs
+    queues: dict[tuple[str, SessionId], FairQueue] = {}
+    for lane in roster.lanes.values():
+        needs = "" if lane.needs == ANY else str(lane.needs)
+        for session_id, count in lane.queue.counts().items():
+            counts[needs, session_id] += count
+            places[needs] = lane
+            queues[needs, session_id] = lane.queue
+    for engine in engines:
+        for session_id, count in engine.direct.counts().items():
+            counts[ONE_ENGINE, session_id] += count
+            queues[ONE_ENGINE, session_id] = engine.direct
+    if engines:
+        places[ONE_ENGINE] = max(engines, key=lambda engine: engine.direct.count)
+    longest = nlargest(QUEUES_SHOWN_MAX, counts.items(), key=lambda item: item[1])
+    causes = {
+        needs: why_queued(scheduler, places[needs], now_s)
+        for needs in dict.fromkeys(needs for (needs, _), _ in longest)
+    }
+    return counts.total(), [
+        Queue(
+            needs,
+            who,
+            client_of(who),
+            count,
+            causes[needs],
+            _calls(queues[needs, who].first_of(who), function_of),
+        )
+        for (needs, who), count in longest
+    ]
 
 
 def _calls(batch: Batch | None, function_of: Callable[[Batch], str]) -> str:

@@ -1,7 +1,8 @@
 """`AsyncResult`: the result of a call that may still run.
 
 It stands for one or more tasks. It keeps their answers as they arrived, and the thread that
-asks for a value unpickles it. Longer functions that work on its tasks are in `task_group`.
+asks for a value unpickles it. Longer functions that work on its tasks are in `task_group`,
+`wait_conditions` and `summary`.
 """
 
 from __future__ import annotations
@@ -15,15 +16,13 @@ from concurrent.futures import Future
 from contextlib import AbstractContextManager
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, Literal, Self, cast, get_args, overload
+from typing import Any, Self, cast, overload
 
 from parallelz.client.results.debugger_prompt import debug_first, wait_or_debug
 from parallelz.client.results.detached import DetachedResult, Shape
 from parallelz.client.results.display import GroupBy, show_outputs
 from parallelz.client.results.echo import echo_outputs
 from parallelz.client.results.estimate import Estimate
-from parallelz.client.results.failure_table import FailedTask, failure_rows
-from parallelz.client.results.html_table import html_table
 from parallelz.client.results.live_bars import live_bars
 from parallelz.client.results.outcomes import (
     METADATA_KEYS,
@@ -36,6 +35,13 @@ from parallelz.client.results.outcomes import (
 from parallelz.client.results.progress import progress_bar
 from parallelz.client.results.slice_values import SliceValues
 from parallelz.client.results.streaming import OutputStream
+from parallelz.client.results.summary import (
+    Summary,
+    count_states,
+    failed_tasks,
+    follow,
+    function_names,
+)
 from parallelz.client.results.task_group import (
     CANCEL_GRACE_S,
     CONTINUING_NOTE,
@@ -44,13 +50,11 @@ from parallelz.client.results.task_group import (
     Place,
     cancel_soon,
     check_index,
-    failures_text,
     has_failed,
     have_arrived,
     limit_of,
     not_ready,
     note_cancellation,
-    noted_ends,
     pending_ids,
     pending_of,
     places_of,
@@ -58,6 +62,7 @@ from parallelz.client.results.task_group import (
     submissions_of,
     was_aborted,
 )
+from parallelz.client.results.wait_conditions import ReturnWhen, all_ended, first_ended
 from parallelz.client.wire import arguments
 from parallelz.client.wire.answer import Answer
 from parallelz.client.wire.connection import Connection
@@ -75,7 +80,6 @@ from parallelz.former_names import advice_on
 from parallelz.ids import TaskId
 from parallelz.protocol.inputs import How
 from parallelz.protocol.messages import AbortTasks, CancelTasks
-from parallelz.protocol.states import is_failure
 
 __tracebackhide__ = is_told_by_its_text
 
@@ -85,10 +89,6 @@ Value = Any
 Shown = Any
 """What one task showed, or a list with an entry for each of several tasks."""
 
-ReturnWhen = Literal["FIRST_COMPLETED", "FIRST_EXCEPTION", "ALL_COMPLETED"]
-"""What to wait for, as in `concurrent.futures`."""
-
-NAMES_COUNT_MAX = 3  # of functions, in a text about several tasks
 PICKLE_WAIT_S = 5.0  # for the controller to confirm the tasks of a result that is pickled
 
 _UNREAD = object()
@@ -141,46 +141,18 @@ class AsyncResult(Future[Any]):
             self._name = name
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__}({self._name}): {self._state_text()}>"
+        return f"<{type(self).__name__}({self._name}): {self._summary().text()}>"
 
     def _repr_html_(self) -> str:
-        """Return what notebooks show: the state, a progress bar, and the errors."""
-        rows = failure_rows(self._failed_tasks())
-        amounts = f'value="{self._done_count()}" max="{max(len(self), 1)}"'
-        colour = ' style="accent-color:#d32f2f"' if rows else ""
-        bar = f" <progress {amounts}{colour}></progress>"
-        text = f"{self._name}: {self._state_text()}, {self._elapsed_s():.1f} s"
-        return html_table(type(self).__name__, text, rows, extra=bar)
+        failures = failed_tasks(self._notable_places(), self._failed_items)
+        return self._summary().html(
+            type(self).__name__, self._name, self._elapsed_s(), failures
+        )
 
-    def _failed_tasks(self) -> Iterator[FailedTask]:
-        """Yield the tasks that have failed so far. An aborted task is no failure."""
-        for number, (submission, index) in self._notable_places():
-            answer = submission.answers[index]
-            if answer is not None and is_failure(answer.status):
-                yield FailedTask(submission.name, answer, self._failed_items(number))
-
-    def _unsuccessful(self) -> tuple[int, list[str]]:
-        """Return how many tasks have failed, and phrases for these and the aborted ones."""
-        places = [place for _, place in self._notable_places() if has_failed(place)]
-        aborted_count = sum(map(was_aborted, places))
-        failed_count = len(places) - aborted_count
-        texts = [failures_text(failed_count)] if failed_count else []
-        return failed_count, texts + ([f"{aborted_count} aborted"] if aborted_count else [])
-
-    def _state_text(self) -> str:
-        """Return how far the tasks are, as far as this client knows without asking."""
-        failed_count, counts = self._unsuccessful()
-        if self._is_done():
-            is_aborted = counts and len(self) == 1
-            parts = ["failed" if failed_count else "aborted" if is_aborted else "finished"]
-        else:
-            waiting = "ready() looks for it" if self._looks_for_tasks else "pending"
-            parts = [self._connection.end or waiting]
-            if len(self) > 1:
-                parts.append(f"{self._done_count()} of {len(self)} done")
-        if len(self) > 1:
-            parts += counts
-        return ", ".join(parts)
+    def _summary(self) -> Summary:
+        waiting = "ready() looks for it" if self._looks_for_tasks else "pending"
+        why = "" if self._is_done() else self._connection.end or waiting
+        return Summary(len(self), self._done_count(), count_states(self._notable_places()), why)
 
     @property
     def _places(self) -> Sequence[Place]:
@@ -273,37 +245,12 @@ class AsyncResult(Future[Any]):
     def _wait_for_all(self, timeout_s: float | None) -> bool:
         if self._submission is not None:
             return self._is_done() or self._wait_until(self._is_done, timeout_s)
-        # Continue where the last check stopped: with 100,000 tasks that matters.
-        places = self._places
-        first_pending = 0
-
-        def is_done() -> bool:
-            nonlocal first_pending
-            while first_pending < len(places):
-                submission, index = places[first_pending]
-                if submission.answers[index] is None:
-                    return False
-                first_pending += 1
-            return True
-
-        return self._wait_until(is_done, timeout_s)
+        return self._wait_until(all_ended(self._places), timeout_s)
 
     def _wait_for_first(self, return_when: ReturnWhen, timeout_s: float | None) -> bool:
-        if return_when not in get_args(ReturnWhen):
-            raise ValueError(
-                f"return_when is one of {', '.join(get_args(ReturnWhen))}, not {return_when!r}"
-            )
         if return_when == "ALL_COMPLETED":
             return self._wait_for_all(timeout_s)
-        with noted_ends(self._places) as ended:
-
-            def has_come() -> bool:
-                while ended:
-                    if return_when == "FIRST_COMPLETED" or has_failed(self._places[ended[0]]):
-                        return True
-                    ended.popleft()
-                return self.ready()
-
+        with first_ended(self._places, return_when, self.ready) as has_come:
             return self._wait_until(has_come, timeout_s)
 
     def _wait_until(self, is_done: Callable[[], bool], timeout_s: float | None = None) -> bool:
@@ -338,7 +285,7 @@ class AsyncResult(Future[Any]):
             As in `wait`.
         """
         limit_s = limit_of(timeout)
-        until_s = None if limit_s is None else time.monotonic() + limit_s
+        wait_briefly = partial(self._wait_for_first, return_when, limit_of(interval))
         estimate = Estimate(self._connection, self._places, self._task_lengths())
         with (
             contextlib.closing(estimate),
@@ -347,17 +294,7 @@ class AsyncResult(Future[Any]):
             ) as bar,
             self._bars_of_tasks() if is_notebook() else contextlib.nullcontext(),
         ):
-            is_done = False
-            while not is_done:
-                is_done = self._wait_for_first(return_when, limit_of(interval))
-                failed_count, counts = self._unsuccessful()
-                bar.set_postfix_str(", ".join(counts), refresh=False)
-                if failed_count:
-                    bar.turn_red()
-                bar.left_s = estimate.left_s()
-                bar.update(self.progress - bar.n)
-                if until_s is not None and time.monotonic() >= until_s:
-                    break
+            follow(bar, estimate, wait_briefly, self._summary, lambda: self.progress, limit_s)
 
     def _bars_of_tasks(self) -> AbstractContextManager[object]:
         return live_bars(self._submissions, has_headings=not self._is_single)
@@ -536,10 +473,7 @@ class AsyncResult(Future[Any]):
 
     def _names(self) -> str:
         """Return the names of the functions that were called."""
-        if self._submission is not None:
-            return self._name
-        names = list(dict.fromkeys(submission.name for submission, _ in self._places))
-        return ", ".join(names[:NAMES_COUNT_MAX]) + ", ..." * (len(names) > NAMES_COUNT_MAX)
+        return function_names(self._places) if self._submission is None else self._name
 
     def _value(self, number: int) -> object:
         """Return the value of a task that has ended, or `Failed`; always the same object."""

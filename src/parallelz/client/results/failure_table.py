@@ -44,7 +44,7 @@ def failure_rows(failures: Iterable[FailedTask]) -> list[dict[str, object]]:
             {
                 "failures": len(group),
                 "items": numbers_text(each.items for each in group if each.items),
-                "engines": ", ".join(map(str, engines)),
+                "engines": numbers_text(range(each, each + 1) for each in engines),
                 "error": clip(text, ERROR_LENGTH_MAX) + ("" if is_alike else " (and similar)"),
             }
         )

@@ -7,7 +7,7 @@ from bisect import bisect_right
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from functools import partial
 
-from parallelz.client.results.async_result import AsyncResult, ReturnWhen, Value
+from parallelz.client.results.async_result import AsyncResult, Value
 from parallelz.client.results.detached import DetachedResult
 from parallelz.client.results.failure_table import note_on, numbers_text
 from parallelz.client.results.outcomes import Failed, is_told_by_its_text
@@ -17,6 +17,7 @@ from parallelz.client.results.task_group import (
     cancel_soon,
     noted_ends,
 )
+from parallelz.client.results.wait_conditions import ReturnWhen
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.submission import Submission
 from parallelz.errors import failure_count
