@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from time import process_time
@@ -10,6 +11,7 @@ import numpy as np
 import pytest
 
 from parallelz import AsyncHubResult, Client, Cluster
+from parallelz.client.history import plain_query
 from parallelz.store.query import QueryError
 
 pytestmark = pytest.mark.process
@@ -32,6 +34,19 @@ def make_divide() -> Callable[[int, int], float]:
 
 
 divide = make_divide()
+
+
+def test_a_query_for_running_tasks_warns_unless_it_includes_pending_ones():
+    for query in (
+        {"status": "running"},
+        {"$or": [{"name": "f"}, {"status": {"$nin": ["queued", "ok"]}}]},
+    ):
+        with pytest.warns(UserWarning, match="unfinished tasks as 'pending'"):
+            assert plain_query(query) == query
+    with warnings.catch_warnings(action="error"):
+        plain_query({"status": {"$in": ["pending", "running"]}})
+        plain_query({"$or": [{"status": "unfinished"}, {"status": "running"}]})
+        plain_query({"label": "running", "status": "failed"})
 
 
 def test_another_client_takes_results_up(rc: Client, tmp_path: Path) -> None:

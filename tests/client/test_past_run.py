@@ -182,9 +182,15 @@ def test_picture_shows_a_short_failure_among_long_tasks() -> None:
     assert line.count(bytes.fromhex(f"{FAILED_COLOR[1:]}ff")) == 3
 
 
-def test_a_name_that_promises_another_format_is_refused(run: PastRun, tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match=r"name the file 'run\.html'"):
+def test_a_name_of_another_format_gets_the_right_suffix(run: PastRun, tmp_path: Path) -> None:
+    with pytest.warns(UserWarning, match=r"run\.PDF\.html'; a browser can print"):
         write_report(run, tmp_path / "run.PDF")
-    with pytest.raises(ValueError, match=r"name the file 'run\.json'"):
+    with pytest.warns(UserWarning, match=r"run\.html\.json"):
         write_trace(run, tmp_path / "run.html")
-    assert not [*tmp_path.iterdir()]
+    assert sorted(each.name for each in tmp_path.iterdir()) == ["run.PDF.html", "run.html.json"]
+
+
+def test_a_report_can_go_to_the_home_directory(run, tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    write_report(run, "~/run.html")
+    assert (tmp_path / "run.html").exists()

@@ -150,5 +150,4 @@ def test_a_status_can_be_named_as_the_dashboard_shows_it() -> None:
     assert found("error") == ["error"]
     assert found({"$ne": "failed"}) == ["ok", "aborted", "pending"]
     assert found({"$in": ["done", "unfinished"]}) == ["ok", "pending"]
-    with pytest.raises(QueryError, match="ask for 'pending'"):
-        found("running")
+    assert found({"$in": ["pending", "running"]}) == ["pending"]

@@ -42,8 +42,8 @@ def timeline(args: argparse.Namespace) -> int:
     else:
         with up_to_date(database) as readable:
             run = _read(SqliteReader(readable), args.run)
-    path = Path(args.file)
-    (write_report if path.suffix in (".html", ".htm") else write_trace)(run, path)
+    is_report = Path(args.file).suffix.lower() in (".html", ".htm", ".pdf")
+    path = (write_report if is_report else write_trace)(run, args.file)
     print(f"Wrote {counted(len(run.tasks), 'task')} to {path}")
     return common.DONE
 

@@ -1034,8 +1034,8 @@ class Client:
 
         ledger = self.connection.ledger
         engines = [*ledger.engines.values(), *ledger.past_engines.values()]
-        write_report(read_run(self.connection, tasks), path, engines, is_own=True)
-        show_link("Report", path)
+        run = read_run(self.connection, tasks)
+        show_link("Report", write_report(run, path, engines, is_own=True))
 
     # -- other libraries on the same hosts --------------------------------------------------
 

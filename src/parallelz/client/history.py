@@ -22,7 +22,9 @@ from parallelz.client.tasks import Jobs, ids_of, ids_to_end, is_one
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.questions import Record, ask_recorder, find_records, statuses_of
 from parallelz.ids import TaskId, session_of
+from parallelz.protocol.states import QUEUED, RUNNING, WAITING
 from parallelz.protocol.texts import plain
+from parallelz.protocol.warn_user import warn_user
 from parallelz.store.query import (
     COMPARISONS_COUNT_MAX,
     DEPTH_MAX,
@@ -31,6 +33,7 @@ from parallelz.store.query import (
     QueryError,
     check_keys,
     parse,
+    statuses_named,
 )
 
 ALL = "all"
@@ -63,7 +66,13 @@ def recorded_ids(connection: Connection) -> list[TaskId]:
 def plain_query(query: Mapping[str, object]) -> Mapping[str, object]:
     """Check a query, and convert it for msgpack."""
     plainer = cast("Mapping[str, object]", _plain(query, 0, itertools.count()))
-    parse(plainer)
+    named = statuses_named(parse(plainer))
+    unknown = [state for state in (WAITING, QUEUED, RUNNING) if state in named]
+    if unknown and "pending" not in named:
+        warn_user(
+            f"no task in the history has the status {unknown[0]!r}, because it records all"
+            " unfinished tasks as 'pending'. Ask for that, or use rc.queue_status() or rc.why()"
+        )
     return plainer
 
 

@@ -25,7 +25,7 @@ from typing import Any, NamedTuple, TypeGuard, assert_never
 
 from parallelz.errors import ParallelzError
 from parallelz.option_values import nearest
-from parallelz.protocol.states import QUEUED, RUNNING, WAITING, statuses_in
+from parallelz.protocol.states import statuses_in
 from parallelz.store.tags import is_name, is_plain, is_tag, is_value, name_of, value_of
 
 DEPTH_MAX = 30
@@ -159,6 +159,21 @@ def parse(query: Mapping[str, object]) -> Condition:
     return condition
 
 
+def statuses_named(condition: Condition) -> set[object]:
+    """Return the values that a condition looks for, or excludes, as the status of a task."""
+    match condition:
+        case Compare("status", "$eq", value):
+            return {value}
+        case Compare("status", "$in", tuple(values)):
+            return set(values)
+        case Compare():
+            return set()
+        case Not(part):
+            return statuses_named(part)
+        case _:
+            return {status for part in condition.parts for status in statuses_named(part)}
+
+
 def check_keys(keys: Sequence[object]) -> None:
     """Raise QueryError if one of these is not a key of tasks."""
     for key in keys:
@@ -247,12 +262,6 @@ def _equal(key: str, value: object) -> Compare:
 
 def _statuses(values: Sequence[object]) -> tuple[object, ...]:
     """Replace the states that users see, such as "failed", by the statuses they stand for."""
-    for value in values:
-        if value in (WAITING, QUEUED, RUNNING):
-            raise QueryError(
-                f"'status': the history does not know which tasks are {value}; ask for"
-                " 'pending', and use Client.why for the details"
-            )
     groups: list[Sequence[object]] = [statuses_in(str(value)) or (value,) for value in values]
     return tuple(status for group in groups for status in group)
 

@@ -11,8 +11,9 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from itertools import groupby
+from pathlib import Path
 
-from parallelz.client.performance.files import checked_path
+from parallelz.client.performance.files import file_for
 from parallelz.client.performance.findings import busy_share, findings
 from parallelz.client.performance.page import html_page
 from parallelz.client.performance.past_run import PastRun, PastTask
@@ -57,11 +58,12 @@ def write_report(
     engines: Iterable[EngineInfo] = (),
     *,
     is_own: bool = False,
-) -> None:
-    """Write the report about a run to a file; see `report_about`."""
-    file = checked_path(path, "report", ".html", ".htm")
+) -> Path:
+    """Write the report about a run to a file, and return its path; see `report_about`."""
+    file = file_for(path, "report", ".html", ".htm")
     page = report_about(run, engines, is_own=is_own)
     file.write_text(page, encoding="utf-8", errors="backslashreplace")
+    return file
 
 
 def report_about(

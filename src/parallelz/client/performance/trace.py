@@ -9,9 +9,10 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from itertools import accumulate
+from pathlib import Path
 from typing import cast
 
-from parallelz.client.performance.files import checked_path
+from parallelz.client.performance.files import file_for
 from parallelz.client.performance.past_run import PastRun, PastTask, as_json
 from parallelz.ids import TaskId
 
@@ -22,9 +23,11 @@ CLUSTER = 0  # the process of the trace that has the curve
 THREADS_START = 100_000  # Perfetto mixes up threads and processes with the same number
 
 
-def write_trace(run: PastRun, path: str | os.PathLike[str]) -> None:
-    """Write the trace of a run to a file."""
-    checked_path(path, "trace", ".json").write_text(trace_of(run), encoding="utf-8")
+def write_trace(run: PastRun, path: str | os.PathLike[str]) -> Path:
+    """Write the trace of a run to a file, and return its path."""
+    file = file_for(path, "trace", ".json")
+    file.write_text(trace_of(run), encoding="utf-8")
+    return file
 
 
 def trace_of(run: PastRun) -> str:
