@@ -117,9 +117,7 @@ class SliceWriter:
             return False
         if self._has_row(client, first, first + count - 1):
             return False
-        if not self._next_rowid:
-            (self._next_rowid,) = self._db.execute(f"SELECT {NEXT_ROWID}").fetchone()
-        made = _Slice(client, first, count, self._next_rowid)
+        made = _Slice(client, first, count, self._free_rowid())
         self._next_rowid += count
         made.fates = [None] * count
         made.shared = (self._run, *map_values(record))
@@ -193,6 +191,11 @@ class SliceWriter:
             if each.first + each.count > first:
                 yield each
 
+    def _free_rowid(self) -> int:
+        if not self._next_rowid:
+            (self._next_rowid,) = self._db.execute(f"SELECT {NEXT_ROWID}").fetchone()
+        return self._next_rowid
+
     def _has_row(self, client: SessionId, first: int, last: int) -> bool:
         """Return whether a task in a range has a row. Ids of equal length sort by number."""
         while first <= last:
@@ -206,6 +209,7 @@ class SliceWriter:
     def _read(self, found: _Slice) -> None:
         """Take a pending slice out of the database, which gets its parts later."""
         *shared, start, step, items, data = self._db.execute(_READ, [found.rowid]).fetchone()
+        self._free_rowid()  # now, because the rowids of this slice will look free
         self._db.execute("DELETE FROM task_rows WHERE rowid = ?", [found.rowid])
         found.shared, found.fates = tuple(shared), [None] * found.count
         found.arguments, found.sizes = arguments_of(start, step, items, data)

@@ -1,0 +1,280 @@
+"""SQLite stores maps by slices, and shows the same as the memory store, which has only rows."""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from helpers_store import E0, ME, RUN, F, end, submission, tid
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from parallelz.ids import EngineId, TaskId, number_of
+from parallelz.protocol.messages import BatchEnded, ErrorInfo, SubmitMap, TaskOptions
+from parallelz.protocol.slices import RangeCalls, without_frames
+from parallelz.store import record
+from parallelz.store.choice import NO_LIMITS, HistoryOptions
+from parallelz.store.interface import Run
+from parallelz.store.memory import MemoryStore
+from parallelz.store.query import KEYS
+from parallelz.store.record import Record
+from parallelz.store.sqlite import SqliteStore
+from parallelz.store.sqlite_reader import EndedTasks, SqliteReader
+
+FIRSTS = [0, 7, 95, 1020, 1032]  # ids get longer, and numbers leave a block of the index
+LENGTHS = dict(zip(FIRSTS, [6, 12, 9, 12, 3], strict=True))
+SINGLE = 6  # the number of a task that belongs to no map
+IDS = [tid(SINGLE), *(tid(first + n) for first in FIRSTS for n in range(LENGTHS[first]))]
+SIZES = {"small": 3, "wide": 8000, "large": 9000, "frames": 50}
+
+
+def items_of(kind: str, numbers: Any) -> list[Any]:
+    """Return payloads that differ from each other, and are no valid text."""
+    items = [b"\x80\0%d" % number + b"\xff\0" * (SIZES[kind] // 2) for number in numbers]
+    return [memoryview(x) if kind == "frames" and n % 3 else x for n, x in enumerate(items)]
+
+
+def decoded(raw: msgspec.Raw, frames: list[Any]) -> Record:
+    (found,) = record.with_their_frames([raw], iter(frames))
+    return found.whole(as_views=False) if frames else record.decode(found)
+
+
+def a_map(first: int, kind: str = "small", label: str = "") -> Record:
+    count, frames = LENGTHS[first], []
+    if kind == "range":
+        items = RangeCalls(first, -7, count)
+    else:
+        items, frames = without_frames(items_of(kind.replace("omitted", "small"), range(count)))
+    options = TaskOptions(label=label) if label else None
+    message = SubmitMap(first, F, 1.0 + first, items, options, frame_count=len(frames))
+    return decoded(record.submitted(ME, message, "f", frames, 2.0, kind != "omitted"), frames)
+
+
+def ends(numbers: Any, kind: str = "small", head: bytes = b"", ended_s: float = 4.0) -> Record:
+    data, frames = without_frames(items_of(kind, numbers))
+    times_s = [[number + part for number in numbers] for part in (0.25, 0.5)]
+    listed = [] if isinstance(numbers, range) else numbers
+    message = BatchEnded(numbers[0], EngineId(0), *times_s, data, 1, listed, head, len(frames))
+    return decoded(record.batch_ended(ME, message, E0, ended_s), frames)
+
+
+def failure(number: int) -> Record:
+    return end(number, status="error", data=b"", error=ErrorInfo("KeyError", str(number)))
+
+
+class Twins:
+    """Both stores, which get the same records in the order that a controller keeps."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.memory, self.sqlite = MemoryStore(), SqliteStore(path)
+        self.submissions: dict[int, Record] = {}
+        self.run = RUN
+        self.both("begin_run", RUN, 0.0)
+
+    def both(self, method: str, *args: Any, **kwargs: Any) -> Any:
+        expected = getattr(self.memory, method)(*args, **kwargs)
+        assert getattr(self.sqlite, method)(*args, **kwargs) == expected
+        return expected
+
+    def apply(self, steps: list[tuple[Any, ...]]) -> None:
+        records = []
+        for name, first, *args in steps:
+            if name == "submit":  # a client repeats a message as it was
+                made = submission(SINGLE) if first == SINGLE else a_map(first, *args)
+                records.append(self.submissions.setdefault(first, made))
+                continue
+            numbers, *args = args
+            numbers = [n for n in numbers if self.is_submitted(n + first)]
+            numbers = [n + first for n in numbers]
+            if name == "fail":
+                records += map(failure, numbers)
+            elif numbers:
+                series = range(numbers[0], numbers[0] + len(numbers))
+                records.append(ends(series if numbers == [*series] else numbers, *args))
+        self.both("apply", records)
+
+    def is_submitted(self, number: int) -> bool:
+        return any(0 <= number - first < LENGTHS.get(first, 1) for first in self.submissions)
+
+    def purge(self, task_ids: list[TaskId] | None) -> None:
+        self.both("purge", task_ids, None)
+
+    def delete_by_sql(self, task_ids: list[TaskId]) -> None:
+        marks = ", ".join("?" * len(task_ids))
+        with contextlib.closing(sqlite3.connect(self.path)) as db, db:
+            statement = f"DELETE FROM tasks WHERE status <> 'pending' AND msg_id IN ({marks})"
+            db.execute(statement, task_ids)
+        self.memory.purge(task_ids, None)
+
+    def cull(self, limit: dict[str, Any]) -> None:
+        limits = msgspec.structs.replace(NO_LIMITS, **limit)
+        for store in (self.memory, self.sqlite):
+            while store.cull(limits, 2000.0):
+                pass
+        left = self.sqlite.status(IDS)
+        expected = self.memory.status(IDS)
+        assert len(left) == len(expected)
+        if left != expected:  # the stores need not agree on which ended tasks are the oldest
+            assert "max_count" in limit
+            self.purge_all()
+
+    def purge_all(self) -> None:
+        assert self.sqlite.purge(None, None) == self.memory.purge(None, None)
+
+    def restart(self, key: str) -> None:
+        self.sqlite.close()
+        self.sqlite, self.run = SqliteStore(self.path), Run(key, RUN.cluster)
+        self.both("begin_run", self.run, 9.0)
+
+    def end_run(self) -> None:
+        self.both("end_run", 8.0)
+
+    def query(self, query: dict[str, Any], order: list[str], limit: int | None) -> None:
+        self.both("query", query, list(KEYS), order=order, limit=limit)
+
+    def check(self) -> None:
+        tasks = self.both("query", {}, list(KEYS), order=[], limit=None)
+        assert pending_in(self.sqlite) == pending_in(self.memory)
+        with contextlib.closing(sqlite3.connect(self.path)) as db:
+            rows = db.execute("SELECT msg_id, status FROM tasks ORDER BY rowid").fetchall()
+            (orphans,) = db.execute(
+                "SELECT count(*) FROM (SELECT msg_id FROM slices UNION SELECT msg_id FROM"
+                " payloads) WHERE msg_id NOT IN (SELECT msg_id FROM task_rows)"
+            ).fetchone()
+        assert rows == [(task["msg_id"], task["status"]) for task in tasks]
+        assert not orphans
+
+
+def pending_in(store: Any) -> list[tuple[int, bytes | None]]:
+    """Return the number and the arguments of each task that a new controller would restore."""
+    tasks, after = [], None
+    while after != 0:
+        page, after = store.pending(after or 0, 1000)
+        for task in page:
+            items = enumerate(task.get("items", [task["payload"]]), number_of(task["msg_id"]))
+            tasks += [(n, None if task["payload"] is None else item) for n, item in items]
+    return tasks
+
+
+firsts = st.sampled_from(FIRSTS)
+places = st.builds(
+    lambda start, count: range(start, start + count), st.integers(0, 8), st.integers(1, 14)
+) | st.lists(st.integers(0, 14), min_size=1, max_size=8, unique=True)
+some_ids = st.lists(st.sampled_from(IDS), max_size=12)
+RECORDS = st.one_of(
+    st.tuples(
+        st.just("submit"),
+        st.sampled_from([*FIRSTS, SINGLE]),
+        st.sampled_from(["range", "omitted", *SIZES]),
+        st.sampled_from(["", "label", "long" * 100]),
+    ),
+    st.tuples(
+        st.just("end"),
+        firsts,
+        places,
+        st.sampled_from(["small", *SIZES]),
+        st.sampled_from([b"", b"\x80\x05head\0"]),
+        st.sampled_from([1200.0, 1900.0]),
+    ),
+    st.tuples(st.just("fail"), firsts, st.lists(st.integers(0, 11), min_size=1, max_size=2)),
+)
+QUERIES = st.one_of(
+    st.builds(lambda ids: {"msg_id": {"$in": ids}}, some_ids),
+    st.builds(lambda ids: {"msg_id": {"$nin": ids}}, some_ids),
+    st.builds(lambda one: {"$or": [{"msg_id": one}, {"status": "ok"}]}, st.sampled_from(IDS)),
+    st.builds(lambda s: {"started": {"$gt": s}}, st.sampled_from([3.0, 10.0, 100.0])),
+    st.sampled_from([{"completed": None}, {"label": "label"}, {"data_bytes": {"$lt": 100}}]),
+)
+ORDERS = st.lists(
+    st.sampled_from(["started", "-completed", "-submitted", "status"]), max_size=2
+)
+applied = st.tuples(st.just("apply"), st.lists(RECORDS, min_size=1, max_size=6))
+STEPS = st.one_of(
+    applied,
+    applied.map(tuple),
+    st.tuples(st.just("query"), QUERIES, ORDERS, st.none() | st.integers(0, 9)),
+    st.tuples(st.just("purge"), st.none() | some_ids),
+    st.tuples(st.just("delete_by_sql"), some_ids),
+    st.tuples(
+        st.just("cull"),
+        st.builds(dict, max_count=st.integers(0, 30)) | st.just({"max_age_s": 500.0}),
+    ),
+    st.tuples(st.just("restart"), st.sampled_from([RUN.key, "second"])) | st.just(("end_run",)),
+)
+ALL_PENDING = [
+    ("submit", first, kind) for first, kind in zip(FIRSTS, ["range", *SIZES], strict=True)
+]
+
+
+@settings(max_examples=100, deadline=None)
+@given(
+    before=st.lists(st.sampled_from(ALL_PENDING), unique=True),
+    steps=st.lists(STEPS, min_size=2, max_size=10),
+)
+@example(  # a transaction takes the latest slice out, and adds another one
+    before=[("submit", 0)], steps=[("apply", [("end", 0, range(3)), ("submit", 7)])]
+)
+def test_slices_show_the_same_as_rows(
+    tmp_path_factory: pytest.TempPathFactory, before: list[Any], steps: list[Any]
+) -> None:
+    twins = Twins(tmp_path_factory.mktemp("slices") / "tasks.sqlite")
+    with contextlib.closing(twins.memory):
+        try:
+            for name, *args in [("apply", before), *steps]:
+                getattr(twins, name)(*args)
+                twins.check()
+        finally:
+            twins.sqlite.close()
+
+
+@settings(max_examples=30, deadline=None)
+@given(batches=st.lists(st.lists(RECORDS, min_size=1, max_size=6), min_size=2, max_size=6))
+def test_a_reader_sees_each_end_once(
+    tmp_path_factory: pytest.TempPathFactory, batches: list[Any]
+) -> None:
+    twins = Twins(tmp_path_factory.mktemp("slices") / "tasks.sqlite")
+    with contextlib.closing(twins.sqlite):
+        reader = SqliteReader(twins.path)
+        ended, seen = (
+            EndedTasks(reader, reader.runs()[0], ["msg_id"], 1000),
+            ended_before(twins),
+        )
+        assert ended.read() == []
+        for batch in [ALL_PENDING[:2], *batches]:
+            twins.apply(batch)
+            new = [row for row in ended_before(twins) if row not in seen]
+            assert ended.read() == new
+            seen += new
+
+
+def ended_before(twins: Twins) -> list[tuple[Any, ...]]:
+    tasks = twins.memory.query({"status": {"$ne": "pending"}}, ["msg_id"], order=[], limit=None)
+    return [(task["msg_id"],) for task in tasks]
+
+
+def test_the_size_limit_takes_the_data_of_old_slices_and_spares_pending_ones(
+    tmp_path: Path,
+) -> None:
+    count, length = 20, 50
+    with contextlib.closing(SqliteStore(tmp_path / "tasks.sqlite")) as store:
+        store.begin_run(RUN, 0.0)
+        for first in range(0, count * length, length):
+            numbers = range(first, first + length)
+            message = SubmitMap(first, F, 1.0, items_of("small", numbers))
+            store.apply([record.decode(record.submitted(ME, message, "f", (), 2.0))])
+            if first:
+                store.apply([ends(numbers, "wide")])
+        while store.cull(HistoryOptions(max_bytes=4_000_000), 10.0):
+            pass
+        tasks = store.query({}, ["status", "data", "payload"], order=[], limit=None)
+        assert pending_in(store) == [*enumerate(items_of("small", range(length)))]
+    assert [task["status"] for task in tasks[length:]] == ["ok"] * (count - 1) * length
+    kept = [task["data"] for task in tasks if task["data"] is not None]
+    assert 1_000_000 < sum(map(len, kept)) <= 4_000_000
+    assert kept == items_of("wide", range(len(tasks) - len(kept), len(tasks)))
+    assert all(task["payload"] is None for task in tasks[length : -len(kept)])
