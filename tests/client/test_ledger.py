@@ -1,11 +1,19 @@
 from __future__ import annotations
 
 import gc
+from bisect import bisect_right
 
+from hypothesis import given
+from hypothesis import strategies as st
+
+from parallelz.client.wire import awaited
 from parallelz.client.wire.ledger import Ledger
+from parallelz.client.wire.open_map import OpenMap
 from parallelz.client.wire.submission import Submission
 from parallelz.ids import EngineId, SessionId, TaskId
+from parallelz.protocol.functions import DefinitionCache
 from parallelz.protocol.messages import (
+    BatchEnded,
     EngineInfo,
     EngineJoined,
     EngineLeft,
@@ -13,6 +21,7 @@ from parallelz.protocol.messages import (
     TaskEnded,
     Welcome,
 )
+from parallelz.protocol.slices import RangeCalls
 
 ME = SessionId("me-too")
 
@@ -87,3 +96,50 @@ def test_a_welcome_says_who_is_there_and_who_came_back() -> None:
     assert list(ledger.engines) == [0, 1]
     assert 0 not in ledger.causes
     assert ledger.welcomed == {"bulk": "", "control": "b"}
+
+
+def maps_in(ledger: Ledger, *firsts: int) -> list[OpenMap]:
+    """Return maps of four tasks each that are still being submitted."""
+    maps = [OpenMap(ledger, 0.0, None) for _ in firsts]
+    for first, each in zip(firsts, maps, strict=True):
+        each.add(first, DefinitionCache().definition_of(abs), RangeCalls(0, 1, 4))
+    return maps
+
+
+def succeeded(*numbers: int, mark: bytes = b"") -> BatchEnded:
+    data, times_s = [b"%d" % number + mark for number in numbers], [1.0] * len(numbers)
+    return BatchEnded(numbers[0], EngineId(0), times_s, times_s, data, numbers=[*numbers])
+
+
+@given(st.lists(st.lists(st.integers(0, 13), min_size=1, unique=True).map(sorted)))
+def test_each_task_of_a_map_keeps_its_first_answer(answers: list[list[int]]) -> None:
+    ledger = Ledger(ME)
+    maps = maps_in(ledger, 0, 4, 9)
+    for each in maps:
+        each.close()
+    expected = dict.fromkeys([*range(8), *range(9, 13)])
+    for turn, numbers in enumerate(answers):
+        ledger.end_batch(succeeded(*numbers, mark=b" %d" % turn))
+        for number in expected.keys() & numbers:
+            expected[number] = expected[number] or b"%d %d" % (number, turn)
+        pending = [number for number, data in expected.items() if data is None]
+        assert (list(ledger.awaited), len(ledger.awaited)) == (pending, len(pending))
+    found = [answer and answer.data for each in maps for answer in each.submissions[0].answers]
+    assert found == [*expected.values()]
+
+
+def test_answers_find_their_map_while_another_thread_closes_an_earlier_one(monkeypatch) -> None:
+    ledger = Ledger(ME)
+    earlier, later = maps_in(ledger, 0, 4)
+    ledger.end_batch(succeeded(0, 1, 2, 3))
+    unclosed = [earlier]
+
+    def search_then_close(*args, **kwargs):
+        place = bisect_right(*args, **kwargs)
+        while unclosed:
+            unclosed.pop().close()
+        return place
+
+    monkeypatch.setattr(awaited, "bisect_right", search_then_close)
+    ledger.end_batch(succeeded(4, 5, 6, 7))
+    assert None not in later.submissions[0].answers

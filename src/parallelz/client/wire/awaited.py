@@ -53,12 +53,12 @@ class Awaited(Mapping[int, Submission]):
         maps = self._maps
         while maps:
             place = bisect_right(maps, number, key=_first_number)
-            found = maps[place - 1 : place] if place else []
-            if not found:
+            if not place:
                 return None
-            index = number - found[0].first_number
-            if index >= 0:  # otherwise another thread has just removed an earlier map
-                return found[0] if found[0].is_pending(index) else None
+            # If another thread has just removed an earlier map, this finds a later one or none.
+            for found in maps[place - 1 : place]:
+                if (index := number - found.first_number) >= 0:
+                    return found if found.is_pending(index) else None
         return None
 
     def add_to_map(self, submission: Submission, count: int) -> None:
