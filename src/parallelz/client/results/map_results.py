@@ -83,13 +83,14 @@ class AsyncMapResult(AsyncResult):
         """Return an iterator over the values, which can continue after a failed item."""
         number, count = 0, self._task_count
 
-        def next_values() -> Sequence[object]:
+        def next_values() -> Iterable[object]:
             nonlocal number
             if number >= count:
                 return ()
             values = self._sliced.starting_at(number)
             number += 1 if values is None else len(values)
-            return values or [self._item(number - 1)]
+            # Lazily, because `chain` stops for good if this function raises.
+            return values or map(self._item, [number - 1])
 
         return itertools.chain.from_iterable(iter(next_values, ()))
 

@@ -28,4 +28,7 @@ def items_named(depth: int, number_of: Callable[[int, int], int]) -> Iterator[No
         place = error.path[depth - 1].strip("[]")
         number = number_of(error.call_index, int(place) if place.isdecimal() else 0)
         path = (f"item {number}", *error.path[depth:])
-        raise SerializationError(say_what_is_wrong(path, error.reason)) from error.__cause__
+        named = SerializationError(say_what_is_wrong(path, error.reason))
+        for note in getattr(error, "__notes__", ()):
+            named.add_note(note)
+        raise named from error.__cause__

@@ -29,7 +29,9 @@ Row = tuple[object, ...]
 def range_slices(kind: int, sequences: Sequence[Iterable[object]]) -> list[RangeCalls] | None:
     """Return the slices of a map over one range; None for other maps."""
     numbers = sequences[0]
-    if kind != PLAIN or len(sequences) > 1 or type(numbers) is not range or not fits(numbers):
+    if kind != PLAIN or len(sequences) > 1 or type(numbers) is not range:
+        return None
+    if not fits(numbers[:]):  # a slice stops a whole step after its last number
         return None
     starts = range(0, len(numbers), SLICE_COUNT_MAX)
     return [RangeCalls.of(numbers[start : start + SLICE_COUNT_MAX]) for start in starts]
