@@ -43,6 +43,12 @@ def test_a_guess_names_the_right_call(
     assert advice in str(raised.value)
 
 
+@pytest.mark.parametrize("status", ["cancelled", {"$in": ["failed", "finished"]}])
+def test_a_status_that_does_not_exist_is_not_silently_empty(rc: Client, status: object) -> None:
+    with pytest.warns(UserWarning, match="no task has the status '(cancelled|finished)'"):
+        rc.db_query({"status": status}, keys=["msg_id"])
+
+
 def test_guessed_names_do_not_seem_to_exist(rc: Client) -> None:
     for each in (rc, rc[:], rc.load_balanced_view()):
         assert not hasattr(each, "submit")

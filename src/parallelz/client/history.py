@@ -22,7 +22,7 @@ from parallelz.client.tasks import Jobs, ids_of, ids_to_end, is_one
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.questions import Record, ask_recorder, find_records, statuses_of
 from parallelz.ids import TaskId, session_of
-from parallelz.protocol.states import QUEUED, RUNNING, WAITING
+from parallelz.protocol.states import QUEUED, RUNNING, STATES, WAITING
 from parallelz.protocol.texts import plain
 from parallelz.protocol.warn_user import warn_user
 from parallelz.store.query import (
@@ -72,6 +72,12 @@ def plain_query(query: Mapping[str, object]) -> Mapping[str, object]:
         warn_user(
             f"no task in the history has the status {unknown[0]!r}, because it records all"
             " unfinished tasks as 'pending'. Ask for that, or use rc.queue_status() or rc.why()"
+        )
+    known = {*STATES, *STATES.values()}
+    for status in named - {*known, *unknown, None}:
+        warn_user(
+            f"no task has the status {status!r}. Ask for 'done', 'failed', 'aborted'"
+            " (cancelled) or 'pending'"
         )
     return plainer
 
