@@ -198,7 +198,7 @@ def test_logs_of_engines_are_named_and_sorted_by_id(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("count_max", "is_cut"), [(999, True), (1000, False)])
-def test_the_stream_says_when_a_run_has_too_many_tasks(
+def test_the_stream_and_the_report_say_when_a_run_has_too_many_tasks(
     profile_dir: Path, monkeypatch: pytest.MonkeyPatch, count_max: int, is_cut: bool
 ) -> None:
     monkeypatch.setattr(records, "TASKS_KEPT_MAX", count_max)
@@ -206,3 +206,5 @@ def test_the_stream_says_when_a_run_has_too_many_tasks(
     _, _, body = site.get("/api/stream", **{TOKEN_HEADER: site.access.token})
     head = json.loads(body[4 : 4 + int.from_bytes(body[:4], "little")])
     assert head["has_skipped"] is is_cut
+    _, _, report = site.get("/api/report", **{TOKEN_HEADER: site.access.token})
+    assert (b"covers only the latest" in report) is is_cut

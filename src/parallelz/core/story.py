@@ -233,7 +233,8 @@ def _lane_busy(scheduler: Scheduler, lane: Lane, now_s: float) -> str:
     oldest = min(busy, key=lambda engine: engine.since_s)
     return (
         f"{'all' if len(busy) == len(engines) else f'{len(busy)} of the'} {len(engines)}"
-        f" engines{which} are busy, engine {oldest.id} for {span_text(now_s - oldest.since_s)}"
+        f" engines{which} {'is' if len(busy) == 1 else 'are'} busy,"
+        f" engine {oldest.id} for {span_text(now_s - oldest.since_s)}"
     )
 
 

@@ -207,7 +207,9 @@ class Records:
         query: dict[str, object] = {"$and": parts} if parts else {}
         history = self._history()
         changes = history.engine_changes(_chosen(history.runs(), run))
-        return run_of(self._find(query, PAST_KEYS, TASKS_KEPT_MAX, run), changes)
+        found = self._find(query, PAST_KEYS, TASKS_KEPT_MAX + 1, run)
+        latest = run_of(found[:TASKS_KEPT_MAX], changes)
+        return latest._replace(is_truncated=len(found) > TASKS_KEPT_MAX)
 
     # -- one task --------------------------------------------------------------------------
 

@@ -92,6 +92,16 @@ def span_text(seconds: float) -> str:
     return f"{seconds / 3600:.1f} h"
 
 
+def runtime_text(seconds: float) -> str:
+    """Format how long a task ran, which is often less than a millisecond.
+
+    >>> runtime_text(0.000_002), runtime_text(0.25)
+    ('2 µs', '250 ms')
+    """
+    micros = round(max(seconds, 0.0) * 1e6)
+    return f"{micros} µs" if micros < 1000 else span_text(seconds)
+
+
 def without_numbers(text: str) -> str:
     """Return a text in which numbers, addresses and ids of tasks are ``#``.
 

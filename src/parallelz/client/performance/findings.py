@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from parallelz.client.performance.past_run import PastRun, PastTask
 from parallelz.protocol.states import is_failure
-from parallelz.protocol.texts import span_text
+from parallelz.protocol.texts import runtime_text, span_text
 
 SHORT_S = 0.01  # tasks that are shorter on average cost more to send than to run
 BUSY_MIN = 0.7  # with less, the engines themselves are not what takes long
@@ -29,7 +29,7 @@ def findings(run: PastRun) -> Iterator[str]:
     is_busy = busy_share(run) >= BUSY_MIN
     if mean_s < SHORT_S and not is_busy:
         yield (
-            f"The tasks are short: {span_text(mean_s)} on average. A map with chunksize=100"
+            f"The tasks are short: {runtime_text(mean_s)} on average. A map with chunksize=100"
             " sends 100 calls as one task."
         )
     free_s, last = _tail(run)

@@ -87,6 +87,7 @@ class PastRun(NamedTuple):
     engines: dict[PastEngine, Presence]  # by host and number
     start_s: float  # when the first task was submitted; 0 if none has run
     end_s: float  # when the last result arrived
+    is_truncated: bool = False  # earlier tasks were left out, because there were too many
 
 
 def read_run(connection: Connection, chosen: Chosen) -> PastRun:

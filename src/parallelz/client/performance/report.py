@@ -23,7 +23,7 @@ from parallelz.client.wire.questions import Record
 from parallelz.option_values import size_text
 from parallelz.protocol.messages import EngineInfo
 from parallelz.protocol.states import ABORTED, DONE, FAILED, UNFINISHED, is_failure, state_of
-from parallelz.protocol.texts import clip, span_text
+from parallelz.protocol.texts import clip, runtime_text, span_text
 
 ROWS_COUNT_MAX = 50
 SLOWEST_COUNT = 10
@@ -85,6 +85,11 @@ def report_about(
 
 
 def _parts(run: PastRun, engines: Iterable[EngineInfo], *, is_own: bool) -> Iterable[str]:
+    if run.is_truncated:
+        yield (
+            f"<p>This report covers only the latest {run.counts.total():,} tasks."
+            " <code>ipclusterz timeline run.html</code> reports on all of them.</p>"
+        )
     yield _facts(run)
     if run.tasks:
         found = "".join(f"<li>{html.escape(text)}</li>" for text in findings(run))
@@ -177,8 +182,8 @@ def _function_rows(run: PastRun) -> list[dict[str, object]]:
             "tasks": f"{len(found):,}",
             "failed": f"{sum(is_failure(task.status) for task in found):,}",
             "total": span_text(sum(spans_s)),
-            "median": span_text(spans_s[len(spans_s) // 2]),
-            "longest": span_text(spans_s[-1]),
+            "median": runtime_text(spans_s[len(spans_s) // 2]),
+            "longest": runtime_text(spans_s[-1]),
             "waited on average": span_text(waited_s),
             "arguments": size_text(sum(task.argument_bytes for task in found)),
             "results": size_text(sum(task.result_bytes for task in found)),
@@ -192,7 +197,7 @@ def _task_row(task: PastTask) -> dict[str, object]:
         "task": task.id,
         "function": task.function,
         "label": task.label,
-        "ran for": span_text(task.ran_s),
+        "ran for": runtime_text(task.ran_s),
         "waited for": span_text(task.started_s - task.submitted_s),
         "engine": f"{task.engine.number} on {task.engine.host}",
         "state": state_of(task.status),

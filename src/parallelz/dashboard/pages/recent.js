@@ -62,21 +62,24 @@ export class Recent {
   async update(seen) {
     this.samples = await ask("usage");
     this.seen = seen;
+    this.chart.isBehind ||= isBehind(this.tasks, seen); // until the history has answered
     this.show();
   }
 
   // Add the tasks that have finished since the last call.
   async readHistory() {
-    if (this.refusal) return;
     try {
-      const answer = await askBytes("stream", { after: this.tasks.next });
-      if (this.isClosed) return;
-      if (!(this.tasks.add(answer) && this.tasks.count < TASKS_MAX)) this.begin();
+      if (!this.refusal) {
+        const answer = await askBytes("stream", { after: this.tasks.next });
+        if (this.isClosed) return;
+        if (!(this.tasks.add(answer) && this.tasks.count < TASKS_MAX)) this.begin();
+      }
     } catch (error) {
       if (!(error instanceof Refused)) throw error;
       this.told.textContent = `Only running tasks are shown: ${error.message}`;
       this.refusal = setTimeout(() => (this.refusal = 0), 10000);
     }
+    this.chart.isBehind = isBehind(this.tasks, this.seen);
     this.show();
   }
 
@@ -85,7 +88,6 @@ export class Recent {
     this.chart.running = runningOf(seen);
     this.chart.present = seen.engines.map((engine) => engine.engine_id);
     this.running.style.background = colourOf(this.chart.running[0]?.name);
-    this.chart.isBehind = isBehind(this.tasks, seen);
     this.behind.hidden = !this.chart.isBehind;
     this.truncated.hidden = !this.tasks.isTruncated;
     this.draw();
