@@ -1010,3 +1010,49 @@ def test_each_task_has_its_own_copy_of_an_argument_that_came_over_a_socket(
         assert array[0] == 1
         assert not array.flags.writeable
         ctypes.memset(array.ctypes.data, 0, array.itemsize)  # as code in C does that ignores it
+
+
+TALLY = """
+import functools
+START = 0
+class Tally:
+    def __init__(self):
+        self.seen = []
+    def __reduce__(self):
+        return started, (), vars(self)
+def started():
+    made = Tally()
+    made.start = START
+    return made
+def add(tally, x):
+    tally.seen.append(x)
+    return tally.start, tally.seen
+def holding():
+    seen = []
+    def add(tally, x):
+        seen.append(x)
+        return tally.start, seen
+    return add
+"""
+
+
+@pytest.mark.parametrize(
+    ("callable_", "is_code_kept"),
+    [
+        ("functools.partial(add, Tally())", True),
+        ("functools.partial(holding(), Tally())", False),
+    ],
+)
+def test_each_task_gets_a_fresh_object_without_unpickling_its_code_again(
+    engine: Engine, callable_: str, is_code_kept: bool
+) -> None:
+    client = Client(f"{TALLY}\nf = {callable_}")
+    made = [engine.take(client, "f")]
+    digest = client.digest_of("f")
+    client.run("START = 5\ndef other(): return START")
+    for number in range(3):
+        assert made[-1](number) == (0, [number])
+        assert engine.take(client, "other")() == 5
+        made.append(engine.table.resolve(digest))
+    functions = {id(each.func) for each in made}
+    assert (len(functions) == 1) is is_code_kept

@@ -23,6 +23,7 @@ argument of several tasks is a part, too (`parts`).
 *On the engine*, a definition is unpickled when its first task runs, in the thread that runs it.
 If a call may change what the function carries, such as the object of a method, the definition
 is unpickled again for each task, so that no task sees what another one has done to its copy.
+`fresh_copies` makes that cheap.
 """
 
 from __future__ import annotations
@@ -52,6 +53,7 @@ from parallelz.protocol.carried import (
 )
 from parallelz.protocol.decorated import CACHED
 from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.fresh_copies import Copyable, copyable
 from parallelz.protocol.generators import held_by, warn_of_generators
 from parallelz.protocol.graphs import Graph, Splitter
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX, KnownDefinitions
@@ -300,7 +302,8 @@ class DefinitionCache:
         """Return the definition of anything else that can be called, such as a method."""
         watch = Watch(function)  # first, because another thread may change something now
         self._objects.pop(_key_of(function), None)
-        definition, variables = self._pickled(function)
+        wrapped = copyable(function) if watch.is_complete else None
+        definition, variables = self._pickled(function, wrapped)
         if watch.is_complete and definition.payload.nbytes <= _CACHED_BYTES_MAX:
             self._objects[_key_of(function)] = _Held(function, watch, variables, definition)
             if len(self._objects) > _OBJECTS_MAX:
@@ -308,7 +311,7 @@ class DefinitionCache:
         return definition
 
     def _pickled(
-        self, function: Callable[..., object] | Reference
+        self, function: Callable[..., object] | Reference, wrapped: Copyable | None = None
     ) -> tuple[Definition, SentTogether]:
         """Return a new definition, and the variables that are in it."""
         name = printable(_name_of(function))
@@ -316,7 +319,8 @@ class DefinitionCache:
             warn_of_generators(name, held_by(function), function)
         try:
             splitter = Splitter(self.variables)
-            pickled, graphs = splitter.dump(function, data_carried_by(function), self._place)
+            carried = data_carried_by(function)
+            pickled, graphs = splitter.dump(wrapped or function, carried, self._place)
             definition = self.with_modules(define(name, pickled, parts_of(graphs)))
             self._latest_ids = (_key_of(function), set[int]().union(*splitter.members))
             marked = (each for each in graphs if each.mark not in ("", COPY) and not each.part)
@@ -577,6 +581,7 @@ class DefinedFunction:
         self._classes: list[BroughtClass] = []  # keeps them for the arguments of calls
         self._inner: Payload | None = None  # of a function: without its modules and classes
         self._again: Payload | None = None  # to unpickle for each further task
+        self._copyable: Copyable | None = None  # a faster way to do that
         self._carries_globals = False
 
     def value(self) -> object:
@@ -656,6 +661,7 @@ class DefinedFunction:
     def unload(self) -> None:
         """Forget the function, whose modules are dropped; the next call unpickles it again."""
         self._loaded, self._pickled, self._again = None, self._inner, None
+        self._copyable = None
 
     def clear(self) -> None:
         """Forget the function and its global values, if it can be unpickled again."""
@@ -677,11 +683,17 @@ class DefinedFunction:
                 self._inner = pickled = loaded.pickled
                 self._modules.functions.add(self)
                 loaded = payload.load(*self._inner)
+        wrapped = loaded if type(loaded) is Copyable else None
+        if wrapped is not None:
+            loaded, wrapped.function = wrapped.function, None
         if isinstance(loaded, Named):
             loaded = _import(loaded)
         elif is_function and _is_small(pickled) and may_change(loaded):
             self._again = pickled
             self._carries_globals = _overlaps(loaded, self._globals.supplied.values())
+            namespace = self._supplies.namespace
+            if wrapped and not self._carries_globals and wrapped.can_share_code(namespace):
+                self._copyable = wrapped
         self._loaded, self._pickled = loaded, None
         if is_function and _is_small(pickled):
             self._inner = pickled
@@ -689,8 +701,11 @@ class DefinedFunction:
     def _load_again(self, pickled: Payload) -> None:
         """Unpickle the function as it was sent. Global values stay, unless it carries some."""
         self._loaded = None  # frees its memory first
+        if self._copyable:
+            self.supply()  # a `__setstate__` needs its class and globals as they were sent
         with self._loading(None):
-            self._loaded = payload.load(*pickled)
+            loaded = self._copyable.copy() if self._copyable else payload.load(*pickled)
+        self._loaded = loaded.function if type(loaded) is Copyable else loaded
         if self._carries_globals:
             self.adopt_globals()
 
