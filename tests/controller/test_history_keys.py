@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from parallelz import settings
-from parallelz.controller.history_keys import history_keys
+from parallelz.controller.history_keys import history_keys, home_host
 from parallelz.store.interface import StoreError
 
 
@@ -62,3 +63,16 @@ def test_a_key_of_another_user_is_not_used(profile: Path) -> None:
     os.chown(key_file(profile), 65534, 65534)
     with pytest.raises(StoreError, match="belongs to another user"):
         history_keys(profile)
+
+
+def test_a_profile_records_under_one_name_on_all_hosts_but_a_copy_does_not(
+    tmp_path, monkeypatch
+):
+    settings.make_profile_dir(tmp_path / "shared")
+    monkeypatch.setattr("socket.gethostname", lambda: "login1")
+    assert home_host(tmp_path / "shared") == "login1"  # as in earlier releases
+    monkeypatch.setattr("socket.gethostname", lambda: "node17")
+    assert home_host(tmp_path / "shared") == "login1"
+    shutil.copytree(tmp_path / "shared", tmp_path / "copy")
+    assert home_host(tmp_path / "copy") == "node17"
+    assert home_host(tmp_path / "missing") == "node17"

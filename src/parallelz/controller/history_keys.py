@@ -1,10 +1,12 @@
-"""The keys that sign what a user's clusters record in a database that others can write, too."""
+"""What identifies a profile in a database that others can write, too: its keys and its name."""
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import secrets
+import socket
 from pathlib import Path
 
 from parallelz import settings
@@ -41,6 +43,23 @@ def history_keys(profile_dir: Path) -> list[bytes]:
         except (OSError, ConnectionFileError) as error:
             logger.warning("! does not use the key in a file: %s", error)
     return list(dict.fromkeys(keys))
+
+
+def home_host(profile_dir: Path) -> str:
+    """Return the host name under which the clusters of a profile record.
+
+    It is that of the first host that asks. So a cluster keeps its runs when it moves to another
+    host that shares the profile, or when the name of its host changes.
+    """
+    host = socket.gethostname()
+    with contextlib.suppress(OSError):  # such as a full disk
+        # A copy of the profile has another inode. It must not end the tasks of the original.
+        path = profile_dir / "security" / f"history-{profile_dir.stat().st_ino}.host"
+        if not path.exists():
+            with contextlib.suppress(FileExistsError):
+                write_private(path, os.fsencode(host), may_replace=False)
+        return os.fsdecode(path.read_bytes()).strip() or host
+    return host
 
 
 def _create(path: Path) -> None:

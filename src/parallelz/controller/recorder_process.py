@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 
 from parallelz import settings
-from parallelz.controller.history_keys import history_keys
+from parallelz.controller.history_keys import history_keys, home_host
 from parallelz.log_copy import LOG_FORMAT, copy_log
 from parallelz.option import from_json
 from parallelz.protocol.connection import ConnectionInfo
@@ -67,7 +67,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     info = ConnectionInfo.decode(sys.stdin.buffer.read())
     options = from_json(args.options, HistoryOptions)
     # Hosts that share a database may have directories with equal names.
-    run = Run(args.run, f"{socket.gethostname()}:{args.cluster}")
+    host = home_host(args.path.parent) if is_postgresql(options.store) else socket.gethostname()
+    run = Run(args.run, f"{host}:{args.cluster}")
     recorder = Recorder(
         _store_opener(options.store, args.path),
         run,
