@@ -2,6 +2,8 @@
 
 import contextlib
 import os
+import subprocess
+import sys
 
 import pytest
 
@@ -98,3 +100,19 @@ def test_too_few_gpus_are_an_error_before_anything_is_written(monkeypatch, tmp_p
     with pytest.raises(ClusterError, match=r"too few GPUs for 3 engines.*DEVICES='0,1'"):
         cluster.start_cluster_sync()
     assert not os.listdir(tmp_path)
+
+
+def test_engines_of_other_hosts_share_a_file_even_if_its_name_is_taken(monkeypatch, tmp_path):
+    monkeypatch.setattr("parallelz.slots.COMMON_DIR", tmp_path)
+    taken = tmp_path / f"parallelz-slots-{os.geteuid()}"
+    taken.symlink_to(tmp_path / "elsewhere")
+    taken.with_suffix(".1").mkdir()
+    other = (
+        "import pathlib, sys; from parallelz import slots, engine_options as e;"
+        "slots.COMMON_DIR = pathlib.Path(sys.argv[1]);"
+        "print(slots.Slots(None).take(1, e.EngineOptions())[0].variables[slots.SLOT_VARIABLE])"
+    )
+    with contextlib.closing(Slots(None)) as slots:
+        slots.take(2, EngineOptions())
+        assert subprocess.check_output([sys.executable, "-c", other, tmp_path]) == b"2\n"
+    assert not (tmp_path / "elsewhere").exists()

@@ -28,6 +28,8 @@ JOB_VARIABLES = (
 )
 """These tell jobs apart. Each job has its own cores, and may call its own first GPU 0."""
 
+COMMON_DIR = Path("/tmp")  # not TMPDIR, which differs between the jobs on a host
+
 _REGION_BYTES = 3600  # more than a host has engines, and divisible by the usual shares of a GPU
 
 
@@ -59,9 +61,11 @@ class Slots:
     def __init__(
         self, runtime_dir: Path | None, cluster_key: str = "", *, only_looks: bool = False
     ) -> None:
-        # Not in TMPDIR, which differs between the jobs on a host.
-        common = Path(f"/tmp/parallelz-slots-{os.geteuid()}")
-        path = runtime_dir / "slots" if runtime_dir else common
+        path = (
+            runtime_dir / "slots"
+            if runtime_dir
+            else COMMON_DIR / f"parallelz-slots-{os.geteuid()}"
+        )
         self._fd = _open_own(path, 0 if only_looks else os.O_CREAT)
         self._cluster = "" if runtime_dir else cluster_key
         self._job = [os.environ.get(name) for name in JOB_VARIABLES]
@@ -156,10 +160,17 @@ class Slots:
 
 
 def _open_own(path: Path, flags: int) -> int | None:
-    """Open a file that belongs to this user; return None if that is impossible."""
-    with contextlib.suppress(OSError):
-        fd = os.open(path, flags | os.O_RDWR | os.O_NOFOLLOW, 0o600)
-        if os.fstat(fd).st_uid == os.geteuid():
-            return fd
-        os.close(fd)
+    """Open a file that belongs to this user; return None if that is impossible.
+
+    Anybody can take a name in /tmp. Then all processes of this user choose the same later one.
+    """
+    numbered = (Path(f"{path}.{number}") for number in itertools.count(1))
+    for each in itertools.chain([path], numbered):
+        with contextlib.suppress(OSError):
+            fd = os.open(each, flags | os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)
+            if os.fstat(fd).st_uid == os.geteuid():
+                return fd
+            os.close(fd)
+        if not os.path.lexists(each):
+            break
     return None
