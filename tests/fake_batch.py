@@ -229,6 +229,8 @@ def main(name: str, arguments: list[str]) -> int:  # noqa: C901, PLR0912 - one a
         case "qstat" if "-j" in arguments:
             reason = (ROOT / arguments[-1] / "hold").read_text()
             print(f"job_number: {arguments[-1]}\nscheduling info:   {reason}")
+        case "condor_q" if "-autoformat" in arguments:
+            pass  # like a job that has left the queue; tests with real HTCondor cover the rest
         case "qstat" | "bjobs" | "condor_q":
             return status(bare(arguments))
         case "qsig":

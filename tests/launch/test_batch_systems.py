@@ -462,9 +462,13 @@ def test_a_supervisor_passes_on_only_what_its_engines_do_not_get_anyway() -> Non
     assert "--pass-signals" in script(PBS())
 
 
-def test_lsf_reads_a_walltime_with_one_colon_as_hours_and_minutes() -> None:
-    for walltime in ("12:00", "12:00:00", "0-12", 43200):
+def test_a_walltime_means_the_same_on_lsf_and_warns_if_bsub_would_differ() -> None:
+    for walltime in ("12:00:00", "0-12", "0-12:00", 43200):
         assert "#BSUB -W 12:00\n" in script(LSF(), walltime=walltime)
+        assert not LSF().walltime_warning(walltime)
+    for walltime in ("30:00", "0:30:00"):
+        assert "#BSUB -W 0:30\n" in script(LSF(), walltime=walltime)
+    assert "write '30:00:00' for hours" in LSF().walltime_warning("30:00")
 
 
 def test_every_slurm_command_goes_to_the_cluster_of_its_job() -> None:

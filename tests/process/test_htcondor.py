@@ -14,6 +14,9 @@ from helpers_htcondor import HTCondor, running_htcondor
 from helpers_launchers import TIMEOUT_S, LauncherSuite, wait_until
 
 from parallelz import Cluster, ClusterError, EngineError
+from parallelz.launch.abandoned_jobs import cancel_jobs
+from parallelz.launch.htcondor import HTCondorEngines
+from parallelz.launch.launcher import Place
 
 pytestmark = pytest.mark.service
 
@@ -156,3 +159,30 @@ def test_a_controller_that_is_lost_with_its_host_is_told(tmp_path: Path) -> None
         subprocess.run(["condor_vacate_job", "-fast", job], check=True)
         with pytest.raises(ClusterError, match=r"(?s)the controller has ended: .* start a new"):
             result.get(TIMEOUT_S)
+
+
+def test_jobs_that_a_dead_cluster_has_left_are_cancelled(tmp_path: Path) -> None:
+    cluster = htcondor_cluster(tmp_path, 1, directives=["hold = True"])
+    try:
+        cluster.start_cluster_sync()
+        cancel_jobs([cluster.engine_set.to_facts()], "login1")
+        cluster.engine_set.queue.hurry()
+        assert cluster.engine_set.wait(TIMEOUT_S)
+    finally:
+        cluster.stop_cluster_sync()
+
+
+def test_a_job_with_the_id_of_ours_on_another_submit_host_stays(tmp_path: Path, caplog) -> None:
+    other = htcondor_cluster(tmp_path / "other", 1, directives=["hold = True"])
+    try:
+        other.start_cluster_sync()
+        facts = other.engine_set.to_facts()
+        ours = HTCondorEngines.from_facts(facts, Place(tmp_path, "", None), set_id="1")
+        with pytest.raises(ClusterError, match="ids do not belong to this cluster"):
+            ours.stop()
+        cancel_jobs([ours.to_facts()], "login1")
+        assert "cancel them on login1" in caplog.text
+        assert shown(*jobs_of(other), "JobStatus") == ["5"]
+        HTCondorEngines.from_facts(facts, Place(other.profile_dir, "", None), set_id="1").stop()
+    finally:
+        other.stop_cluster_sync()

@@ -14,6 +14,7 @@ from helpers_launchers import TIMEOUT_S, LauncherSuite
 from helpers_sge import SGE, running_sge
 
 from parallelz import Cluster, ClusterError, EngineError
+from parallelz.launch.abandoned_jobs import cancel_jobs
 
 pytestmark = pytest.mark.service
 
@@ -123,5 +124,18 @@ def test_other_users_see_no_secret_in_a_job(
         shown = subprocess.run(["qstat", "-j", job], capture_output=True, text=True, check=True)
         assert "PATH=" in shown.stdout
         assert "s3cret" not in shown.stdout
+    finally:
+        cluster.stop_cluster_sync()
+
+
+def test_jobs_that_a_dead_cluster_has_left_are_cancelled(tmp_path: Path, monkeypatch) -> None:
+    # Grid Engine keeps no record of a job that never started.
+    monkeypatch.setattr("parallelz.launch.batch_queue.UNSEEN_GRACE_S", 0.0)
+    cluster = sge_cluster(tmp_path, 1, directives=["#$ -h"])
+    try:
+        cluster.start_cluster_sync()
+        cancel_jobs([cluster.engine_set.to_facts()], "login1")
+        cluster.engine_set.queue.hurry()
+        assert cluster.engine_set.wait(TIMEOUT_S)
     finally:
         cluster.stop_cluster_sync()

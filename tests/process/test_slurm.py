@@ -23,6 +23,7 @@ from parallelz.cli.common import DONE, FAILED
 from parallelz.cli.ipclusterz import main
 from parallelz.cluster import ClusterRunning
 from parallelz.launch import batch_queue
+from parallelz.launch.abandoned_jobs import cancel_jobs
 from parallelz.launch.slurm import SlurmEngines
 
 pytestmark = pytest.mark.service
@@ -360,3 +361,14 @@ def test_a_job_that_starts_too_late_touches_nothing(tmp_path: Path) -> None:
         assert done.returncode == 1
         assert "the cluster was stopped before" in done.stderr
         assert rc[0].apply_sync(abs, -1) == 1
+
+
+def test_jobs_that_a_dead_cluster_has_left_are_cancelled(tmp_path: Path) -> None:
+    cluster = slurm_cluster(tmp_path, 1, directives=["#SBATCH --hold"])
+    try:
+        cluster.start_cluster_sync()
+        cancel_jobs([cluster.engine_set.to_facts()], "login1")
+        cluster.engine_set.queue.hurry()
+        assert cluster.engine_set.wait(TIMEOUT_S)
+    finally:
+        cluster.stop_cluster_sync()

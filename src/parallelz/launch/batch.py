@@ -12,6 +12,7 @@ import logging
 import os
 import shutil
 import signal
+import socket
 import threading
 import time
 from collections import Counter
@@ -52,6 +53,7 @@ CANCEL_TIMEOUT_S = 120.0  # for a system to end what it was told to
 REFUSAL_WAIT_S = 5.0  # to learn that jobs which cannot be cancelled have ended already
 EARLY_S = 60.0  # a job that fails so soon after its submission has done nothing useful
 CLOCK_MARGIN_S = 5.0  # between our clock and that of a job
+NOT_OURS = "here these ids do not belong to this cluster"
 
 
 class BatchJobs:
@@ -59,6 +61,7 @@ class BatchJobs:
 
     system: JobSystem
     queue: BatchQueue
+    _batch: JobNeeds
 
     def __init__(self, place: Place, name: str) -> None:
         self._place = place
@@ -75,6 +78,30 @@ class BatchJobs:
     def queue_for(cls, launcher_options: Mapping[str, Any]) -> BatchQueue:
         """Return the queue of jobs that were submitted with these options."""
         return cls.queue
+
+    @classmethod
+    def cancel_abandoned(cls, facts: LaunchedFacts, host: str) -> None:
+        """Cancel the jobs that a dead cluster has submitted on `host`; warn if that fails."""
+        queue, job_ids = cls.queue_for(facts.launcher_options), facts.details["jobs"].split()
+        log_dir, problem = Path(facts.log).with_suffix(""), ""
+        try:
+            jobs = queue.ask(job_ids).items()
+            listed = [job_id for job_id, job in jobs if job and job.state != "ended"]
+            own = [job_id for job_id in listed if queue.uses_directory(job_id, log_dir)]
+            queue.cancel(own)
+        except QueueError as error:
+            problem = str(error)
+        else:
+            is_elsewhere = cls.system.numbers_by_host and host != socket.gethostname()
+            job_ids = [
+                each for each in (job_ids if is_elsewhere else listed) if each not in own
+            ]
+        if job_ids:
+            logger.warning(
+                "! cannot cancel the %s jobs %s of a cluster that has died (%s). If they are"
+                " still queued, cancel them on %s",
+                *(cls.system.name, " ".join(job_ids), problem or NOT_OURS, host),
+            )
 
     # -- starting and ending ---------------------------------------------------------------
 
@@ -98,6 +125,8 @@ class BatchJobs:
         # Invalid options are refused before anything is changed.
         check_variables(variables)
         self._planned = self._scripts(self._variables_file if variables else None)
+        if warning := self.system.walltime_warning(self._batch.walltime):
+            logger.warning("! %s", warning)
         shutil.rmtree(self._log_dir, ignore_errors=True)
         self._hand_over(variables)
         job_ids: list[str] = []
@@ -211,6 +240,7 @@ class BatchJobs:
         job_ids = self.open_jobs
         if self._terminated or not job_ids:
             return
+        self._check_ids(job_ids)
         self._terminated = True  # from now on jobs that are not listed have ended
         try:
             self.queue.cancel(job_ids)
@@ -224,6 +254,17 @@ class BatchJobs:
                     f" {refusal}"
                 ) from refusal
         self.queue.hurry()
+
+    def _check_ids(self, job_ids: list[str]) -> None:
+        """Raise ClusterError if ids that another process got name other jobs for this one."""
+        template: str = getattr(self._batch, "template", "")  # its job may not name our files
+        if self._planned or template or not self.system.numbers_by_host:
+            return
+        if any(self.queue.uses_directory(each, self._log_dir) is False for each in job_ids):
+            raise ClusterError(
+                f"the {self.system.name} jobs {' '.join(job_ids)} were not cancelled, because"
+                f" {NOT_OURS}: cancel them with the submit host that accepted them"
+            )
 
     def _cancel_unseen(self) -> None:
         """Cancel jobs whose end was only inferred, in case they are merely hidden."""

@@ -14,7 +14,7 @@ import msgspec
 from parallelz import settings
 from parallelz.engine_options import EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.launch.batch_system import BatchSystem, Request, clock
+from parallelz.launch.batch_system import BatchSystem, Request, clock, to_walltime_s
 from parallelz.launch.job_environment import with_variables
 from parallelz.launch.launcher import Place
 from parallelz.launch.template import fill
@@ -184,7 +184,7 @@ def request_of(
         re.sub(r"[^\w.-]", "_", name),
         str(log),
         options.cores * count,
-        system.walltime_s(options.walltime),
+        to_walltime_s(options.walltime),
         -(-memory // 1_000_000),
         words["queue"],
         words["account"],

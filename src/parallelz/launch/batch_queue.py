@@ -17,6 +17,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 from typing import Protocol, TypeVar
 
 from parallelz.errors import ClusterError
@@ -285,6 +286,24 @@ class BatchQueue:
             job_id: states.get(job_id) or self._unlisted_job(job_id, is_over=False)
             for job_id in job_ids
         }
+
+    def uses_directory(self, job_id: str, directory: Path) -> bool | None:
+        """Return whether a job has files in a directory; None if there is no such job.
+
+        This tells our job from another with its number, as on a site's second cluster.
+
+        Raises
+        ------
+        QueueError
+            If the command does not exist, or takes too long.
+        """
+        if not (command := self.system.describe_command(job_id)):
+            return True
+        done = self._done(command)
+        told = "".join(done.stdout.split())  # PBS and LSF wrap long lines
+        if done.returncode or not told:
+            return None
+        return "".join(f"{directory}/".split()) in told
 
     def _states(self, job_ids: Sequence[str]) -> dict[str, Job]:
         found: dict[str, Job] = {}

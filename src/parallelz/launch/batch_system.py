@@ -70,6 +70,8 @@ class JobSystem(ABC):
     """Texts in `Job.why` which say that a person has cancelled the job."""
     ignored_variables: tuple[str, ...] = ()
     """Patterns of variables that would make queries or `cancel` miss our jobs."""
+    numbers_by_host = False
+    """Whether each submit host numbers its own jobs, so that equal ids are common."""
 
     def job_id(self, output: str) -> str | None:
         """Return the job id from the output of a submission, or None."""
@@ -92,6 +94,10 @@ class JobSystem(ABC):
     def overriding_variables(self, script: str) -> set[str]:
         """Return the variables that would override a script at its submission."""
         return set()
+
+    def walltime_warning(self, given: str | int) -> str:
+        """Return a warning if users of this system may mean another walltime, or ""."""
+        return ""
 
     def advice(self, refusal: str) -> str:
         """Return advice for a refused job, or ""."""
@@ -127,6 +133,10 @@ class JobSystem(ABC):
         """
         return None
 
+    def describe_command(self, job_id: str) -> list[str]:
+        """Return the command that shows the files of a job; []: ids are unique everywhere."""
+        return []
+
     def why_commands(self, job_id: str) -> list[list[str]]:
         """Return commands that explain why a job waits; later ones are fallbacks."""
         return []
@@ -152,10 +162,6 @@ class BatchSystem(JobSystem):
         ClusterError
             If the system has no such resource.
         """
-
-    def walltime_s(self, given: str | int) -> int:
-        """Convert a walltime to seconds, as the users of this system mean it."""
-        return to_walltime_s(given)
 
     def script(self, directives: Sequence[str], body: str) -> str:
         """Return a complete script with these directives and shell commands."""

@@ -32,6 +32,7 @@ from parallelz import settings
 from parallelz.controller_options import ControllerOptions
 from parallelz.errors import ClusterError
 from parallelz.launch import file_locks
+from parallelz.launch.abandoned_jobs import cancel_jobs
 from parallelz.launch.launcher import LaunchedFacts
 from parallelz.launch.local import is_alive, process_started
 from parallelz.mounts import mount_of
@@ -539,7 +540,7 @@ def claim(
             if existing.is_running:
                 return False
             existing.keeps_files |= keeps_files
-            remove_files(profile_dir, existing)
+            clear_up_after(profile_dir, existing)
         host = socket.gethostname()
         owner = ProcessId.current()
         facts = ClusterFacts(cluster_id, str(profile_dir), host, socket_dir, owner)
@@ -590,7 +591,9 @@ def release(
     with contextlib.suppress(FileNotFoundError), locked(profile_dir, cluster_id):
         facts = read(settings.cluster_file(profile_dir, cluster_id))
         if facts is not None and facts.is_that_of(socket_dir, owner_pid):
-            remove_files(profile_dir, facts)
+            owner = facts.owner if facts.is_local else None
+            was_killed = owner is not None and not is_alive(owner.pid, owner.started)
+            (clear_up_after if was_killed else remove_files)(profile_dir, facts)
         elif facts is not None and facts.socket_dir == socket_dir:
             return
     _drop_life_lock(socket_dir)
@@ -610,6 +613,14 @@ def _unused_socket_dir() -> str:
     if len(socket_dir) > settings.SOCKET_PATH_LENGTH_MAX - len("/controller.sock"):
         socket_dir = f"/tmp/{name}"
     return socket_dir
+
+
+def clear_up_after(profile_dir: Path, facts: ClusterFacts) -> None:
+    """Cancel a dead cluster's jobs and remove its files. The caller must hold the lock."""
+    try:
+        cancel_jobs([*facts.engine_sets.values(), facts.controller], facts.host)
+    finally:
+        remove_files(profile_dir, facts)
 
 
 def remove_files(profile_dir: Path, facts: ClusterFacts) -> None:

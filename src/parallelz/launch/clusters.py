@@ -8,7 +8,13 @@ from typing import NamedTuple
 
 from parallelz import settings
 from parallelz.errors import ClusterError
-from parallelz.launch.cluster_file import ClusterFacts, locked, read, remove_files
+from parallelz.launch.cluster_file import (
+    ClusterFacts,
+    clear_up_after,
+    locked,
+    read,
+    remove_files,
+)
 
 
 class Found(NamedTuple):
@@ -49,7 +55,7 @@ def _check_name(path: Path, profile_dir: Path, facts: ClusterFacts) -> None:
 
 
 def clean(profile_dir: Path, *, force: bool = False) -> Cleaned:
-    """Remove the files of clusters that ended without removing them.
+    """Remove the files of clusters that ended without removing them, and cancel their jobs.
 
     Unreadable files stay, because their cluster may be running.
 
@@ -77,6 +83,7 @@ def clean(profile_dir: Path, *, force: bool = False) -> Cleaned:
                     )
                 )
                 continue
-            remove_files(profile_dir, facts)
+            # If it was not proved dead, its jobs may be at work.
+            (remove_files if facts.is_running else clear_up_after)(profile_dir, facts)
             removed.append(cluster_id)
     return Cleaned(removed, errors)

@@ -54,6 +54,7 @@ class HTCondor(BatchSystem):
     submitted = r"(\d+)\.\d+ - \d+\.\d+"
     cancel = ("condor_rm",)
     sets_threads = True
+    numbers_by_host = True
     cancelled = ("via condor_rm",)
 
     def directives(self, request: Request) -> list[str]:
@@ -107,6 +108,10 @@ class HTCondor(BatchSystem):
     def states(self, output: str) -> dict[str, Job]:
         """Return the states of jobs from the output of that command."""
         return {str(facts.cluster_id): _job(facts) for facts in _listed(output)}
+
+    def describe_command(self, job_id: str) -> list[str]:
+        """Return the command that shows the files of a job."""
+        return ["condor_q", job_id, "-autoformat", "Out", "Arguments"]
 
     def end_commands(self, job_id: str) -> list[list[str]]:
         """Return the command that tells how a job ended."""

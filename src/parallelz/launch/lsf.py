@@ -30,10 +30,14 @@ class LSF(BatchSystem):
     gone = ("is not found",)
     cancelled = ("TERM_OWNER", "TERM_ADMIN", "TERM_FORCE_", "TERM_BUCKET_KILL")
 
-    def walltime_s(self, given: str | int) -> int:
-        """Convert a walltime to seconds. In LSF, ``12:00`` is hours and minutes."""
-        is_short = re.fullmatch(r"\d+:\d\d", text := str(given).strip())
-        return super().walltime_s(f"{text}:00" if is_short else given)
+    def walltime_warning(self, given: str | int) -> str:
+        """Return a warning for a walltime such as ``12:00``, which is 12 hours for bsub."""
+        if not re.fullmatch(r"\d+:\d\d", text := str(given).strip()):
+            return ""
+        return (
+            f"walltime={text!r} means minutes and seconds, unlike in `bsub -W`: write"
+            f" '{text}:00' for hours and minutes, or '0:{text}' to keep it without this warning"
+        )
 
     def directives(self, request: Request) -> list[str]:
         """Return the lines of a script that request resources."""
@@ -72,6 +76,10 @@ class LSF(BatchSystem):
             exit_code = int(code) if code.isdecimal() else unstated
             found[job_id] = job_in(_STATES, state, why, exit_code)
         return found
+
+    def describe_command(self, job_id: str) -> list[str]:
+        """Return the command that shows the files of a job."""
+        return ["bjobs", "-l", job_id]
 
     def signal_command(self, job_ids: Sequence[str], signame: str) -> list[str]:
         """Return the command that sends a signal, such as ``INT``, to all processes."""

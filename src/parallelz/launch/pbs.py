@@ -86,6 +86,10 @@ class PBS(BatchSystem):
             found[job_id.strip()] = _job(facts)
         return found
 
+    def describe_command(self, job_id: str) -> list[str]:
+        """Return the command that shows the files of a job."""
+        return ["qstat", "-f", job_id]
+
     def end_commands(self, job_id: str) -> list[list[str]]:
         """Return the command that tells how a job ended, if the server keeps a history."""
         return [["qstat", "-x", "-f", job_id]]

@@ -81,6 +81,10 @@ class SGE(BatchSystem):
             found[job_id] = Job(_state(state), "in the state " + state)
         return found
 
+    def describe_command(self, job_id: str) -> list[str]:
+        """Return the command that shows the files of a job."""
+        return ["qstat", "-j", job_id]
+
     def end_commands(self, job_id: str) -> list[list[str]]:
         """Return the command that tells how a job ended, a few seconds after its end."""
         return [["qacct", "-j", job_id]]

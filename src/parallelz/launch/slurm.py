@@ -133,15 +133,23 @@ class Slurm(BatchSystem):
             found[job_id] = _job(state, reason)
         return found
 
+    def describe_command(self, job_id: str) -> list[str]:
+        """Return the command that shows the files of a job."""
+        return [
+            "scontrol",
+            *_cluster_of(job_id),
+            "show",
+            "job",
+            "--oneliner",
+            self.listed_id(job_id),
+        ]
+
     def end_commands(self, job_id: str) -> list[list[str]]:
         """Return what tells how a job ended; each is asked if those before do not know."""
         # The controller forgets after some minutes; not every site has accounts.
         asked = "--allocations --noheader --parsable2 --format=State,ExitCode --jobs"
-        cluster, number = _cluster_of(job_id), self.listed_id(job_id)
-        return [
-            ["scontrol", *cluster, "show", "job", "--oneliner", number],
-            ["sacct", *cluster, *asked.split(), number],
-        ]
+        accounting = ["sacct", *_cluster_of(job_id), *asked.split(), self.listed_id(job_id)]
+        return [self.describe_command(job_id), accounting]
 
     def end(self, output: str) -> Job | None:
         """Return the state of a job from the output of that command, or None if unknown."""
