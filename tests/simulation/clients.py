@@ -33,11 +33,12 @@ from parallelz.protocol.messages import (
     Welcome,
 )
 from parallelz.protocol.roles import ToClient
+from parallelz.protocol.slices import RangeCalls, without_frames
 from parallelz.settings import PAYLOAD_BYTES_MAX
 from simulation.history import each_end_of
 from simulation.network import Network
 from simulation.peers import SimProcess
-from simulation.work import Kind, Plan, SimWork
+from simulation.work import Kind, Plan, SimWork, unframed, work_for
 
 LINGER_S = 0.002  # from the goodbye to the end of the process
 DIGESTS = [Digest(bytes([n]) * 16) for n in range(4)]
@@ -138,12 +139,28 @@ class SimClient(SimProcess):
         self._loop.wake()
 
     def submit_map(self, works: list[SimWork], options: TaskOptions | None) -> list[TaskId]:
-        """Submit many balanced tasks in one message."""
+        """Submit a slice of balanced tasks, of which every fourth or so is a frame."""
+        encoded = ((work, msgspec.msgpack.encode(work)) for work in works)
+        items = [data if work.value % 4 else memoryview(data) for work, data in encoded]
+        return self._submit_slice(works, options, *without_frames(items))
+
+    def submit_range(self, numbers: range, options: TaskOptions | None) -> list[TaskId]:
+        """Submit a slice of a map over a range."""
+        works = [*map(work_for, numbers)]
+        return self._submit_slice(works, options, RangeCalls.of(numbers), [])
+
+    def _submit_slice(
+        self,
+        works: list[SimWork],
+        options: TaskOptions | None,
+        items: list[bytes] | RangeCalls,
+        frames: list[Buffer],
+    ) -> list[TaskId]:
         first = len(self.plans)
         task_ids = self._plan("balanced", works, options)
-        items = [msgspec.msgpack.encode(work) for work in works]
         now_s = self.timeline.wall_clock()
-        self.bulk.put(SubmitMap(first, self._define(), now_s, items, options))
+        message = SubmitMap(first, self._define(), now_s, items, options, [], [], len(frames))
+        self.bulk.put(message, frames)
         self._loop.wake()
         return task_ids
 
@@ -259,9 +276,11 @@ class SimClient(SimProcess):
     ) -> None:
         match message:
             case BatchEnded():
-                for single in each_end_of(message, self.session_id):
+                for single in each_end_of(message, self.session_id, buffers):
                     self._take_in(single, ())
             case TaskEnded():
+                data, buffers = unframed(message.data, buffers)
+                message = msgspec.structs.replace(message, data=data, frame_count=len(buffers))
                 self.timeline.note(self.name, "hears", f"{message.task_id} {message.status}")
                 self.answered_s.setdefault(message.task_id, self.timeline.wall_clock())
                 self.ends.setdefault(message.task_id, []).append((message, list(buffers)))

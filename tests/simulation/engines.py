@@ -8,10 +8,10 @@ from typing import NamedTuple
 import msgspec
 
 from parallelz.engine.plain_result import PlainResult
-from parallelz.engine.results import Results
+from parallelz.engine.results import ResultList, Results
 from parallelz.engine.workqueue import QueuedBatch, QueuedTask, WorkQueue
 from parallelz.errors import UnknownFunction
-from parallelz.ids import Digest, EngineId, TaskId, number_of, session_of, task_id_of
+from parallelz.ids import Digest, EngineId, TaskId, task_id_of
 from parallelz.protocol.envelope import Buffer, Item
 from parallelz.protocol.known_definitions import KnownDefinitions
 from parallelz.protocol.messages import (
@@ -34,9 +34,20 @@ from parallelz.protocol.messages import (
     Welcome,
 )
 from parallelz.protocol.roles import ToEngine
+from parallelz.protocol.slices import with_frames
 from simulation.network import Network
 from simulation.peers import Result, SimProcess
-from simulation.work import BUSY_S, Finish, Run, SimWork, Witness, result_of
+from simulation.work import (
+    BUSY_S,
+    HEAD,
+    Finish,
+    Run,
+    SimWork,
+    Witness,
+    result_of,
+    unframed,
+    work_in,
+)
 
 RESULTS_PERIOD_S = 0.002  # as in `engine.engine`
 RESCUE_PERIOD_S = 0.005
@@ -86,6 +97,7 @@ class SimEngine(SimProcess):
         self._current: tuple[QueuedTask, SimWork, float] | None = None  # and since when
         self._end_s: float | None = None  # of what runs
         self._results = Results(self._queue)
+        self._list: ResultList | None = None  # for the next result of a batch
         self._bulk_controller_id = ""
         self._is_armed = False
         self._clears: list[str] = []
@@ -106,11 +118,10 @@ class SimEngine(SimProcess):
         """These results, as far as there are any."""
         self._results.put_on(self.bulk)  # which will not send them any more
         return [
-            (each, buffers)
+            each
             for link in (self.control, self.bulk)
             for message, buffers in self._results.unacknowledged(link.link)
-            for each in (message.singles() if isinstance(message, BatchFinished) else [message])
-            if isinstance(each, TaskFinished)
+            for each in _singles(message, buffers)
         ]
 
     @property
@@ -154,7 +165,8 @@ class SimEngine(SimProcess):
                         [self._queued(message, buffers)], self._bulk_controller_id
                     )
                 case RunBatch():
-                    self._queue.extend([self._queued_batch(message)], self._bulk_controller_id)
+                    batch = self._queued_batch(message, buffers)
+                    self._queue.extend([batch], self._bulk_controller_id)
                 case DefineFunction():
                     self._functions.put(message.digest, message.name)
                 case Welcome():
@@ -165,25 +177,18 @@ class SimEngine(SimProcess):
         self._results.settle(self.bulk)
 
     def _queued(self, message: RunTask, buffers: Sequence[Buffer]) -> QueuedBatch:
-        own_count = message.frame_count - sum(each.frame_count for each in message.inputs)
-        values = [msgspec.msgpack.decode(each.data, type=int) for each in message.inputs]
+        batch = QueuedBatch.of_task(message, None, buffers)
+        values = [msgspec.msgpack.decode(unframed(*each)[0], type=int) for each in batch.inputs]
         self._arrived[message.task_id, message.run] = _Arrived(
             values, self._is_known(message.digest)
         )
-        return QueuedBatch.of(
-            session_of(message.task_id),
-            number_of(message.task_id),
-            message.run,
-            None,
-            [message.data],
-            buffers[:own_count],
-        )
+        return batch
 
-    def _queued_batch(self, message: RunBatch) -> QueuedBatch:
+    def _queued_batch(self, message: RunBatch, frames: Sequence[Buffer]) -> QueuedBatch:
         arrived = _Arrived([], self._is_known(message.digest))
         for number in message.each_number:
             self._arrived[task_id_of(message.session_id, number), message.run] = arrived
-        return QueuedBatch.of_batch(message, None)
+        return QueuedBatch.of_batch(message, None, frames)
 
     def _is_known(self, digest: Digest) -> bool:
         try:
@@ -193,7 +198,8 @@ class SimEngine(SimProcess):
         return True
 
     def _start(self, task: QueuedTask) -> None:
-        work = msgspec.msgpack.decode(task.data, type=SimWork)
+        task.data, task.buffers = unframed(task.data, task.buffers)
+        work = work_in(task.data)
         now_s = self.timeline.wall_clock()
         self.started_count += 1
         self._witness.started(
@@ -235,7 +241,7 @@ class SimEngine(SimProcess):
             )
             buffers = ()
         else:
-            data = msgspec.msgpack.encode(result_of(work.value, inputs))
+            data = HEAD + result_of(work.value, inputs).to_bytes(3)
             buffers = task.buffers
             result = TaskFinished(
                 task.task_id,
@@ -249,10 +255,23 @@ class SimEngine(SimProcess):
         finish = Finish(now_s, task.run, self.engine_id, result.status)
         self._witness.ended(task.task_id, finish)
         self.timeline.note(self.name, "finishes", f"{task.task_id} {result.status}")
-        self._results.add(task, _plain(result, buffers), buffers, self.timeline.now_s)
+        if result.status == "ok" and not buffers:
+            self._add_to_batch(task, result, is_frame=work.value % 5 == 0)
+        else:
+            self._list = None
+            self._results.add(task, result, buffers, self.timeline.now_s)
         if self._queue and not self._results_are_due() and not self._is_armed:
             self._is_armed = True
             self._io.wake(RESCUE_PERIOD_S)
+
+    def _add_to_batch(self, task: QueuedTask, result: TaskFinished, *, is_frame: bool) -> None:
+        """Keep a result as `BatchRunner` does: without the head of its batch, or as a frame."""
+        item = memoryview(result.data) if is_frame else result.data.removeprefix(HEAD)
+        plain = PlainResult(result.started_s, result.completed_s, item)
+        if not (self._list and self._list.add(task, plain)):
+            self._list = self._results.begin_list(task, self.timeline.now_s)
+            self._list.head = HEAD
+            self._list.add(task, plain)
 
     def _results_are_due(self) -> bool:
         return self.timeline.now_s - self._results.since_s >= RESULTS_PERIOD_S
@@ -343,11 +362,12 @@ class SimEngine(SimProcess):
             self._on_end(self, cause)
 
 
-def _plain(result: TaskFinished, buffers: Sequence[Buffer]) -> PlainResult | TaskFinished:
-    """Return a result as real engines keep it."""
-    if result.status != "ok" or buffers:
-        return result
-    return PlainResult(result.started_s, result.completed_s, result.data)
+def _singles(message: Message, buffers: Sequence[Buffer]) -> list[Result]:
+    """Return the results in a message as a supervisor finds them, each for itself."""
+    if isinstance(message, BatchFinished):
+        each = zip(message.singles(), with_frames(message.data, buffers), strict=True)
+        return [(single, [item] * single.frame_count) for single, item in each]
+    return [(message, buffers)] if isinstance(message, TaskFinished) else []
 
 
 def _refuses(work: SimWork, engine_id: EngineId, *, is_first: bool) -> bool:

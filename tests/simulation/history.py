@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import groupby
+from typing import Any
 
-from parallelz.ids import SessionId, TaskId, task_id_of
+from parallelz.ids import SessionId, TaskId, number_of, task_id_of
 from parallelz.protocol.messages import (
     BatchEnded,
     SubmitMap,
@@ -12,6 +14,8 @@ from parallelz.protocol.messages import (
     SubmitTask,
     TaskEnded,
 )
+from parallelz.protocol.shared import Buffer, view_of
+from parallelz.protocol.slices import with_frames
 from parallelz.store.interface import Run, StoreError
 from parallelz.store.memory import MemoryStore
 from parallelz.store.record import (
@@ -97,14 +101,35 @@ class WitnessStore(MemoryStore):
         """Keep everything for the next recorder, as a file would."""
 
     def pending(self, after: int, bytes_max: int) -> tuple[list[dict[str, object]], int]:
-        """See `Store.pending`."""
-        return super().pending(after, min(bytes_max, PAGE_BYTES_MAX))
+        """See `Store.pending`. As in SQLite, tasks of a map come as slices."""
+        tasks, after = super().pending(after, min(bytes_max, PAGE_BYTES_MAX * (1 + after % 16)))
+        runs = ([task for _, task in run] for _, run in groupby(enumerate(tasks), _slice_key))
+        return [_slice_of(run) if run[1:] else run[0] for run in runs], after
 
 
-def each_end_of(message: BatchEnded, client: SessionId) -> Iterator[TaskEnded]:
+def _slice_key(placed: tuple[int, dict[str, Any]]) -> object:
+    """Return a key that is equal for consecutive tasks that differ only in their arguments."""
+    place, task = placed
+    if task["queue"] == "direct" or task["payload"] is None or task["payload_frames"]:
+        return place
+    shared = {k: v for k, v in task.items() if k not in ("msg_id", "payload", "payload_bytes")}
+    return number_of(task["msg_id"]) - place, shared
+
+
+def _slice_of(tasks: list[dict[str, object]]) -> dict[str, object]:
+    return tasks[0] | {"payload": b"", "items": [task["payload"] for task in tasks]}
+
+
+def each_end_of(
+    message: BatchEnded, client: SessionId, frames: Sequence[Buffer] = ()
+) -> Iterator[TaskEnded]:
     """Yield the end of each task of a batch, as a message of its own would say it."""
+    results = [
+        message.head + item if isinstance(item, bytes) else bytes(view_of(item))
+        for item in with_frames(message.data, frames)
+    ]
     each = zip(
-        message.each_number, message.started_s, message.completed_s, message.data, strict=True
+        message.each_number, message.started_s, message.completed_s, results, strict=True
     )
     for number, started_s, completed_s, data in each:
         task_id, engine_id = task_id_of(client, number), message.engine_id

@@ -277,7 +277,9 @@ class SimRecorder(SimProcess):
         self.pid = pid
         self.code: int | None = None
         self._recorder = Recorder(lambda: store, RUN, wall_clock=network.timeline.wall_clock)
-        self._batch: list[Message] = []  # in the transaction that is going on
+        self._batch: list[
+            tuple[Message, Sequence[Buffer]]
+        ] = []  # in the transaction that is going on
         self._commit_s = 0.0
         self._slow_s = slow_s
         self._slow_count = 0
@@ -287,13 +289,13 @@ class SimRecorder(SimProcess):
 
     def _step(self) -> float | None:
         if not self._batch:
-            self._batch = [message for message, _ in self.bulk.receive(ENVELOPES_MAX)]
+            self._batch = [*self.bulk.receive(ENVELOPES_MAX)]
             if self._batch:
                 self._commit_s = self.timeline.now_s + self._duration_s()
                 return self._commit_s
         elif self.timeline.now_s < self._commit_s:
             return self._commit_s
-        messages = self._batch
+        messages = [message for message, _ in self._batch]
         for reply, buffers in self._handle_batch():
             self.bulk.put(reply, buffers)
         if not self._recorder.is_behind:
@@ -324,8 +326,9 @@ class SimRecorder(SimProcess):
 
     def _handle_batch(self) -> Sequence[tuple[Message, Sequence[Buffer]]]:
         batch, self._batch = self._batch, []
-        told = [m for m in batch if isinstance(m, StoreRecords | AskHistory)]
-        return self._recorder.handle(told, self.timeline.now_s)
+        told = [m for m, _ in batch if isinstance(m, StoreRecords | AskHistory)]
+        frames = [frame for _, own in batch for frame in own]
+        return self._recorder.handle(told, self.timeline.now_s, frames)
 
     def die(self, cause: str) -> None:
         """End now; what was applied stays in the store."""

@@ -6,17 +6,21 @@ witness sees what no process of a real cluster does: every start and every end, 
 
 from __future__ import annotations
 
+import pickle
+from collections.abc import Sequence
 from typing import Literal, NamedTuple
 
 import msgspec
 
 from parallelz.ids import EngineId, SessionId, TaskId
 from parallelz.protocol.messages import TaskOptions
+from parallelz.protocol.shared import Buffer, view_of
 
 Outcome = Literal["ok", "error", "flaky", "unmet", "busy"]
 Kind = Literal["balanced", "direct"]
 
 BUSY_S = 0.1  # after which an engine that refused a busy task may have it
+HEAD = b"\xce\0"  # of the results in a batch; with three more bytes it is a number in msgpack
 
 
 class SimWork(msgspec.Struct, array_like=True, frozen=True):
@@ -28,6 +32,26 @@ class SimWork(msgspec.Struct, array_like=True, frozen=True):
     # refused for `BUSY_S`
     outcome: Outcome = "ok"
     is_stubborn: bool = False  # an interrupt does not end it
+
+
+def work_for(number: int) -> SimWork:
+    """Return the task that a map over a range has for this number."""
+    outcomes: dict[int, Outcome] = {0: "error", 1: "flaky"}
+    duration_s = 0.05 if number % 7 == 0 else 0.0003
+    return SimWork(number, duration_s, outcomes.get(number % 23, "ok"))
+
+
+def work_in(data: bytes) -> SimWork:
+    """Return the task that a payload describes."""
+    if data.startswith(pickle.PROTO):
+        _, (number,), _ = pickle.loads(data)
+        return work_for(number)
+    return msgspec.msgpack.decode(data, type=SimWork)
+
+
+def unframed(data: bytes, buffers: Sequence[Buffer]) -> tuple[bytes, Sequence[Buffer]]:
+    """Return the data and the other frames of a payload whose data may be its first frame."""
+    return (data, buffers) if data or not buffers else (bytes(view_of(buffers[0])), buffers[1:])
 
 
 def result_of(value: int, inputs: list[int]) -> int:

@@ -151,7 +151,11 @@ class Script:
         works = [self._work() for _ in range(self._random.randint(2, 30))]
         retries = self._random.choice([0, 0, 1])
         self._count += len(works)
-        client.submit_map(works, TaskOptions(retries=retries) if retries else None)
+        options, start = TaskOptions(retries=retries) if retries else None, works[0].value
+        if start % 3:
+            client.submit_map(works, options)
+        else:
+            client.submit_range(range(start, start - 2 * len(works), -2), options)
 
     def _direct(self, client: SimClient) -> None:
         if client.engine_ids:
