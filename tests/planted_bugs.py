@@ -176,6 +176,24 @@ BUGS = [
         "if awaited is None or task.number >= 0:",
     ),
     Bug(
+        "a slice whose client has some of its answers is split",
+        "core/recovery",
+        "awaited.covers(batch.number, batch.end)",
+        "awaited.covers(batch.number, batch.number + 1)",
+    ),
+    Bug(
+        "both parts of a held slice stay held",
+        "core/batch",
+        "rest.hold = self.hold",
+        "rest.hold = None",
+    ),
+    Bug(
+        "a result that leaves its slice keeps the head",
+        "protocol/messages",
+        "data and self.head + data,",
+        "data,",
+    ),
+    Bug(
         "large arguments outlive their client and the controller",
         "controller/tasks",
         "self._recording.left.keep(client, self._values)",

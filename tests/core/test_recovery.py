@@ -15,9 +15,13 @@ from helpers_core import (
     placed,
     submit,
     submit_direct,
+    submit_map,
     task,
 )
+from hypothesis import given
+from hypothesis import strategies as st
 
+from parallelz.client.wire.inbox import ranges
 from parallelz.core.events import (
     Action,
     AnnounceLoss,
@@ -412,3 +416,80 @@ def test_a_held_task_says_who_is_waited_for() -> None:
     )
     restarted.do(RecoveryMayEnd())
     assert "restarted" not in why(restarted.scheduler, task(0), 0.0)
+
+
+# -- slices --------------------------------------------------------------------------------
+
+SLICE_COUNT = 8
+numbers = st.lists(st.integers(0, SLICE_COUNT - 1), unique=True, max_size=4)
+REPORTS = st.one_of(
+    st.tuples(st.just("abort"), numbers),
+    st.tuples(st.just("client"), numbers),  # it has these answers
+    st.tuples(st.just("results"), numbers),  # of the dead engine
+)
+
+
+def fates_after_restart(
+    submissions: list[object], reports: list[tuple[str, list[int]]], started: list[int], loss
+) -> tuple[list[tuple[int, str]], list[int]]:
+    """Return how the tasks end, and which of them run after the restart."""
+    cluster, actions = Restarted(0, 1), []
+    for submission in submissions:
+        actions += cluster.do(submission, ME)
+    actions += cluster.loaded()
+    for kind, chosen in reports:
+        if kind == "abort":
+            actions += cluster.do(AbortTasks(0, [task(number) for number in chosen]), ME)
+        elif kind == "client":
+            awaited = [number for number in range(SLICE_COUNT) if number not in chosen]
+            actions += cluster.do(ClientReturns(ME, ranges(awaited)))
+        else:
+            for number in chosen:
+                actions += cluster.do(finish(number), engine_session(0))
+    actions += cluster.returns(1, *started) + cluster.do(loss)
+    running = [*started, *(number for number, _ in placed(actions))]
+    for number in running:
+        actions += (more := cluster.do(finish(number), engine_session(1)))
+        running += [number for number, _ in placed(more)]
+    return sorted(ended(actions)), sorted(running)
+
+
+@given(
+    retries=st.integers(0, 1),
+    reports=st.lists(REPORTS, max_size=3),
+    started=numbers,
+    loss=st.just(lose(0)) | numbers.map(lambda started: died(0, *started)),
+)
+def test_a_restored_slice_has_the_fate_of_single_tasks(retries, reports, started, loss):
+    options = TaskOptions(retries=retries)
+    whole = msgspec.structs.replace(submit_map(0, SLICE_COUNT), options=options)
+    singles = [submit(number, retries=retries) for number in range(SLICE_COUNT)]
+    fates = fates_after_restart([whole], reports, started, loss)
+    assert fates == fates_after_restart(singles, reports, started, loss)
+    assert [number for number, _ in fates[0]] == [*range(SLICE_COUNT)]
+
+
+def test_a_slice_that_nothing_tells_apart_stays_one_batch():
+    cluster = Restarted(0)
+    cluster.do(submit_map(0, 1000), ME)
+    cluster.loaded()
+    cluster.do(ClientReturns(ME, [(0, 999)]))
+    assert "not returned" in why(cluster.scheduler, task(500), cluster.now_s)
+    cluster.returns(0)
+    assert cluster.scheduler.tasks.find(task(999)).count > 990
+
+
+@pytest.mark.parametrize("is_first_answered", [True, False])
+def test_a_late_client_stops_only_the_answered_tasks_of_a_placed_slice(is_first_answered):
+    cluster = Restarted(0)
+    cluster.do(msgspec.structs.replace(submit_map(0, 3), options=TaskOptions(retries=1)), ME)
+    cluster.loaded()
+    cluster.returns(0)
+    actions = cluster.do(finish(0, duration_s=1e-6), engine_session(0))
+    assert placed(actions) == [(1, 0), (2, 0)]
+    answered, awaited = (1, 2) if is_first_answered else (2, 1)
+    cluster.do(ClientReturns(ME, [(awaited, awaited)]))
+    actions = cluster.do(finish(1, ok=False), engine_session(0))
+    actions += cluster.do(finish(2, ok=False), engine_session(0))
+    assert [number for number, _ in ended(actions)] == [answered]
+    assert placed(actions) == [(awaited, 0)]

@@ -168,14 +168,18 @@ class Recovery:
 
     def _held_in(self, session_id: SessionId, number: int, end: int) -> Iterator[Batch]:
         """Yield the held batches in a range; those that are partly answered, task by task."""
-        tasks, awaited = self._board.tasks, self._awaited.get(session_id)
         while number < end:
-            batch = tasks.at(session_id, number)
+            batch = self._board.tasks.at(session_id, number)
             number = number + 1 if batch is None else batch.end
             if batch is None or batch.hold is None or batch.state is not WAITING:
                 continue  # it was aborted, or an engine has it
-            is_alike = awaited is None or awaited.covers(batch.number, batch.end)
-            yield from [batch] if is_alike else tasks.apart(batch)
+            yield from self._split_if_answered(batch)
+
+    def _split_if_answered(self, batch: Batch) -> list[Batch]:
+        """Return a batch if its client awaits all of its tasks, and otherwise each task."""
+        awaited = self._awaited.get(batch.session_id)
+        is_alike = awaited is None or awaited.covers(batch.number, batch.end)
+        return [batch] if is_alike else self._board.tasks.apart(batch)
 
     def _settle(self, task: Batch, claim: Claim | ErrorInfo) -> bool:
         if isinstance(claim, ErrorInfo):
@@ -383,8 +387,8 @@ class Recovery:
         self.is_needed = True
         self._awaited[session_id] = Awaited(awaited)
         for engine in self._roster.engines.values():
-            for task in engine.placed:
-                if task.session_id == session_id:
+            for batch in [each for each in engine.placed if each.session_id == session_id]:
+                for task in self._split_if_answered(batch):
                     self._end_if_answered(task)
 
     def claiming_clients(self) -> list[SessionId]:
