@@ -18,6 +18,7 @@ from parallelz.ids import SessionId, TaskId
 from parallelz.protocol import payload
 from parallelz.protocol.functions import DefinitionCache, FunctionTable
 from parallelz.protocol.messages import TaskFinished
+from parallelz.protocol.shared import INLINE_BYTES_MAX
 
 ME = SessionId("me")
 
@@ -57,7 +58,8 @@ class Stage:
 
     def plain(self) -> list[object]:
         """Return the plain results that outlive the engine."""
-        return [payload.load(each.data) for each, _ in self.started.finished(pytest.fail)]
+        finished = self.started.finished(pytest.fail)
+        return [payload.load(each.data, frames) for each, frames in finished]
 
 
 @pytest.fixture
@@ -117,3 +119,21 @@ def test_only_the_task_that_is_meant_is_interrupted(stage: Stage) -> None:
     assert result.error.ename == "KeyboardInterrupt"
     assert stage.batch_runner.run(batch) is None
     assert stage.plain() == [0, 2]
+
+
+def test_results_with_classes_and_frames_outlive_the_engine(stage: Stage) -> None:
+    class Small:
+        def __init__(self, number: int) -> None:
+            self.number = number
+
+    class Large(Small):
+        def __init__(self, number: int) -> None:
+            self.number, self.padding = number, bytes(INLINE_BYTES_MAX)
+
+    kinds = [int, Small, int, Large, Small]
+    batch = stage.begin(lambda x: kinds[x % len(kinds)](x), 20)
+    while batch.left_count:
+        assert stage.batch_runner.run(batch) is None
+    results = stage.plain()
+    assert [type(each).__name__ for each in results] == [each.__name__ for each in kinds] * 4
+    assert [getattr(each, "number", each) for each in results] == [*range(20)]

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 from collections.abc import Iterator
 
 import pytest
-from hypothesis import example, given
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from parallelz.engine.plain_result import PlainResult
@@ -190,3 +191,39 @@ def test_a_task_that_waits_for_others_ends_after_them(started: StartedTasks) -> 
     run(started, 1)
     started.finish(outer, TaskFinished(TaskId("a-0"), "ok", 1.0, 2.0), ())
     assert kept(started) == ["a-0", "a-1"]
+
+
+@settings(max_examples=30)
+@given(
+    st.lists(
+        st.tuples(
+            st.sampled_from([b"", b"one head", b"another" * 1000]),
+            st.sampled_from([1, CHUNK_BYTES // 3, CHUNK_BYTES - 100]),
+            st.integers(0, 9),
+        ),
+        max_size=20,
+    )
+)
+def test_each_result_is_read_with_its_head_while_chunks_are_reused(
+    steps: list[tuple[bytes, int, int]],
+) -> None:
+    with contextlib.closing(StartedTasks()) as started:
+        expected, settled_count = [], 0
+        for number, (head, size, open_count) in enumerate(steps):
+            data = bytes([number]) * size
+            start = started.add(SessionId("a"), number)
+            started.finish_plain(start, 1, PlainResult(1.0, 2.0, data, head))
+            expected.append(head + data)
+            started.settle(settled_count := max(settled_count, start - open_count))
+        found = [message.data for message, _ in started.finished(pytest.fail)]
+        assert found == expected[settled_count:]
+
+
+def test_expected_tasks_count_only_once_they_start(started: StartedTasks) -> None:
+    started.counters[0] = SLOTS_COUNT - 2
+    started.settle(SLOTS_COUNT - 2)
+    assert started.expect(SessionId("a"), [7, 9, 11]) == 2  # the slots wrap around
+    assert started.open() == []
+    started.counters[0] += 1
+    started.add(SessionId("b"), 0)  # it runs inside the first one
+    assert started.open() == ["a-7", "b-0"]
