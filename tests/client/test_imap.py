@@ -4,6 +4,7 @@ import itertools
 import operator
 import threading
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 from helpers_client import TIMEOUT_S, ThreadCluster, interrupted
@@ -163,3 +164,44 @@ def test_bound_functions_get_the_namespace(rc: Client) -> None:
 def test_several_sequences_end_with_the_shortest(lv: LoadBalancedView) -> None:
     assert list(lv.imap(operator.add, itertools.count(), {10: "", 20: ""})) == [10, 21]
     assert list(lv.imap(abs, [])) == []
+
+
+@pytest.mark.parametrize("ordered", [True, False])
+@pytest.mark.parametrize("limit", ["auto", 0, 21])
+def test_items_that_are_submitted_together_still_fail_alone(
+    lv: LoadBalancedView, ordered: bool, limit: object
+) -> None:
+    items = [*range(-150, 150), threading.Lock(), 1]
+    results = lv.imap(inverse, items, ordered=ordered, max_outstanding=limit)
+    found, errors = [], []
+    for _ in range(300):
+        try:
+            found.append(next(results))
+        except ZeroDivisionError as error:
+            errors.append(error)
+    expected = [1 / x for x in range(-150, 150) if x]
+    assert found == expected if ordered else sorted(found) == sorted(expected)
+    assert ["item 150" in "".join(error.__notes__) for error in errors] == [True]
+    with pytest.raises(SerializationError, match="item 300"):
+        next(results)
+    assert len(lv.history) == 300
+
+
+@pytest.mark.parametrize(
+    ("items", "limit", "ahead"),
+    [
+        (range(8, 5000), "auto", range(9, 129)),
+        (range(8, 5000), 20, range(21)),
+        (iter(range(8, 5000)), "auto", range(9)),
+        ([300_000] * 5000, "auto", range(9)),
+    ],
+    ids=["small", "limited", "iterator", "large"],
+)
+def test_auto_runs_further_ahead_only_for_small_results_of_a_sequence(
+    lv: LoadBalancedView, monkeypatch: pytest.MonkeyPatch, items: Any, limit: Any, ahead: range
+) -> None:
+    monkeypatch.setattr("parallelz.client.views.imap.QUICK_S", TIMEOUT_S)
+    with lv.imap(bytes, items, max_outstanding=limit) as results:
+        for _ in range(300):
+            next(results)
+        assert len(lv.history) - 300 in ahead

@@ -302,11 +302,14 @@ class LoadBalancedView(View):
         submission = self._submit_map(f, calls)
         return AsyncJoinedResult(self._connection, submission, dist=dist)
 
-    def _submitter(self) -> Callable[[Function, Call], Submission]:
+    def _submitter(self) -> Callable[..., Submission]:
         options = self._options()
 
-        def submit(function: Function, call: Call) -> Submission:
-            submission = self._connection.submit_task(function, call, options)
+        def submit(function: Function, *calls: Call) -> Submission:
+            if len(calls) == 1:
+                submission = self._connection.submit_task(function, calls[0], options)
+            else:
+                submission = self._connection.submit_map(function, calls, options)
             self._note(submission)
             return submission
 

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import math
+import time
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from itertools import chain, islice
 from types import TracebackType
-from typing import Literal, Self, SupportsIndex, TypeVar
+from typing import Literal, NamedTuple, Self, SupportsIndex, TypeVar
 
 from parallelz.client.results.async_result import Value
 from parallelz.client.results.echo import OutputEcho
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.outcomes import is_told_by_its_text
+from parallelz.client.results.slice_values import SliceValues
 from parallelz.client.views.partition import check_chunksize
 from parallelz.client.views.unsendable import items_named
 from parallelz.client.wire.arguments import without_partial
@@ -21,6 +24,7 @@ from parallelz.client.wire.definitions import Fixed, Function
 from parallelz.client.wire.submission import Submission
 from parallelz.ids import TaskId
 from parallelz.option_values import integer_of
+from parallelz.protocol.arrays import array_type
 from parallelz.protocol.payload import BOUND, BOUND_CHUNK, CHUNK, PLAIN, Call
 
 T = TypeVar("T")
@@ -29,10 +33,26 @@ __tracebackhide__ = is_told_by_its_text
 
 OUTSTANDING_PER_ENGINE = 4  # tasks per engine: one is running, the others are on their way
 
+STEP_MAX = 64
+"""How many quick tasks are submitted together at most, so that they share a round trip."""
+
+QUICK_S = 0.001
+"""A quick task is submitted within this time, runs no longer, and its result is small."""
+
 MaxOutstanding = SupportsIndex | Literal["auto"]
 
 Chunk = tuple[tuple[object, ...], ...]
 """The arguments for each item of one task."""
+
+
+class _Pending(NamedTuple):
+    """A task whose result has not been taken."""
+
+    submission: Submission
+    place: int  # in the submission
+    sliced: SliceValues
+    item_count: int
+    first_item: int
 
 
 class LazyMapIterator(Iterator[Value]):
@@ -47,25 +67,29 @@ class LazyMapIterator(Iterator[Value]):
     Parameters
     ----------
     submit
-        Submits one task.
+        Submits a task for each of its arguments, all or none.
     chunks
         The input, divided into tasks.
     limit
-        Returns how many tasks may be unfinished or have unread results.
+        Returns how many tasks may be unfinished or have unread results, given how many are
+        submitted together.
     abort
         Aborts tasks that have not started.
+    may_group
+        Whether several quick tasks may be read and submitted together.
     """
 
     def __init__(
         self,
         connection: Connection,
-        submit: Callable[[Chunk], Submission],
+        submit: Callable[..., Submission],
         chunks: Iterator[Chunk],
-        limit: Callable[[], float],
+        limit: Callable[[int], float],
         abort: Callable[[list[TaskId]], None],
         *,
         ordered: bool,
         return_exceptions: bool,
+        may_group: bool = False,
     ) -> None:
         self._connection = connection
         self._submit = submit
@@ -74,10 +98,11 @@ class LazyMapIterator(Iterator[Value]):
         self._abort = abort
         self._is_ordered = ordered
         self._returns_exceptions = return_exceptions
-        # By number, with the count of its items and the number of the first. A watcher must not
-        # hold its submission, because the result would then live until the next garbage
-        # collection.
-        self._pending: OrderedDict[int, tuple[Submission, int, int]] = OrderedDict()
+        self._may_group = may_group
+        self._quick_count = 0  # tasks in a row
+        # By number. A watcher must not hold its submission, because the result would then live
+        # until the next garbage collection.
+        self._pending: OrderedDict[int, _Pending] = OrderedDict()
         self._item_count = 0  # of what was read
         self._arrived: deque[int] = deque()  # those that ended, if not ordered
         self._items: list[Value] = []  # left of the task that is being given, the last first
@@ -121,9 +146,9 @@ class LazyMapIterator(Iterator[Value]):
     def close(self) -> None:
         """Stop reading the input, abort tasks that have not started, and end the iteration."""
         self.cancel()
-        task_ids = [submission.task_id(0) for submission, _, _ in self._pending.values()]
-        for submission, _, _ in self._pending.values():
-            submission.see_failures()  # nobody needs its result any more
+        task_ids = [task.submission.task_id(task.place) for task in self._pending.values()]
+        for task in self._pending.values():
+            task.submission.see_failures()  # nobody needs its result any more
         self._pending.clear()
         self._items = []
         self._error = None
@@ -134,35 +159,48 @@ class LazyMapIterator(Iterator[Value]):
     # -- the input -------------------------------------------------------------------------
 
     def _read_ahead(self) -> None:
-        """Read one item if allowed, and more while there is no result to return.
+        """Read one step if allowed, and more while there is no result to return.
 
         With a slow input, results that are ready are returned before the next item is read.
         """
-        limit = self._limit()
-        while self._chunks is not None and len(self._pending) < limit:
-            self._read(self._chunks)
+        # Grow slowly, so that a loop that ends early has not run many tasks in vain.
+        step = min(1 + self._quick_count // OUTSTANDING_PER_ENGINE, STEP_MAX)
+        limit = self._limit(step)
+        step = STEP_MAX if limit == math.inf else min(step, (int(limit) + 1) // 2)
+        step = step if self._may_group else 1
+        while self._chunks is not None and len(self._pending) + step <= limit:
+            self._read(self._chunks, step if self._may_group else 1)
             if limit < math.inf and self._has_next():
                 return
 
-    def _read(self, chunks: Iterator[Chunk]) -> None:
+    def _read(self, unread: Iterator[Chunk], count: int) -> None:
+        chunks: list[Chunk] = []
         try:
-            chunk = next(chunks, None)
-            if chunk is None:
+            chunks += islice(unread, count)
+            if not chunks:
                 self._chunks = None
                 return
-            depth = 2 if len(chunk) == 1 else 3
-            with items_named(depth, lambda _, at: self._item_count + at % len(chunk)):
-                submission = self._submit(chunk)
+            size, began_s = len(chunks[0]), time.monotonic()
+            with items_named(2 if size == 1 else 3, lambda _, at: self._item_count + at % size):
+                submission = self._submit(*chunks)
         except Exception as error:  # noqa: BLE001 - the user's input may raise anything
-            self._error, self._chunks = error, None
+            if len(chunks) > 1:  # try them one by one, because those before the bad one count
+                self._chunks, self._may_group = chain(chunks, unread), False
+                self._quick_count = 0
+            else:
+                self._error, self._chunks = error, None
             return
-        number = submission.first_number
-        self._pending[number] = (submission, len(chunk), self._item_count)
-        self._item_count += len(chunk)
+        if time.monotonic() - began_s > QUICK_S * len(chunks):  # large arguments
+            self._slow_down()
+        first, sliced = submission.first_number, SliceValues(submission)
+        for place, chunk in enumerate(chunks):
+            task = _Pending(submission, place, sliced, len(chunk), self._item_count)
+            self._pending[first + place] = task
+            self._item_count += len(chunk)
         if not self._is_ordered:
-            submission.watch(lambda _: self._arrived.append(number))
-            if submission.answers[0] is not None:
-                self._arrived.append(number)  # may be called twice
+            submission.watch(lambda place: self._arrived.append(first + place))
+            ended = filter(submission.has_ended, range(len(chunks)))
+            self._arrived.extend(first + place for place in ended)  # some may come twice
 
     def _raise_error(self) -> None:
         error, self._error = self._error, None
@@ -177,21 +215,29 @@ class LazyMapIterator(Iterator[Value]):
             while self._arrived and self._arrived[0] not in self._pending:
                 self._arrived.popleft()
             return bool(self._arrived)
-        return next(
-            (task.answers[0] is not None for task, _, _ in self._pending.values()), False
-        )
+        for task in self._pending.values():
+            return task.submission.has_ended(task.place)
+        return False
 
     def _take_next(self) -> None:
         """Wait for the next result and unpack its items, or raise its error.
 
         If Ctrl-C interrupts the unpickling, the result stays for the next call.
         """
-        self._connection.wait(self._has_next)
+        if not self._has_next():
+            self._connection.wait(self._has_next)
         number = next(iter(self._pending)) if self._is_ordered else self._arrived[0]
-        submission, count, first_item = self._pending[number]
+        submission, place, sliced, count, first_item = self._pending[number]
+        if self._may_group:
+            self._note_pace(submission, place)
+        if count == 1 and (found := sliced.around(place)) is not None:
+            self._items = [found[1][place - found[0]]]
+            del self._pending[number]
+            return
         result = AsyncMapResult(
             self._connection,
-            submission,
+            submission if submission.count == 1 else [(submission, place)],
+            submission.name,
             chunk_lengths=None if count == 1 else [count],
             return_exceptions=self._returns_exceptions,
             first_item=first_item,
@@ -200,14 +246,33 @@ class LazyMapIterator(Iterator[Value]):
             self._items = list(result)[::-1]
         except Exception:
             del self._pending[number]
-            self._echo.add(submission, 0)
+            self._echo.add(submission, place)
             raise
         del self._pending[number]
-        self._echo.add(submission, 0)
+        self._echo.add(submission, place)
+
+    def _note_pace(self, submission: Submission, place: int) -> None:
+        answer = submission.answers[place]
+        assert answer is not None
+        if answer.buffers or answer.status != "ok":
+            self._quick_count = 0
+        elif answer.completed_s - answer.started_s < QUICK_S:
+            self._quick_count += 1
+        else:
+            self._slow_down()
+
+    def _slow_down(self) -> None:
+        """Halve the step. One slow task means little, because its process may have paused."""
+        self._quick_count = min(self._quick_count, STEP_MAX * OUTSTANDING_PER_ENGINE) // 2
 
 
-def limit_of(value: MaxOutstanding, count_engines: Callable[[], int]) -> Callable[[], float]:
-    """Return a function that returns the current limit of unfinished tasks.
+def are_in_memory(sequences: Iterable[object]) -> bool:
+    """Return whether reading ahead in these inputs is immediate and has no effects."""
+    return {*map(type, sequences)} <= {list, tuple, range, array_type()}
+
+
+def limit_of(value: MaxOutstanding, count_engines: Callable[[], int]) -> Callable[[int], float]:
+    """Return a function that returns the limit of unfinished tasks; see `LazyMapIterator`.
 
     Raises
     ------
@@ -215,13 +280,13 @@ def limit_of(value: MaxOutstanding, count_engines: Callable[[], int]) -> Callabl
         If `max_outstanding` is neither ``"auto"`` nor a number.
     """
     if value == "auto":
-        return lambda: OUTSTANDING_PER_ENGINE * max(1, count_engines())
+        return lambda step: max(OUTSTANDING_PER_ENGINE, step) * max(1, count_engines())
     limit = integer_of(value)
     if limit is None or limit < 0:
         raise ValueError(
             f"max_outstanding must be 'auto', a count, or 0 for no limit, not {value!r}"
         )
-    return lambda: limit or math.inf
+    return lambda _: limit or math.inf
 
 
 def chunks_of(
@@ -259,8 +324,8 @@ def call_for(chunk: Chunk, *, is_bound: bool, return_exceptions: bool) -> Call:
 
 
 def submitter_of(
-    connection: Connection, function: Function, submit: Callable[[Function, Call], T]
-) -> Callable[[Call], T]:
+    connection: Connection, function: Function, submit: Callable[..., T]
+) -> Callable[..., T]:
     """Return a function that submits calls of `function` as it is at the first of them.
 
     Looking for changes before each call may take long, because a function may read large global
@@ -268,13 +333,14 @@ def submitter_of(
     """
     fixed: dict[bool, Fixed] = {}  # with and without the arguments of a `partial`
 
-    def submit_call(call: Call) -> T:
+    def submit_call(*calls: Call) -> T:
         called = function
-        if type(called) is partial:
-            called, call = without_partial(called, call)
+        if type(function) is partial:
+            plain = [without_partial(function, call) for call in calls]
+            called, calls = plain[0][0], tuple(call for _, call in plain)
         is_whole = called is function
         if is_whole not in fixed:
             fixed[is_whole] = connection.fixed(called)
-        return submit(fixed[is_whole], call)
+        return submit(fixed[is_whole], *calls)
 
     return submit_call

@@ -27,6 +27,7 @@ from parallelz.client.views.executor import ViewExecutor
 from parallelz.client.views.imap import (
     LazyMapIterator,
     MaxOutstanding,
+    are_in_memory,
     call_for,
     chunks_of,
     limit_of,
@@ -62,7 +63,6 @@ from parallelz.protocol import own_modules
 from parallelz.protocol.functions import Definition, named_definition
 from parallelz.protocol.imported_names import imports_in
 from parallelz.protocol.messages import TaskOptions
-from parallelz.protocol.payload import Call
 from parallelz.store.tags import TagValue
 from parallelz.text_files import read_text
 
@@ -578,7 +578,8 @@ class View(ABC):
             Return exceptions in place of results instead of raising them.
         max_outstanding
             How many tasks may be unfinished or have unread results. ``"auto"``: a few per
-            engine. 0: submit all tasks at once.
+            engine, and up to 64 while the items of a list, tuple, range or array take less than
+            a millisecond and have small results. 0: submit all tasks at once.
         label, tags
             Stored with the tasks. None: as in the view.
         """
@@ -588,21 +589,26 @@ class View(ABC):
         check_iterable(sequences)
         is_bound = self.bound if bound is None else bound
         submit = submitter_of(self._connection, f, self.marked(label, tags)._submitter())
+        call_of = functools.partial(
+            call_for, is_bound=is_bound, return_exceptions=return_exceptions
+        )
         return LazyMapIterator(
             self._connection,
-            lambda chunk: submit(
-                call_for(chunk, is_bound=is_bound, return_exceptions=return_exceptions)
-            ),
+            lambda *chunks: submit(*map(call_of, chunks)),
             chunks_of(zip(*sequences, strict=False), chunksize),
             limit_of(max_outstanding, self.__len__),
             functools.partial(tasks.abort, self._connection),
             ordered=ordered,
             return_exceptions=return_exceptions,
+            may_group=self._is_balanced() and chunksize is None and are_in_memory(sequences),
         )
 
     @abstractmethod
-    def _submitter(self) -> Callable[[Function, Call], Submission]:
-        """Return a function that submits single tasks with the current options."""
+    def _submitter(self) -> Callable[..., Submission]:
+        """Return ``submit(function, call)``, which uses the current options.
+
+        That of a balanced view also takes several calls.
+        """
 
     @overload
     def reduce(
