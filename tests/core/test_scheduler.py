@@ -114,7 +114,15 @@ def test_short_tasks_are_placed_ahead_in_numbers() -> None:
     play = Play(1)
     play(submit(0))
     play.finish(0, 0, duration_s=0.0)
-    assert len(placed(play(submit_map(1, 3000)))) == 1251  # 5 ms at 4 µs each
+    assert len(placed(play(submit_map(1, 3000)))) == 2501  # 5 ms at 2 µs each
+
+
+@pytest.mark.parametrize(("waiting_count", "count"), [(30, 5), (80, 10), (5000, 25)])
+def test_the_credit_grows_while_many_short_tasks_wait(waiting_count: int, count: int) -> None:
+    play = Play(1)
+    play(submit(0))
+    play.finish(0, 0, duration_s=0.001001)
+    assert len(placed(play(submit_map(1, waiting_count)))) == count
 
 
 def test_what_waits_behind_a_long_task_is_recalled_and_runs_elsewhere() -> None:

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from parallelz.engine.plain_result import PlainResult
 from parallelz.engine.result_room import CHUNK_BYTES, CHUNKS_COUNT
 from parallelz.engine.started import (
-    MAPPED_COUNT,
+    KEPT_COUNT,
     RESULT_BYTES_MAX,
     SLOTS_COUNT,
     Phase,
@@ -143,7 +143,7 @@ def test_memory_is_given_back_when_the_controller_has_all(started: StartedTasks)
         run(started, number, b"", bytes(8 * MEBIBYTE))
     assert os.fstat(started.fd).st_blocks * 512 > 80 * MEBIBYTE
     started.settle(10)
-    assert os.fstat(started.fd).st_blocks * 512 < (MAPPED_COUNT + 2) * MEBIBYTE
+    assert os.fstat(started.fd).st_blocks * 512 < (KEPT_COUNT + 2) * MEBIBYTE
     run(started, 10)
     assert kept(started) == ["a-10"]
 

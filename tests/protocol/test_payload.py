@@ -282,11 +282,11 @@ def test_a_registered_type_is_made_of_memoryviews(kind: type, size: int) -> None
     [(), (1, 2.5, None, True), ("text", "\ud800", "_main__"), (10**5000,), ("x" * 20_000,)],
     ids=["none", "numbers", "texts", "a huge number", "a long text"],
 )
-def test_simple_calls_are_pickled_as_all_are(args: tuple[object, ...]) -> None:
+def test_simple_calls_arrive_as_all_do(args: tuple[object, ...]) -> None:
     call = (0, args, {})
     sent = dump(call)
     simple = dump_simple_call(call)
-    assert (simple and simple[2:]) == (sent.data[2:] or None)  # None: too long for a message
+    assert (simple and load(simple)) == (call if sent.data else None)  # None: too long
     assert load(*sent) == call
 
 

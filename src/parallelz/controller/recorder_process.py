@@ -40,6 +40,7 @@ from parallelz.transport.sockets import term_context
 logger = logging.getLogger(__name__)
 
 PR_SET_PDEATHSIG = 1  # as in <linux/prctl.h>
+GC_COUNT = 100_000  # new objects between two collections; records and rows have no cycles
 ENVELOPES_MAX = 16  # per step: about as much as one transaction writes
 
 
@@ -88,6 +89,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         # Without a copy, because the items of slices go straight into the database.
         link.take_shared = partial(Leases(directory).hold, wait=True)
     gc.freeze()  # imported objects live as long as the process, so never search them
+    gc.set_threshold(GC_COUNT)
     try:
         return 0 if record(link, recorder, args.parent_pid) else 1
     finally:

@@ -265,6 +265,7 @@ class Board:
 
     def place_some(self, batch: Batch, engine: Engine, lane: Lane) -> None:
         """Place the first tasks of a batch in a lane on an engine that has room for them."""
+        self.roster.grant_credit(engine, lane, batch)
         count = self.roster.count_for(engine, lane, batch)
         if count < batch.count:
             self.tasks.split(batch, count)

@@ -5,8 +5,9 @@ Theory of operation
 *Credit.* An engine gets enough work to cover the round trip to the controller: one task, and
 more as long as everything placed there is expected to take less than `PREFETCH_S`. Expected
 durations come from earlier tasks with the same function. So very short tasks are sent in
-batches of hundreds, and no task is placed behind a long one or one of unknown duration. The
-last tasks are placed in smaller parts, so that all engines finish at about the same time. With
+batches of hundreds, and no task is placed behind a long one or one of unknown duration. While
+many short tasks wait, the credit grows up to `CREDIT_MAX_S`, which saves messages. The last
+tasks are placed in smaller parts, so that all engines finish at about the same time. With
 `hwm`, the user sets a fixed number of tasks instead.
 
 *Lanes.* Tasks that may run on the same engines wait in the same lane. Tasks that may run
@@ -32,13 +33,15 @@ from parallelz.protocol.messages import EngineInfo, ErrorInfo
 from parallelz.protocol.texts import clip, printable
 
 PREFETCH_S = 0.005
-PLACED_COUNT_MAX = 2000
-LOAD_STEPS = 16  # ranks of busy engines: their load in parts of `PREFETCH_S`
+CREDIT_MAX_S = 0.025
+BACKLOG_ROUNDS = 8  # more credit is so small a part of an engine's share of the waiting tasks
+PLACED_COUNT_MAX = 8000
+LOAD_STEPS = 16  # ranks of busy engines: their load in parts of their credit
 RANK_MAX = 1_000_000
 ROUNDS = 2  # an engine gets its share of the waiting tasks in at least so many parts
 DURATIONS_COUNT_MAX = 1024
 GONE_COUNT_MAX = 10_000
-DURATION_MIN_S = 4e-6  # a task costs its engine at least this, however short its function
+DURATION_MIN_S = 2e-6  # a task costs its engine at least this, however short its function
 DURATION_MAX_S = 1e9
 DURATION_WEIGHT = 0.2  # weight of the newest measurement in the moving average
 CAUSE_LENGTH_MAX = 1000  # of the error of an initializer
@@ -81,6 +84,7 @@ class Engine:
 
     __slots__ = (
         "adopted_count",
+        "credit_s",
         "direct",
         "ended_count",
         "failed_for",
@@ -112,6 +116,7 @@ class Engine:
         self.lanes: list[Lane] = []
         self.rank = -1  # see `placement`
         self.load_s = 0.0  # sum of `expected_s` of all placed tasks
+        self.credit_s = PREFETCH_S  # it has room while its load is lower
         self.placed_number = 0  # number of the last placement here, counted over all engines
         self.recall_count = 0  # unanswered requests to return tasks
         # Its connections are broken: it gets nothing new until they are back.
@@ -343,13 +348,22 @@ class Roster:
         chosen = lane.room.choose(rank_max, avoid)
         return None if chosen is None else self.engines[chosen.id]
 
+    def grant_credit(self, engine: Engine, lane: Lane, batch: Batch) -> None:
+        """Set the credit of an engine that is about to get tasks of this batch."""
+        expected_s = self._durations.get(batch.digest, PREFETCH_S)
+        share_s = lane.queue.count * expected_s / (BACKLOG_ROUNDS * len(lane.engines))
+        is_short = batch.count > 1 and expected_s < PREFETCH_S
+        engine.credit_s = (
+            min(max(share_s, PREFETCH_S), CREDIT_MAX_S) if is_short else PREFETCH_S
+        )
+
     def count_for(self, engine: Engine, lane: Lane, batch: Batch) -> int:
         """Return how many tasks of a batch an engine with room should get at once."""
         expected_s = self._durations.get(batch.digest)
         if batch.count == 1 or self.hwm is not None or expected_s is None:
             return 1
         room_count = min(
-            math.ceil((PREFETCH_S - engine.load_s) / expected_s),
+            math.ceil((engine.credit_s - engine.load_s) / expected_s),
             PLACED_COUNT_MAX - engine.placed.count,
         )
         part_count = max(
@@ -388,6 +402,8 @@ class Roster:
         placed.remove(batch)
         load_s = engine.load_s - batch.expected_s * batch.count
         engine.load_s = load_s if placed.count else 0.0
+        if not placed.count:
+            engine.credit_s = PREFETCH_S
         if placed.count < 2:
             self._prefetching.pop(engine.id, None)
 
@@ -441,20 +457,22 @@ class Roster:
             return -1
         if self.hwm is not None:
             return count if not self.hwm or count < self.hwm else -1
-        if engine.load_s >= PREFETCH_S or count >= PLACED_COUNT_MAX:
+        if engine.load_s >= engine.credit_s or count >= PLACED_COUNT_MAX:
             return -1
-        return 1 + int(engine.load_s * (LOAD_STEPS / PREFETCH_S))
+        return 1 + int(engine.load_s * (LOAD_STEPS / engine.credit_s))
 
     # -- what is stuck ---------------------------------------------------------------------
 
-    def stuck(self) -> list[Engine]:
+    def stuck(self, now_s: float) -> list[Engine]:
         """Return engines with more than one task that have ended none since the last call.
 
-        Between two calls there must be enough time to run everything placed on one engine.
+        Between two calls there must be enough time to run `PREFETCH_S` of tasks. An engine that
+        got more has more time, because it reports its results less often.
         """
         found: list[Engine] = []
         for engine in self._prefetching.values():
-            if not engine.recall_count and engine.ended_count == engine.seen_count:
+            is_due = now_s - engine.since_s >= min(engine.load_s, CREDIT_MAX_S + PREFETCH_S)
+            if is_due and not engine.recall_count and engine.ended_count == engine.seen_count:
                 found.append(engine)
             engine.seen_count = engine.ended_count
         return found

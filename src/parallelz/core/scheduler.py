@@ -613,7 +613,7 @@ class Scheduler:
         if board.now_s < self._stuck_check_s + STUCK_PERIOD_S:
             return
         self._stuck_check_s = board.now_s
-        for engine in self.roster.stuck():
+        for engine in self.roster.stuck(board.now_s):
             engine.is_late = True
             if self.roster.has_idle_engine:
                 board.recall_waiting(engine)

@@ -8,20 +8,27 @@ fail, print something, or return what `ItemPickler` leaves to it.
 
 from __future__ import annotations
 
+import contextlib
 import pickle
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Any, NamedTuple
 
+from parallelz.engine import pace
 from parallelz.engine.output import output
+from parallelz.engine.pace import PERIOD_S
 from parallelz.engine.plain_result import PlainResult
 from parallelz.engine.results import ResultList, Results
-from parallelz.engine.runner import UNPICKLING_NOTE, Outcome, Runner
-from parallelz.engine.started import StartedTasks
-from parallelz.engine.workqueue import QueuedBatch, QueuedTask
-from parallelz.protocol import payload
-from parallelz.protocol.item_pickler import NUMBER_TYPES, ItemPickler, is_bare
+from parallelz.engine.runner import Outcome, Runner
+from parallelz.engine.started import StartedTasks, slot_of
+from parallelz.engine.workqueue import QueuedBatch, QueuedTask, WorkQueue
+from parallelz.protocol.item_pickler import (
+    NUMBER_TYPES,
+    ItemPickler,
+    are_plain,
+    load_items,
+)
 from parallelz.protocol.messages import TaskFinished
 from parallelz.protocol.payload import PLAIN, PLAIN_PROTOCOL, Call
 from parallelz.protocol.references import may_mention_reference
@@ -29,8 +36,7 @@ from parallelz.protocol.shared import Buffer, Frame
 from parallelz.protocol.slices import RangeCalls, payload_of, without_frames
 from parallelz.protocol.writable import WRITABLE
 
-PERIOD_S = 0.002
-"""After this time, the engine must look at its connections."""
+LOADED_COUNT = 32  # calls that are unpickled at once
 _NUMBER_BYTES = 100  # an integer may be as large as any other result
 
 
@@ -67,13 +73,22 @@ class BatchRunner:
         self._results = results
         self._pack = pack
         self._pickler = ItemPickler(has_head=True)
+        self._task_s = 0.0  # how long each task of the last turn took
 
     def accepts(self, batch: QueuedBatch) -> bool:
         """Return whether `run` can run these tasks."""
         return len(batch.numbers) > 1 and not self._runner.tracing.expected
 
-    def run(self, batch: QueuedBatch) -> LastTask | None:
-        """Run the tasks of the first batch in the queue, for `PERIOD_S` at most.
+    def period_s(self, queue: WorkQueue) -> float:
+        """Return for how long the next tasks may run before their results are sent."""
+        results = self._results
+        if not results:
+            results.since_s = time.monotonic()  # before the I/O thread looks
+            results.extra_s = pace.period_s(queue.waiting_count, self._task_s) - PERIOD_S
+        return PERIOD_S - results.held_s
+
+    def run(self, batch: QueuedBatch, period_s: float = PERIOD_S) -> LastTask | None:
+        """Run the tasks of the first batch in the queue, for `period_s` at most.
 
         Return the last one if its outcome is not a plain result.
         """
@@ -89,29 +104,45 @@ class BatchRunner:
         self._pickler.reset()
         self._runner.is_disturbed = False
         output.begin(task)
-        first_number, first_start = self._started.count + 1, task.start
-        outcome = self._run_each(batch, task, places, results)
+        began_s = time.monotonic()
+        before_count = self._started.count
+        output.begin(task)
+        output.is_touched = output.is_used
+        began_s = time.monotonic()
+        number, outcome = self._run_each(batch, task, places, results, period_s)
+        self._pickler.release()
+        self._task_s = (time.monotonic() - began_s) / max(number - before_count, 1)
         if outcome is None:
             output.pause()
             return None
-        # Not the latest start, because other tasks may have run inside this one.
-        return LastTask(task, first_number + task.start - first_start, outcome)
+        task.start += number - before_count - 1
+        return LastTask(task, number, outcome)
 
-    def _run_each(  # noqa: C901, PLR0912 - each further call would slow down every task
-        self, batch: QueuedBatch, task: QueuedTask, places: Iterator[int], results: ResultList
-    ) -> Outcome | None:
-        runner, pickler, numbers, run = self._runner, self._pickler, batch.numbers, batch.run
+    def _run_each(  # noqa: C901, PLR0912, PLR0915 - each further call would slow down all tasks
+        self,
+        batch: QueuedBatch,
+        task: QueuedTask,
+        places: Iterator[int],
+        results: ResultList,
+        period_s: float,
+    ) -> tuple[int, Outcome | None]:
+        """Return the number of the last start, and its outcome unless that is in `results`."""
+        runner, pickler, started = self._runner, self._pickler, self._started
         add_start, add_end = results.started_s.append, results.completed_s.append
-        add_item, finish_plain = results.items.append, self._started.finish_plain
-        counters, number = self._started.counters, self._started.count
-        clock, dumps, after_task = time.time, pickle.dumps, runner.after_task
-        call, arguments, is_general = self._general_call(batch, task), range(len(numbers)), True
+        add_item, clock = results.items.append, time.time
+        dumps, protocol = pickle.dumps, PLAIN_PROTOCOL
+        counters, write = started.counters, started.write
+        times_s, ends, entries = started.columns
+        numbers, after_task, is_general = batch.numbers, runner.after_task, True
+        call, arguments = self._general_call(batch, task), range(len(numbers))
+        number, slot, head = started.count, slot_of(started.count + 1), b""
+        entry = position = limit = 0  # of the series in `started`; 0: there is none
         began_s = started_s = clock()
-        end_s, first_start, head = began_s + PERIOD_S, batch.first_start, b""
+        end_s = began_s + period_s
         data: Any
         for place in places:
             counters[0] = number = number + 1
-            task.number, task.start = numbers[place], first_start + place
+            task.number = numbers[place]
             try:
                 try:
                     runner.running = task
@@ -119,40 +150,42 @@ class BatchRunner:
                         runner.obey_interrupt(task)
                     value = call(arguments[place])
                     if runner.is_disturbed:
-                        return runner.succeed(task, value, started_s)
+                        return number, runner.succeed(task, value, started_s)
                     is_number = type(value) in NUMBER_TYPES
-                    if (
-                        not is_number
-                        or len(data := dumps(value, PLAIN_PROTOCOL)) > _NUMBER_BYTES
-                    ):
-                        if (data := pickler.dump(value, is_bare(value))) is None:
-                            return runner.succeed(task, value, started_s)
-                        head = results.head = pickler.head
+                    if not is_number or len(data := dumps(value, protocol)) > _NUMBER_BYTES:
+                        if (data := pickler.dump(value)) is None:
+                            return number, runner.succeed(task, value, started_s)
+                        if pickler.head is not head:
+                            results.head, head, limit = pickler.head, pickler.head, 0
                     if after_task:
                         for each in after_task:
                             each()
                     runner.running = None
                 except BaseException as error:  # noqa: BLE001 - the user's code may raise SystemExit
-                    return runner.fail(task, error, started_s)
+                    return number, runner.fail(task, error, started_s)
             except BaseException as error:  # noqa: BLE001 - an interrupt hit our own code
-                return runner.give_up(task, error, started_s)
-            if output.is_used or runner.is_disturbed:
-                return runner.conclude(task, *payload_of(data, head), started_s)
+                return number, runner.give_up(task, error, started_s)
+            if output.is_touched or runner.is_disturbed:
+                return number, runner.conclude(task, *payload_of(data, head), started_s)
             completed_s = clock()
+            if type(data) is not bytes:
+                data, limit = self._finish_frame(task, number, data, started_s, completed_s), 0
+            elif position + len(data) > limit:
+                result = PlainResult(started_s, completed_s, data, head)
+                entry, position, limit = started.finish_plain(number, batch.run, result)
+            else:
+                position += write(data)
+                times_s[slot], ends[slot], entries[slot] = completed_s, position, entry
             add_start(started_s)
             add_end(completed_s)
-            if type(data) is bytes:
-                finish_plain(number, run, PlainResult(started_s, completed_s, data, head))
-                add_item(data)
-            else:
-                add_item(self._finish_frame(task, number, data, started_s, completed_s))
+            add_item(data)
             if not began_s <= completed_s < end_s:
                 break
-            started_s = completed_s
+            started_s, slot = completed_s, slot + 1
             if is_general:
                 is_general = False
                 call, arguments = self._quick_call(batch, call) or (call, arguments)
-        return None
+        return number, None
 
     def _general_call(self, batch: QueuedBatch, task: QueuedTask) -> Callable[..., object]:
         """Return a function that makes any call of a batch, given its place."""
@@ -176,17 +209,15 @@ class BatchRunner:
         items, frames = without_frames(batch.items)
         if frames:
             return None
-        is_plain = payload.are_plain(items)
-        load: Callable[[bytes], Any] = pickle.loads if is_plain else payload.load
+        calls: list[Call | None] = []  # of the next places, the last one first
 
         def call(place: int) -> object:
-            if not is_plain and may_mention_reference(items[place]):
+            if not calls:
+                calls.extend(reversed(_loaded(items[place : place + LOADED_COUNT])))
+            loaded = calls.pop()
+            if loaded is None:
                 return general(place)
-            try:
-                kind, args, kwargs = loaded = load(items[place])
-            except Exception as error:
-                error.add_note(UNPICKLING_NOTE)
-                raise
+            kind, args, kwargs = loaded
             if kind != PLAIN or WRITABLE in kwargs:
                 return general(place, loaded)
             return function(*args, **kwargs)
@@ -204,3 +235,11 @@ class BatchRunner:
         self._started.finish(number, finished, [frame])
         self._results.hold_buffers = True
         return frame
+
+
+def _loaded(items: Sequence[bytes]) -> Sequence[Call | None]:
+    """Unpickle calls; None stands for each that `Runner` must unpickle, or report as failed."""
+    if are_plain(items) or not may_mention_reference(b"".join(items)):
+        with contextlib.suppress(Exception):
+            return load_items(items)
+    return [None] * len(items)

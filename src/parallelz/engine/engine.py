@@ -2,8 +2,8 @@
 
 The *main* thread owns `bulk`. It waits there for envelopes of tasks, runs the tasks in order
 and sends the results itself, so that a round trip needs no switch between threads. Results of
-short tasks travel together: they are sent when the queue is empty, or `RESULTS_PERIOD_S` after
-the first of them.
+short tasks travel together: they are sent when the queue is empty, or a little after the first
+of them (`pace`).
 
 The *I/O* thread owns `control` and obeys at once, whatever the main thread is doing: it revokes
 tasks, interrupts and stops. If the main thread starts a long task while it still holds results
@@ -29,12 +29,13 @@ from functools import partial
 from types import FrameType
 from typing import Any
 
-from parallelz import settings, uploaded_files
-from parallelz.engine import verbs
+from parallelz import uploaded_files
+from parallelz.engine import pace, verbs
 from parallelz.engine.batch_runner import BatchRunner
 from parallelz.engine.comm_relay import relay
 from parallelz.engine.debugging import debugging
 from parallelz.engine.forked import call_in_children
+from parallelz.engine.hand_over import hand_over
 from parallelz.engine.imports import watch_imports
 from parallelz.engine.left_handlers import LeftHandlers
 from parallelz.engine.left_timers import stop_alarm, without_alarm
@@ -94,7 +95,6 @@ from parallelz.waiting import lenders
 
 logger = logging.getLogger(__name__)
 
-RESULTS_PERIOD_S = 0.002
 TIMERS_PERIOD_S = 0.02  # the main thread does not look at its timers after each task
 INTERRUPT_PERIOD_S = 0.05
 LIVE_PERIOD_S = 0.1  # how long the output of a running task is collected before it is sent
@@ -357,10 +357,9 @@ class Engine:
                 if task is not None:
                     self._run_task(task)
             else:
-                if not self._results:
-                    self._results.since_s = time.monotonic()  # before the I/O thread looks
+                period_s = self._batch_runner.period_s(queue)
                 self._arm()  # a short task may be followed by a long one
-                last = self._batch_runner.run(batch)
+                last = self._batch_runner.run(batch, period_s)
                 if last is not None:
                     self._end_task(*last)
             self._freed.note_task()
@@ -406,7 +405,7 @@ class Engine:
             self._flush_results()  # first, because users may run anything in between
             self._run_between()
         if self._queue:
-            if time.monotonic() - self._results.since_s >= RESULTS_PERIOD_S:
+            if self._results.held_s >= pace.PERIOD_S:
                 self._flush_results()
                 self._take_in(self._bulk.receive())
                 self._freed.tick(time.monotonic())
@@ -564,7 +563,7 @@ class Engine:
         while not self._stop_reason:
             timeout_s = self._control.tick(time.monotonic()) - time.monotonic()
             if self._is_armed and self._control.has_room:
-                timeout_s = min(timeout_s, RESCUE_PERIOD_S)
+                timeout_s = min(timeout_s, RESCUE_PERIOD_S - min(self._results.held_s, 0.0))
             due_s = min(self._live_due_s, self._interrupt_s, self._orphaned_s + ORPHAN_GRACE_S)
             timeout_s = min(timeout_s, due_s - time.monotonic())
             ready = poller.poll(max(timeout_s, 0.0))
@@ -654,7 +653,7 @@ class Engine:
         """Send results that the main thread holds while it runs a long task."""
         if not (self._is_armed and self._control.has_room):
             return
-        held_s = time.monotonic() - self._results.since_s
+        held_s = self._results.held_s
         if self._results and held_s >= RESCUE_PERIOD_S:
             self._results.put_on(self._control)
         # Not at once, because waking this thread again takes longer than some looks in vain.
@@ -691,24 +690,6 @@ class Engine:
             self._report(live)
         self._report(message)
 
-    def _hand_over(self, poller: PeerPoller) -> None:
-        """Wait until a controller has recorded all results.
-
-        Without a supervisor, nobody else can report them. The controller may be restarting.
-        """
-        control, count = self._control, self._control.put_count
-        give_up_s = time.monotonic() + settings.HAND_OVER_S
-        while self._results.unsettled() and control.acknowledged_count < count:
-            control.flush()
-            now_s = time.monotonic()
-            due_s = min(control.tick(now_s), give_up_s)
-            if now_s >= give_up_s:
-                return
-            if self._io_waker in poller.poll(due_s - now_s):
-                self._io_waker.drain()
-            if any(isinstance(said, StopEngine | Refused) for said, _ in control.receive()):
-                return
-
     def _leave(self, poller: PeerPoller) -> None:
         """Say goodbye, and make sure that the process ends."""
         logger.info("= ends: %s", self._stop_reason)
@@ -718,7 +699,7 @@ class Engine:
             self._control.put(*result)
         self._results.put_on(self._control)
         if self._orphaned_s < math.inf:
-            self._hand_over(poller)
+            hand_over(self._results, self._control, poller, self._io_waker)
         count = -1 if self._started is None else self._started.count
         self._control.put(Goodbye(self._stop_reason, count))
         self._control.flush()

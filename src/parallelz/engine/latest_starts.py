@@ -9,7 +9,7 @@ import msgspec
 
 from parallelz.ids import SessionId
 
-REMEMBERED_COUNT_MAX = 20_000  # many times what is placed on an engine at once
+REMEMBERED_COUNT_MAX = 50_000  # many times what is placed on an engine at once
 
 
 class Started(msgspec.Struct, gc=False):

@@ -242,6 +242,8 @@ class TaskOutput:
     ----------
     on_news
         Called from any thread when there is new output after a `take_live`.
+    is_touched
+        Set whenever `is_used` may have become true; it is faster to look at. Callers reset it.
     """
 
     def __init__(self) -> None:
@@ -249,6 +251,7 @@ class TaskOutput:
         self.stdout = TaskStream(sys.stdout, self._lock, self._note_news)
         self.stderr = TaskStream(sys.stderr, self._lock, self._note_news)
         self.on_news: Callable[[], object] = lambda: None
+        self.is_touched = False
         self._display_idle: Callable[[dict[str, object]], object] | None = None
         self._clear_idle: Callable[..., object] = lambda *, wait: None
         self._begin()
@@ -331,6 +334,7 @@ class TaskOutput:
         self.stdout.is_catching = self.stderr.is_catching = True
 
     def _note_news(self) -> None:
+        self.is_touched = True
         if not self._has_news and self._task is not None:
             self._has_news = True
             self.on_news()

@@ -148,12 +148,14 @@ class Results:
     ----------
     since_s
         No result in hand was finished earlier, by `time.monotonic` or the clock given.
+    extra_s
+        How much longer than usual they may stay in hand; see `pace`.
     hold_buffers
         Whether `settle` may free buffers, so that it should be called soon.
     """
 
     def __init__(self, queue: WorkQueue) -> None:
-        self.since_s = 0.0
+        self.since_s = self.extra_s = 0.0
         self.hold_buffers = False
         self._queue = queue
         self._lock = threading.Lock()
@@ -199,6 +201,11 @@ class Results:
         if not self._in_hand:
             self.since_s = time.monotonic() if now_s is None else now_s
 
+    @property
+    def held_s(self) -> float:
+        """For how long results have been in hand, beyond `extra_s`."""
+        return time.monotonic() - self.since_s - self.extra_s
+
     def __bool__(self) -> bool:
         """Return whether any result is in hand."""
         return bool(self._in_hand or self._latest)
@@ -207,6 +214,7 @@ class Results:
         """Put all results in hand on a link of the calling thread, which must flush it."""
         with self._lock:
             reports, self._in_hand = self._in_hand, []
+            self.extra_s = 0.0
             if self._latest:
                 reports.append(self._latest.take())
             if not reports:

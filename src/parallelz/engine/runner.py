@@ -49,7 +49,6 @@ from parallelz.protocol.writable import WRITABLE, with_writable_arrays
 from parallelz.transport.sockets import belong_to
 
 INTERRUPTS_COUNT_MAX = 1000
-UNPICKLING_NOTE = "The engine raised this while it unpickled the arguments of the task."
 
 Outcome = tuple[PlainResult | TaskFinished, Sequence[Buffer]]
 """What there is to report about a task, and the buffers of its result."""
@@ -415,7 +414,7 @@ def load_call(task: QueuedTask, function: DefinedFunction) -> Call:
             with inputs.providing(task.inputs):
                 call = function.load_call(task.data, task.buffers)
     except Exception as error:
-        error.add_note(UNPICKLING_NOTE)
+        error.add_note("The engine raised this while it unpickled the arguments of the task.")
         raise
     return cast("Call", call)
 

@@ -62,6 +62,7 @@ class TaskDisplayHook(DisplayHook):
 
     def write_format_data(self, format_dict: Any, md_dict: Any = None) -> None:  # noqa: ANN401 - IPython's signature
         """Keep the formatted value."""
+        output.is_touched = True
         output.execute_result = {
             "data": format_dict,
             "metadata": md_dict or {},

@@ -17,7 +17,7 @@ import os
 import struct
 from array import array
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from typing import NamedTuple
 
 import msgspec
 
@@ -37,30 +37,27 @@ RESULT_BYTES_MAX = CHUNKS_COUNT * CHUNK_BYTES // 4
 _STARTED, _SETTLED, _PHASE = range(3)  # the counters at the beginning of the memory
 _NAME_BYTES = 64
 _NAME = struct.Struct(f"={_NAME_BYTES}s")
-# Then there is a slot for each start in three columns.
+# Then there is a slot for each start in several columns.
 _NAMES_START = 64  # the session of the task
-_NUMBERS_START = _NAMES_START + SLOTS_COUNT * _NAME_BYTES  # its number
-_PLACES_START = _NUMBERS_START + SLOTS_COUNT * 8  # the position of its result; 0: none
-_SLOTS_END = _PLACES_START + SLOTS_COUNT * 8
-# Number of the start; sizes of message and references; number of frames.
+_NUMBERS_START = _NAMES_START + SLOTS_COUNT * _NAME_BYTES  # then its number; see `Columns`
+_COLUMN_BYTES = SLOTS_COUNT * 8
+_SLOTS_END = _NUMBERS_START + 4 * _COLUMN_BYTES
+# An entry for one result: number of the start; sizes of message and references; frame count.
 _HEAD = struct.Struct("=qQQQ")
-# Negative number of the start; size of the data; run; when it started and completed; position
-# of the entry that has its `PlainResult.head`, or 0.
-_PLAIN_HEAD = struct.Struct("=qqqddq")
-_OF_CLASSES = -(
-    2**62
-)  # in place of the number of a start, in an entry with a `PlainResult.head`
+# An entry for a series of plain results, which follow it: negative number of the first start;
+# size of `PlainResult.head`, which comes first; run; when the first task started.
+_SERIES = struct.Struct("=qQQd")
 _RESULTS_START = _SLOTS_END + -_SLOTS_END % mmap.PAGESIZE
 SPARE_START = _RESULTS_START + CHUNKS_COUNT * CHUNK_BYTES
 """From here on, the file is free for `stack_dump`."""
-MAPPED_COUNT = 4
-"""How many chunks are mapped into memory. The others are written by system calls, and the
-system gets their memory back as soon as they are not needed."""
+MAPPED_COUNT = 16
+"""How many chunks are mapped into memory. The others are written by system calls."""
+KEPT_COUNT = 4
+"""The system gets the memory of further chunks back as soon as they are not needed."""
 _MAPPED_BYTES = _RESULTS_START + MAPPED_COUNT * CHUNK_BYTES
 
 _decode = msgspec.msgpack.Decoder(TaskFinished).decode
 _decode_refs = msgspec.msgpack.Decoder(list[tuple[int, SharedRef]]).decode
-_pack_plain = _PLAIN_HEAD.pack
 
 Finished = tuple[TaskFinished, Sequence[Buffer]]
 
@@ -71,6 +68,19 @@ class Phase(enum.IntEnum):
     STARTING = 0
     WORKING = 1
     LEAVING = 2  # it was told to
+
+
+class Columns(NamedTuple):
+    """What the slots say about results, by `slot_of` a start. `places` must be written last."""
+
+    completed_s: memoryview[float]  # of a plain result
+    ends: memoryview  # the position after its data
+    places: memoryview  # the position of the entry of any result; 0: there is none
+
+
+def slot_of(number: int) -> int:
+    """Return the slot of a start, given its number."""
+    return (number - 1) % SLOTS_COUNT
 
 
 class StartedTasks:
@@ -88,6 +98,8 @@ class StartedTasks:
         File descriptor of the memory, for a child process to inherit.
     counters
         See `expect`.
+    columns, write
+        See `finish_plain`.
     """
 
     def __init__(self, fd: int | None = None) -> None:
@@ -99,15 +111,18 @@ class StartedTasks:
         self._memory = mmap.mmap(fd, _MAPPED_BYTES)
         view = memoryview(self._memory)
         self.counters = view[:_NAMES_START].cast("q")
-        self._numbers = view[_NUMBERS_START:_PLACES_START].cast("Q")
-        self._places = view[_PLACES_START:_SLOTS_END].cast("q")
+        starts = range(_NUMBERS_START, _SLOTS_END, _COLUMN_BYTES)
+        numbers, times, ends, places = (view[at : at + _COLUMN_BYTES] for at in starts)
+        self._numbers, self._places = numbers.cast("Q"), places.cast("q")
+        self.columns = Columns(times.cast("d"), ends.cast("q"), self._places)
+        self.write = self._memory.write
         self._begin_to_write()
 
     def _begin_to_write(self) -> None:
         self._room = ResultRoom()
         self._position = _RESULTS_START
         self._end = self._mapped_end = _RESULTS_START + CHUNK_BYTES
-        self._head, self._head_place = b"", 0  # the latest one in the current chunk
+        self._is_in_series = False  # then the position is that of `_memory`
 
     @property
     def count(self) -> int:
@@ -154,39 +169,41 @@ class StartedTasks:
         self._places[slot : slot + count] = memoryview(bytes(8 * count)).cast("q")
         return count
 
-    def finish_plain(self, number: int, run: int, result: PlainResult) -> None:
-        """Record the result of a task without output and buffers; see `finish`."""
-        data = result.data
-        head_place = self._place_of_head(result) if result.head else 0
-        entry = (
-            _pack_plain(
-                -number, len(data), run, result.started_s, result.completed_s, head_place
-            )
-            + data
-        )
-        place = self._position
-        end = place + len(entry)
-        if end > self._mapped_end:
-            self._write(number, [entry])
-            return
-        self._memory[place:end] = entry
-        self._position = end
-        self._places[(number - 1) % SLOTS_COUNT] = place
+    def finish_plain(self, number: int, run: int, result: PlainResult) -> tuple[int, int, int]:
+        """Record the result of a task without output and buffers; see `finish`.
 
-    def _place_of_head(self, result: PlainResult) -> int:
-        """Write the head of a result once per chunk, before the result; return its position."""
-        head = result.head
-        size = 2 * _PLAIN_HEAD.size + len(head) + len(result.data)
-        if self._position + size > self._end:
-            self._go_on(size)
-        if head is not self._head:
-            self._head, self._head_place = head, self._position
-            entry = _pack_plain(_OF_CLASSES, len(head), 0, 0.0, 0.0, self.count) + head
-            self._position += os.pwrite(self.fd, entry, self._position)
-        return self._head_place
+        This begins a series. Until the next call of any method, the caller may `write` the data
+        of the following starts itself and fill in their `columns`, if they have the same run
+        and head, and each started when the one before it completed.
+
+        Returns
+        -------
+        tuple of three positions
+            That of the entry, the end of the data so far, and how far the data may reach.
+        """
+        self._end_series()
+        entry = _SERIES.pack(-number, len(result.head), run, result.started_s)
+        entry += result.head + result.data
+        if self._position + len(entry) > self._end:
+            self._go_on(len(entry))
+        place, end, slot = self._position, self._position + len(entry), slot_of(number)
+        if end > self._mapped_end:
+            self._position += os.pwrite(self.fd, entry, place)
+        else:
+            self._memory.seek(place)
+            self.write(entry)
+            self._is_in_series = True
+        completed_s, ends, places = self.columns
+        completed_s[slot], ends[slot], places[slot] = result.completed_s, end, place
+        return place, end, self._mapped_end
+
+    def _end_series(self) -> None:
+        if self._is_in_series:
+            self._is_in_series, self._position = False, self._memory.tell()
 
     def finish(self, number: int, finished: TaskFinished, buffers: Sequence[Buffer]) -> None:
         """Record the result of a task. Tasks may finish in another order than they start."""
+        self._end_series()
         message = encode(finished)
         size = _HEAD.size + len(message)
         if buffers or self._position + size > self._mapped_end:
@@ -196,7 +213,7 @@ class StartedTasks:
         self._position += size
         _HEAD.pack_into(memory, place, number, len(message), 0, 0)
         memory[place + _HEAD.size : self._position] = message
-        self._places[(number - 1) % SLOTS_COUNT] = place
+        self._places[slot_of(number)] = place
 
     def _finish_slowly(self, number: int, message: bytes, buffers: Sequence[Buffer]) -> None:
         """Record a result that has buffers or needs more room."""
@@ -227,12 +244,11 @@ class StartedTasks:
         for part in [b"".join(parts)] if size <= CHUNK_BYTES else parts:
             os.pwrite(self.fd, part, self._position)  # releases the GIL
             self._position += len(part)
-        self._places[(number - 1) % SLOTS_COUNT] = place
+        self._places[slot_of(number)] = place
 
     def _go_on(self, size: int) -> None:
         for number in self._room.go_on(size, self.count, self._first_open() - 1):
-            self._places[(number - 1) % SLOTS_COUNT] = 0
-        self._head = b""
+            self._places[slot_of(number)] = 0
         chunks = self._room.chunks
         self._position = _RESULTS_START + chunks.start * CHUNK_BYTES
         self._end = _RESULTS_START + chunks.stop * CHUNK_BYTES
@@ -241,10 +257,10 @@ class StartedTasks:
     def settle(self, count: int) -> None:
         """Record that the controller has the results of the first `count` tasks."""
         self.counters[_SETTLED] = count
-        if count == self.count and self._room.used_count > MAPPED_COUNT:
+        if count == self.count and self._room.used_count > KEPT_COUNT:
             self._begin_to_write()
             size = os.fstat(self.fd).st_size
-            os.ftruncate(self.fd, _MAPPED_BYTES)  # frees the memory beyond the mapped chunks
+            os.ftruncate(self.fd, _RESULTS_START + KEPT_COUNT * CHUNK_BYTES)  # frees the rest
             os.ftruncate(self.fd, size)
 
     # -- its supervisor reads --------------------------------------------------------------
@@ -275,7 +291,7 @@ class StartedTasks:
 
     def _open_slots(self) -> Iterator[tuple[int, TaskId, int]]:
         for number in range(self._first_open(), self.count + 1):
-            slot = (number - 1) % SLOTS_COUNT
+            slot = slot_of(number)
             (name,) = _NAME.unpack_from(self._memory, _NAMES_START + slot * _NAME_BYTES)
             session_id = SessionId(name.rstrip(b"\0").decode(errors="replace"))
             yield number, task_id_of(session_id, self._numbers[slot]), self._places[slot]
@@ -290,7 +306,7 @@ class StartedTasks:
         """Return a result; if it is damaged, return None or raise one of several errors."""
         head = os.pread(self.fd, _HEAD.size, place)
         found, message_size, shared_size, frames_count = _HEAD.unpack(head)
-        if found == -number:
+        if -number <= found < 0:
             return self._read_plain(number, task_id, place)
         if found != number or 8 * frames_count > RESULT_BYTES_MAX:
             return None
@@ -309,22 +325,29 @@ class StartedTasks:
         return _decode(message), with_shared(frames, refs, take_shared)
 
     def _read_plain(self, number: int, task_id: TaskId, place: int) -> Finished | None:
-        (_, _, run, started_s, completed_s, head_place), data = self._entry_at(place)
-        head = b""
-        if head_place:
-            (kind, *_, written_at), head = self._entry_at(head_place)
-            if kind != _OF_CLASSES or written_at > number:  # a later entry has replaced it
+        first, head_size, run, started_s = _SERIES.unpack(
+            os.pread(self.fd, _SERIES.size, place)
+        )
+        completed_s, ends, places = self.columns
+        slot, before, start = (
+            slot_of(number),
+            slot_of(number - 1),
+            place + _SERIES.size + head_size,
+        )
+        if number != -first:
+            if not places[before] == places[slot_of(-first)] == place:
                 return None
-        return PlainResult(started_s, completed_s, data, head).message(task_id, run), ()
-
-    def _entry_at(self, place: int) -> tuple[tuple[Any, ...], bytes]:
-        fields = _PLAIN_HEAD.unpack(os.pread(self.fd, _PLAIN_HEAD.size, place))
-        size = min(max(fields[1], 0), RESULT_BYTES_MAX)
-        return fields, os.pread(self.fd, size, place + _PLAIN_HEAD.size)
+            start, started_s = ends[before], completed_s[before]
+        size = ends[slot] - start
+        if not (0 < size <= RESULT_BYTES_MAX and head_size <= RESULT_BYTES_MAX):
+            return None
+        head = os.pread(self.fd, head_size, place + _SERIES.size)
+        result = PlainResult(started_s, completed_s[slot], os.pread(self.fd, size, start), head)
+        return result.message(task_id, run), ()
 
     def close(self) -> None:
         """Release the memory."""
-        for view in (self.counters, self._numbers, self._places):
+        for view in (self.counters, self._numbers, *self.columns):
             view.release()
         self._memory.close()
         os.close(self.fd)

@@ -18,6 +18,7 @@ from __future__ import annotations
 import threading
 from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
 from operator import length_hint
 
 import msgspec
@@ -29,6 +30,8 @@ from parallelz.protocol.functions import DefinedFunction
 from parallelz.protocol.inputs import PickledInput
 from parallelz.protocol.messages import RunBatch, RunTask
 from parallelz.protocol.slices import RangeCalls, payload_of, with_frames
+
+COUNTED_MAX = 16
 
 
 class QueuedTask(msgspec.Struct, gc=False):
@@ -242,6 +245,12 @@ class WorkQueue:
     def settled_count(self) -> int:
         """How many tasks were started before the first open one."""
         return self._settled_count
+
+    @property
+    def waiting_count(self) -> int:
+        """How many tasks wait, or at least how many of the first few batches."""
+        with self._lock:
+            return sum(batch.left_count for batch in islice(self._waiting, COUNTED_MAX))
 
     def first(self) -> QueuedBatch | None:
         """Return the batch whose tasks come next. The main thread may take them out."""

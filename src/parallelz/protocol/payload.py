@@ -55,7 +55,7 @@ T = TypeVar("T")
 
 _BLOCK = 1
 _PICKLE = 0x80  # the first bytes of every pickle
-PLAIN_PROTOCOL = 4
+PLAIN_PROTOCOL = 3
 """A pickle with this protocol has only built-in types, so nobody has to search it."""
 _LARGE = 2**62
 _CHANGEABLE = 2**63
@@ -63,7 +63,7 @@ _ALIGNMENT = 16  # marks arrays and the memory of bytes objects
 _MAIN_MARKS = (b"_main__", RUN_PATH.encode())  # these names mean other modules elsewhere
 _RAW_TYPES = frozenset([bytes, bytearray, array.array])
 _RAW, _ARRAYS, _OTHERS = 1, 2, 4  # kinds of things in an object, see `_survey`
-_NUMPY_MARK = b"numpy"  # occurs in every small pickle with a writable array
+NUMPY_MARK = b"numpy"  # occurs in every small pickle with a writable array
 SIMPLE_TYPES = frozenset([type(None), bool, int, float, str])
 """Types whose objects contain nothing special."""
 _SEARCHED_TYPES = frozenset([tuple, list, dict])
@@ -180,7 +180,7 @@ def dump(
                 stream = _dump_by_name(obj, buffers, found, links, memo)
             else:
                 stream = pickle.dumps(obj, 5)
-            by_value = names_program(stream)
+            by_value = any(stream.find(mark) >= 0 for mark in marks_of_program())
     except Exception as error:  # noqa: BLE001 - the user's own __reduce__ may raise anything
         pass_on_signal_error(error)
         by_value = True
@@ -211,13 +211,17 @@ def dump_simple_call(call: Call) -> bytes | None:
     _, args, kwargs = call
     if kwargs or serializers or not SIMPLE_TYPES.issuperset(map(type, args)):
         return None
-    stream = pickle.dumps(call, PLAIN_PROTOCOL)
+    try:
+        stream = pickle.dumps(call, PLAIN_PROTOCOL)
+    except OverflowError:  # a string of more than 4 GiB
+        return None
     return stream if len(stream) < INLINE_BYTES_MAX else None
 
 
 def dump_small(obj: object) -> bytes | None:
     """Pickle a number or a short text, much faster than `dump`; return None for others."""
-    if type(obj) in SIMPLE_TYPES and not serializers:
+    is_long = type(obj) is str and len(obj) >= INLINE_BYTES_MAX
+    if type(obj) in SIMPLE_TYPES and not (is_long or serializers):
         stream = pickle.dumps(obj, PLAIN_PROTOCOL)
         if len(stream) < INLINE_BYTES_MAX:
             return stream
@@ -240,20 +244,10 @@ def load(data: bytes, frames: Sequence[Buffer] = (), *, are_ours: bool = False) 
     """
     if data and not frames and data[0] == _PICKLE:
         loaded = pickle.loads(data)
-        has_arrays = data[1] != PLAIN_PROTOCOL and data.find(_NUMPY_MARK) >= 0
+        has_arrays = data[1] != PLAIN_PROTOCOL and data.find(NUMPY_MARK) >= 0
         return with_fixed_arrays(loaded) if has_arrays else loaded
     pickled, buffers = pickle_in(data, frames, are_ours=are_ours)
     return with_fixed_arrays(pickle.loads(pickled, buffers=buffers))
-
-
-def is_pickle(data: bytes) -> bool:
-    """Return whether the data of a payload is a pickle, and not a block."""
-    return data[0] == _PICKLE
-
-
-def are_plain(items: Sequence[bytes]) -> bool:
-    """Return whether all payloads are marked as having only built-in types."""
-    return bytes([_PICKLE]) < min(items) and max(items) < bytes([_PICKLE, PLAIN_PROTOCOL + 1])
 
 
 def pickle_in(
@@ -333,13 +327,12 @@ def lay_out(stream: bytes, buffers: Sequence[pickle.PickleBuffer]) -> Payload:
     return Payload(b"", (stream, *large))
 
 
-def names_program(stream: bytes) -> bool:
-    """Return whether a pickle may name an object that must be sent by value."""
-    for mark in _MAIN_MARKS:
-        if stream.find(mark) >= 0:  # `in` takes three times as long
-            return True
+def marks_of_program() -> Sequence[bytes]:
+    """Return the names of modules whose objects must be sent by value, as pickles have them."""
     registered = list_registry_pickle_by_value()
-    return bool(registered) and any(name.encode() in stream for name in registered)
+    return (
+        (*_MAIN_MARKS, *(name.encode() for name in registered)) if registered else _MAIN_MARKS
+    )
 
 
 def _dump(

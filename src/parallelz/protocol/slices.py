@@ -22,7 +22,7 @@ ITEM_BYTES_MAX = 1024 * 1024  # the history keeps every payload up to this size
 RANGE_NUMBER_MAX = 2**62  # so that a number and a step fit into the integers of a database
 _ONLY_BYTES = frozenset([bytes])
 
-RANGE_CALL = b"\x80\x04(I0\n(I%d\nt}t."
+RANGE_CALL = b"\x80\x03(I0\n(I%d\nt}t."
 """The pickle of a call with one integer. It is text, so that SQL can create it, too."""
 
 

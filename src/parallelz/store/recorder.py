@@ -71,7 +71,6 @@ from parallelz.store.folding import (
     ENTRY_BYTES_MAX,
     FOLDED_BYTES_MAX,
     FOLDED_COUNT_MAX,
-    QUIET_S,
     SMALL_BYTES_MAX,
     Folding,
 )
@@ -100,6 +99,7 @@ logger = logging.getLogger(__name__)
 
 RETRY_PERIOD_S = 1.0
 CULL_PERIOD_S = 10.0
+REST_S = 0.5  # without records, after much data; see `Store.rest`
 WRITTEN_COUNT_MAX = 20_000  # records per transaction
 WRITTEN_BYTES_MAX = 64 * 1024 * 1024
 ANSWER_S = 20.0
@@ -229,7 +229,7 @@ class Recorder:
                     record.with_their_frames(raws, frames) if message.frame_count else raws
                 )
                 if self._rest_s < math.inf:
-                    self._rest_s = now_s + QUIET_S
+                    self._rest_s = now_s + REST_S
             else:
                 self._write(now_s, as_rows=True)
                 self._answers.append(self._answer(message, now_s))
@@ -306,7 +306,7 @@ class Recorder:
             return
         self._fold_all(store)  # to keep the order
         if store.has_journal:
-            self._rest_s = now_s + QUIET_S
+            self._rest_s = now_s + REST_S
             store.hurry()
         bad: list[Exception] = []
         _apply(store.apply, _decoded(records, bad, as_views=store.accepts_views), bad)

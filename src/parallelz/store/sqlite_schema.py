@@ -164,7 +164,7 @@ _RECORD = """run, msg_id, client_uuid, queue, name, digest, submitted, arrived, 
     data_bytes, ename, evalue, after, follow, options, traceback, stdout, stderr, outputs,
     execute_result, payload, payload_frames, data, frames"""
 # See `protocol.slices.RANGE_CALL`.
-_RANGE_CALL = """CAST(x'80042849300a2849' || (range_start + range_step * item.key)
+_RANGE_CALL = """CAST(x'80032849300a2849' || (range_start + range_step * item.key)
     || x'0a747d742e' AS BLOB)"""
 _SEVENTH = f"""
 DROP VIEW records;

@@ -69,6 +69,8 @@ class LinkEnd(ABC, Generic[M]):
         Whether a new controller gets the envelopes that the previous one did not acknowledge.
     take_shared
         Called for each buffer that arrives through shared memory.
+    took_shared
+        Called after those of each envelope.
     is_connected
         Whether there is a connection to a controller, which may not have answered yet.
     """
@@ -91,6 +93,7 @@ class LinkEnd(ABC, Generic[M]):
         self.introduction: Callable[[int], Sequence[Item]] = lambda count: ()
         self._engine_id = EngineId(-1)
         self.take_shared: Callable[[SharedRef], Buffer] = _not_taken
+        self.took_shared: Callable[[], None] = lambda: None
         self._sender = Sender(shares_memory=True)  # envelopes to the controller
         self._receiver = Receiver(settles=settle)
         self._decode: Callable[[Frame], Envelope[M]] = msgspec.msgpack.Decoder(
@@ -182,6 +185,7 @@ class LinkEnd(ABC, Generic[M]):
             return
         self._sender.acknowledge(envelope.acknowledged)
         if shared:
+            self.took_shared()
             self._tell_by_s = -math.inf  # the owner of that memory waits to use it again
         if not buffers:
             for message in envelope.messages:

@@ -120,7 +120,7 @@ class PeerLink(LinkEnd[M]):
         )
         super().__init__(hello, incoming, settle=settle)
         if leases is not None:
-            self.take_shared = leases.take
+            self.take_shared, self.took_shared = leases.take, leases.let_go
         self.line: PeerLine = (
             PlainLine(endpoint.plain_path, link, endpoint.heartbeat)
             if endpoint.plain_path

@@ -160,10 +160,15 @@ class Leases:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
+        self._latest: Lease | None = None
         self._mappings: weakref.WeakSet[mmap.mmap] = weakref.WeakSet()
         self._leases: weakref.WeakValueDictionary[tuple[str, int, int], Lease] = (
             weakref.WeakValueDictionary()
         )
+
+    def let_go(self) -> None:
+        """Close the segment of the latest packed buffers, which `take` has kept open."""
+        self._latest = None
 
     def take(self, ref: SharedRef) -> Buffer:
         """Return a buffer to be read here, without a copy if possible.
@@ -175,6 +180,7 @@ class Leases:
         holder = buffer.holder
         if isinstance(holder, Lease):
             if ref.is_packed:
+                self._latest = holder
                 return os.pread(holder.fd, ref.nbytes, ref.offset)
             if len(self._leases) + len(self._mappings) > MAPPINGS_COUNT_MAX:
                 return memoryview(holder.copy(ref)).toreadonly()

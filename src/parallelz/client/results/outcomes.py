@@ -5,7 +5,6 @@ from __future__ import annotations
 import datetime
 import itertools
 import operator
-import pickle
 import threading
 from collections.abc import Sequence
 from typing import NoReturn
@@ -24,9 +23,10 @@ from parallelz.former_names import advice_on
 from parallelz.ids import EngineId, TaskId
 from parallelz.protocol.executed import ExecuteReply
 from parallelz.protocol.failures import FailedItem, rebuild
+from parallelz.protocol.item_pickler import are_plain, load_items
 from parallelz.protocol.messages import EngineInfo, ErrorInfo, TaskOptions
 from parallelz.protocol.outputs import Outputs
-from parallelz.protocol.payload import are_plain, load
+from parallelz.protocol.payload import load
 from parallelz.protocol.pickled_classes import load_head
 from parallelz.protocol.slices import payload_of, without_frames
 from parallelz.protocol.texts import text_of
@@ -194,15 +194,17 @@ def values_of(answer: SliceAnswer) -> list[object]:
     inline, frames = without_frames(items)
     try:
         with collection_paused():
-            if not frames and are_plain(inline):
-                return list(map(pickle.loads, inline))
             _classes = load_head(answer.head)  # they are known while this refers to them
-            values = [load(*payload_of(item)) for item in items]
+            values = (
+                [load(*payload_of(item)) for item in items] if frames else load_items(inline)
+            )
     except BaseException as error:  # it runs code of the user's classes, which may exit
         if _is_by_the_user(error):
             raise
         pass_on_signal_error(error)
         return []
+    if not frames and are_plain(inline):
+        return values
     lists = (value for value in values if type(value) is list)
     kinds = set(map(type, itertools.chain(values, *lists)))
     return values if kinds.isdisjoint((FailedItem, ExecuteReply)) else []

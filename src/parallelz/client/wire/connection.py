@@ -435,12 +435,12 @@ class Connection:
             if (ranges := range_slices(kind, sequences)) is not None:
                 self._add_to_map(sent, [(definition, each) for each in ranges])
                 return sent.submissions
-            slicer = Slicer(kind, sequences, self._sharing.pack)
-            shares = CallPickler(self.definitions, function, ()).shares
+            joint = CallPickler(self.definitions, function, ())
+            slicer = Slicer(kind, sequences, self._sharing.pack, joint)
             while slicer.read():
                 if sent.submissions:
                     self.spin()  # the engines can begin
-                items, _ = pickling(None, slicer.pickled, shares)
+                items, _ = pickling(None, slicer.pickled)
                 if items is None:
                     rest = slicer.calls()
                     with collection_paused():

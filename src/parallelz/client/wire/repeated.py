@@ -55,6 +55,8 @@ class CallPickler:
     ----------
     classes
         Those that the function must bring for the calls that have kept its definition.
+    ids
+        Of the objects that the function refers to, and perhaps of others.
     """
 
     def __init__(
@@ -67,7 +69,7 @@ class CallPickler:
         self.classes: Classes | None = {}
         self._definitions = definitions
         self._function = function.function if isinstance(function, Fixed) else function
-        self._ids = definitions.ids_reached_by(function)
+        self.ids = definitions.ids_reached_by(function)
         self._calls = calls
         self._seen = seen
         self._repeated: set[int] | None = None  # None: no call was large so far
@@ -75,24 +77,24 @@ class CallPickler:
 
     def shares(self, value: object) -> bool:
         """Return whether a value, such as a call, overlaps what the function refers to."""
-        if not self._ids:
+        if not self.ids:
             return False
         survey = Survey()
         found = walk(value, survey.code_in, is_carried=True)
         callbacks = tuple(each for each in found if type(each) is FunctionType)
         members = survey.members() | members_of(callbacks)
-        return not self._ids.isdisjoint(members) and overlap(members, self._members)
+        return not self.ids.isdisjoint(members) and overlap(members, self._members)
 
     def dump(self, definition: Definition, call: Call) -> Dumped:
         """Return a pickled call, and the definition with the parts that it needs."""
         apart = self._apart(call) if self._repeated else []
         if apart:
             pickled, graphs = self._splitter.dump(call, [call], self._place, apart)
-            may_share = not all(self._ids.isdisjoint(k.keys()) for k in self._splitter.members)
+            may_share = not all(self.ids.isdisjoint(k.keys()) for k in self._splitter.members)
         else:
-            memo: Memo | None = {} if self._ids else None
+            memo: Memo | None = {} if self.ids else None
             pickled, graphs = payload.dump(call, classes=self.classes, memo=memo), []
-            may_share = memo is not None and not memo.keys().isdisjoint(self._ids)
+            may_share = memo is not None and not memo.keys().isdisjoint(self.ids)
             if pickled.buffers and self._repeated is None and pickled.nbytes > VALUE_BYTES_MAX:
                 self._repeated = self._find_repeated()
                 if self._apart(call):

@@ -7,13 +7,12 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice
 
 from parallelz.client.wire.copies import BYTES_MAX
-from parallelz.protocol.arrays import array_type
+from parallelz.client.wire.repeated import CallPickler
 from parallelz.protocol.carried import members_of
-from parallelz.protocol.item_pickler import NUMBER_TYPES, ItemPickler, is_bare
+from parallelz.protocol.item_pickler import NUMBER_TYPES, ItemPickler
 from parallelz.protocol.payload import (
     PLAIN,
     PLAIN_PROTOCOL,
-    SIMPLE_TYPES,
     Call,
     members_of_classes,
 )
@@ -46,6 +45,8 @@ class Slicer:
         Of each call; see `payload.Call`.
     pack
         Turns an item that is too large for a message into a frame.
+    joint
+        Knows which objects the function refers to. Calls that share them fit into no slice.
 
     Attributes
     ----------
@@ -60,10 +61,12 @@ class Slicer:
         kind: int,
         sequences: Sequence[Iterable[object]],
         pack: Callable[[memoryview], Buffer],
+        joint: CallPickler,
     ) -> None:
         self._kind = kind
         self._unread: Iterator[Row] = zip(*sequences, strict=False)
         self._pack = pack
+        self._joint = joint
         self._pickler: ItemPickler | None = None
         self._framed_bytes = 0
         self.rows: list[Row] = []
@@ -81,16 +84,11 @@ class Slicer:
         kwargs: dict[str, object] = {}
         return [(self._kind, args, kwargs) for args in rows]
 
-    def pickled(self, shares: Callable[[object], bool]) -> list[Buffer] | None:
+    def pickled(self) -> list[Buffer] | None:
         """Return a slice of the first rows, or None if one of them needs `payload.dump`.
 
         That is also so once the frames of the map take `BYTES_MAX`, because `Copies` knows when
         it can avoid further copies.
-
-        Parameters
-        ----------
-        shares
-            Returns whether arguments overlap what the function refers to; see `CallPickler`.
         """
         kind, rows = self._kind, self.rows
         kwargs: dict[str, object] = {}
@@ -101,14 +99,11 @@ class Slicer:
         if self._framed_bytes > BYTES_MAX:
             return None
         if self._pickler is None:
-            self._pickler = ItemPickler()
+            self._pickler = ItemPickler(watched=self._joint.ids)
             self.classes = self._pickler.classes
-        are_bare = types - SIMPLE_TYPES == {array_type()} and all(
-            type(each) in SIMPLE_TYPES or is_bare(each) for each in chain.from_iterable(rows)
-        )
         dump, items, nbytes = self._pickler.dump, list[Buffer](), 0
         for args in rows:
-            item = dump((kind, args, kwargs), are_bare)
+            item = dump((kind, args, kwargs))
             if item is None:
                 return None
             nbytes += len(item)
@@ -119,8 +114,9 @@ class Slicer:
                 items.append(self._pack(item))
             if nbytes >= SLICE_BYTES:
                 break
+        may_share, self._pickler.has_watched = self._pickler.has_watched, False
         taken = rows[: len(items)]
-        if not types <= SIMPLE_TYPES and (shares(taken) or self._overlaps_classes(taken)):
+        if (may_share and self._joint.shares(taken)) or self._overlaps_classes(taken):
             return None
         return items
 
