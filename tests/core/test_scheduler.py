@@ -43,6 +43,7 @@ from parallelz.protocol.messages import (
     BatchFinished,
     CancelTasks,
     DrainEngines,
+    ErrorInfo,
     RunMeanwhile,
     SubmitTask,
     TaskOptions,
@@ -452,6 +453,29 @@ def test_tasks_that_the_same_engines_refused_wait_together() -> None:
         sent += placed(play(finish(number, status="unmet"), engine_session(engine)))
     waiting = [lane for lane in play.scheduler.roster.lanes.values() if lane.queue.count]
     assert [lane.queue.count for lane in waiting] == [3]
+
+
+def not_set_up(play: Play, number: int, engine: int) -> list[Action]:
+    error = ErrorInfo("InitializerFailed", "no licence")
+    event = msgspec.structs.replace(finish(number, status="unmet"), error=error)
+    return play(event, engine_session(engine))
+
+
+def test_an_engine_whose_initializer_failed_is_not_offered_the_rest_of_a_map() -> None:
+    play = Play(2)
+    assert placed(play(submit_map(0, 1000))) == [(0, 0), (1, 1)]
+    assert placed(not_set_up(play, 1, 1)) == []
+    assert placed(play.finish(0, 0)) == [(1, 0)]
+    assert placed(play.finish(1, 0)) == [(2, 0)]
+    assert placed(play(submit(1000))) == [(1000, 1)]  # the engine may have been cleared
+
+
+def test_a_map_ends_at_once_with_the_cause_if_no_engine_is_set_up() -> None:
+    play = Play(1)
+    play(submit_map(0, 1000))
+    actions = not_set_up(play, 0, 0)
+    assert sorted(ended(actions)) == [(number, "impossible") for number in range(1000)]
+    assert all("no licence" in each.error.evalue for each in actions if hasattr(each, "error"))
 
 
 def needing(number: int, memory: float) -> SubmitTask:

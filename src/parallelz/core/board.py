@@ -180,6 +180,23 @@ class Board:
         if batch.id not in self.alarms.by_task:
             self.alarms.set(batch.id, Alarm.UNPLACED, self.now_s + options.wait_timeout_s)
 
+    def refuse_alike(self, task: Batch, engine: Engine) -> None:
+        """Keep the next ready tasks with the function of `task` away from an engine.
+
+        The engine would refuse each of them in turn, because their initializer failed there.
+        """
+        queue = self.roster.lane_of(task).queue
+        while (batch := queue.first_of(task.session_id)) and batch.digest == task.digest:
+            queue.remove(batch)
+            batch.refused = (*batch.refused, engine.id)
+            self.refusals[batch.id] = self.refusals[task.id]
+            lane = self.roster.lane_of(batch)
+            lane.queue.push(batch)
+            self.roster.awake[lane.number] = lane
+            if not lane.engines:
+                error = ErrorInfo("ImpossibleDependency", self._why_impossible(batch))
+                self.end(batch, "impossible", error=error)
+
     def look_at(self, engine: Engine) -> None:
         """Make the next `fill` consider the direct tasks of this engine."""
         self._to_look_at[engine.id] = engine

@@ -49,6 +49,7 @@ from parallelz.core.placement import Draw, LeastLoad, Room
 from parallelz.core.roster import PREFETCH_S, Engine, Lane, Roster, needs_of
 from parallelz.core.shortage import Shortage
 from parallelz.core.task import ENDED, READY, WAITING, Stop, Transition
+from parallelz.errors import InitializerFailed
 from parallelz.ids import EngineId, SessionId, TaskId
 from parallelz.protocol.messages import (
     AbortTasks,
@@ -325,6 +326,8 @@ class Scheduler:
         if event.retry_after_s > 0:
             self._delay(task, event.retry_after_s, f"refused by {engine.id} for now{reason}")
             return
+        if event.error is not None and event.error.ename == InitializerFailed.__name__:
+            self.board.refuse_alike(task, engine)
         task.refused = (*task.refused, engine.id)
         self.board.make_ready(task, f"refused by {engine.id}{reason}", first=True)
 
