@@ -164,10 +164,13 @@ def test_ipython_shows_lines_of_the_user_here_and_there_and_no_others(
     assert shown.endswith("ValueError: 3 is odd\n")
 
 
-def test_ipython_shows_several_errors_as_python_does(script: Path, profile_dir: Path) -> None:
+def test_ipython_shows_equal_errors_once_with_their_engines(
+    script: Path, profile_dir: Path
+) -> None:
     script.write_text(f"{SCRIPT}\n{ALL}\n")
     shown = run("-c", IN_IPYTHON, profile_dir, script, cwd=script.parent)
-    assert counts(shown, ALL, "# the culprit", "[0:half] Val", "[1:half] Val") == [1, 1, 2, 2]
+    assert counts(shown, ALL, "# the culprit", "ValueError: 3 is odd") == [1, 1, 1]
+    assert "half failed on engines 0 to 1:" in shown
 
 
 def test_ipython_shows_a_chain_once(script: Path, profile_dir: Path) -> None:
