@@ -352,3 +352,18 @@ def test_the_hint_for_a_read_only_array_is_true_wherever_it_comes_from() -> None
     assert add_read_only_hint(caught.value)
     (note,) = caught.value.__notes__
     assert note.startswith("This array is read-only")
+
+
+def test_control_characters_in_the_names_of_frames_are_escaped() -> None:
+    def fail():
+        raise ValueError("no")
+
+    fail.__code__ = fail.__code__.replace(co_filename="\x1b[2Jrun.py", co_name="\x07fail")
+    with pytest.raises(ValueError, match="no") as info:
+        fail()
+    error = KeyError("outer")
+    error.__cause__ = info.value
+    text = travel(error).traceback
+    assert r'File "\x1b[2Jrun.py"' in text
+    assert r"in \x07fail" in text
+    assert text.replace("\n", "").isprintable()

@@ -24,7 +24,7 @@ from parallelz.protocol.messages import ErrorInfo
 from parallelz.protocol.payload import Payload
 from parallelz.protocol.shared import view_of
 from parallelz.protocol.supplies import current_supplies
-from parallelz.protocol.texts import clip, repr_of, text_of
+from parallelz.protocol.texts import clip, printable, repr_of, text_of
 
 CHAIN_LENGTH_MAX = 10
 CHAINED_LENGTH = 1000  # characters of the text of a cause or context
@@ -149,6 +149,8 @@ def _trim(
     seen.add(id(report))
     while report.stack and report.stack[0].filename.startswith(skipped):
         del report.stack[0]
+    for frame in report.stack:  # a terminal would obey control characters in their names
+        frame.filename, frame.name = printable(frame.filename), printable(frame.name)
     for other in (report.__cause__, report.__context__, *(report.exceptions or ())):
         if other is not None:
             _trim(other, skipped, seen)
