@@ -82,7 +82,7 @@ from parallelz.protocol.shared import for_many_readers, own_views_of, view_of
 from parallelz.protocol.supplies import Globals, Supplies, set_namespace, use_supplies
 from parallelz.protocol.texts import printable
 from parallelz.protocol.variables import COPY, SentTogether, SentVariables, Variable
-from parallelz.protocol.watch import Watch
+from parallelz.protocol.watch import Watch, are_same
 
 _CACHED_BYTES_MAX = 1024 * 1024  # the client does not keep larger definitions
 _WATCHED_BYTES_MAX = 32 * 1024 * 1024  # of what a function reads; larger data is pickled anew
@@ -526,11 +526,7 @@ class _ByValue:
         ):
             return False
         if self._own or has_own_parts(function):
-            parts = own_parts(function)
-            if len(parts) != len(self._own) or any(
-                now is not then for now, then in zip(parts, self._own, strict=True)
-            ):
-                return False
+            return are_same(own_parts(function), self._own)
         return True
 
     def holds(self, function: FunctionType) -> bool:

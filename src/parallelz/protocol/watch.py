@@ -100,13 +100,13 @@ class Watch:
             if namespace.get(name, MISSING) is not value:
                 return False
         for read, owner, parts in self._parts:
-            if not _are_same(read(owner), parts):
+            if not are_same(read(owner), parts):
                 return False
         if self._module_count is not None and self._module_count != len(sys.modules):
             return False
         if self._abc_token is not None and self._abc_token != abc.get_cache_token():
             return False
-        return all(each.is_unchanged() for each in self._data)
+        return not self._data or all(each.is_unchanged() for each in self._data)
 
     def _add(self, found: Any, *, is_root: bool) -> None:  # noqa: ANN401 - what `walk` yields
         kind = type(found)
@@ -177,7 +177,8 @@ def _attributes_of(owner: object) -> list[object]:
     return [*attributes, *attributes.values(), getattr(owner, "__bases__", None)]
 
 
-def _are_same(now: list[object], before: list[object]) -> bool:
+def are_same(now: list[object], before: list[object]) -> bool:
+    """Return whether two lists have the same objects in the same order."""
     return len(now) == len(before) and all(map(operator.is_, now, before))
 
 
@@ -204,7 +205,7 @@ class _Items:
 
     def is_unchanged(self) -> bool:
         """Return whether the same items are there, in the same order."""
-        return _are_same(_items_of(self._value), self._items)
+        return are_same(_items_of(self._value), self._items)
 
 
 def _items_of(value: list[object] | dict[object, object]) -> list[object]:
@@ -242,7 +243,7 @@ class _Snapshot:
                 pickled = pickle.dumps(self._value, 5, buffer_callback=now.append)
             else:
                 pickled, code = _dump_without_code(self._value, now)
-                if not _are_same(code, self._code):
+                if not are_same(code, self._code):
                     return False
             return (
                 pickled == self._pickled
