@@ -33,6 +33,7 @@ from parallelz import (
 )
 from parallelz.launch import cluster_file
 from parallelz.protocol.slices import RANGE_NUMBER_MAX, SLICE_COUNT_MAX
+from parallelz.store.record import RECORD_BYTES_MAX
 
 np = pytest.importorskip("numpy")
 
@@ -361,6 +362,27 @@ def test_an_item_that_cannot_be_pickled_cancels_the_slices_that_have_left(
     assert lv.map_sync(abs, range(-3, 0)) == [3, 2, 1]
 
 
+def test_a_failure_stops_all_parts_of_a_map_that_fails_fast(
+    rc: Client, lv: LoadBalancedView, tmp_path: Path
+) -> None:
+    gate = tmp_path / "gate"
+
+    def items() -> Iterator[int]:
+        yield from range(SLICE_COUNT_MAX + 1)
+        lv.apply_async(abs, 0)  # so the ids of the map have a gap
+        yield from range(SLICE_COUNT_MAX + 1, 3 * SLICE_COUNT_MAX)
+
+    def fail_first(number):
+        wait_at(tmp_path / "never" if number else gate)
+        raise KeyError(number)
+
+    result = lv.map_async(fail_first, items(), fail_fast=True)
+    gate.touch()
+    with pytest.raises(KeyError):
+        result.get(TIMEOUT_S)
+    assert rc.wait(timeout=TIMEOUT_S)
+
+
 def test_an_iterable_that_raises_cancels_the_slices_that_have_left(
     rc: Client, lv: LoadBalancedView, tmp_path: Path
 ) -> None:
@@ -430,19 +452,24 @@ def test_shared_memory_is_given_back_while_the_results_are_kept(
 # -- processes that die --------------------------------------------------------------------
 
 
-@pytest.fixture(params=["shared memory", "no shared memory"])
-def doomed(
-    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[tuple[Cluster, Client]]:
-    if request.param == "no shared memory":
+@pytest.fixture(params=[[*KINDS], ["arrays"]], ids=["shared memory", "no shared memory"])
+def kinds(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> dict[str, Kind]:
+    if request.param == ["arrays"]:  # the others do not use shared memory anyway
         monkeypatch.setenv(settings.SHARED_MEMORY_VARIABLE, "0")
+    return {name: KINDS[name] for name in request.param}
+
+
+@pytest.fixture
+def doomed(kinds: dict[str, Kind], tmp_path: Path) -> Iterator[tuple[Cluster, Client]]:
     cluster = Cluster(n=2, profile_dir=tmp_path / "profile")
     with cluster as rc:
         yield cluster, rc
         rc.cancel()
 
 
-def test_a_crash_costs_one_item(doomed: tuple[Cluster, Client], tmp_path: Path) -> None:
+def test_a_crash_costs_one_item(
+    doomed: tuple[Cluster, Client], kinds: dict[str, Kind], tmp_path: Path
+) -> None:
     _, rc = doomed
 
     def crash(log, number):
@@ -450,7 +477,7 @@ def test_a_crash_costs_one_item(doomed: tuple[Cluster, Client], tmp_path: Path) 
         if number == 100:
             os.kill(os.getpid(), signal.SIGKILL)
 
-    for name, kind in KINDS.items():
+    for name, kind in kinds.items():
         task = kind.task(partial(crash, tmp_path / name))
         result = rc.load_balanced_view().map_async(task, kind.items())
         values = result.get(TIMEOUT_S, return_exceptions=True)
@@ -460,7 +487,7 @@ def test_a_crash_costs_one_item(doomed: tuple[Cluster, Client], tmp_path: Path) 
 
 
 def test_maps_continue_after_the_controller_is_killed(
-    doomed: tuple[Cluster, Client], tmp_path: Path
+    doomed: tuple[Cluster, Client], kinds: dict[str, Kind], tmp_path: Path
 ) -> None:
     cluster, rc = doomed
     gate = tmp_path / "gate"
@@ -473,13 +500,18 @@ def test_maps_continue_after_the_controller_is_killed(
 
         return client.load_balanced_view().map_async(kind.task(action), kind.items())
 
-    results = {name: submit(rc, kind, tmp_path / name) for name, kind in KINDS.items()}
+    results = {name: submit(rc, kind, tmp_path / name) for name, kind in kinds.items()}
+    arrays, count = KINDS["arrays"], RECORD_BYTES_MAX // (8 * ARRAY_LENGTH) + 50
+    # The history lacks the last of these arguments, so the client must send them again.
+    task = arrays.task(lambda number: wait_at(gate))
+    too_large = rc.load_balanced_view().map_async(task, arrays.items(count))
     with cluster.connect_client_sync() as leaving:  # only the history has these afterwards
-        left = {n: submit(leaving, k, tmp_path / f"left {n}").msg_ids for n, k in KINDS.items()}
+        left = {n: submit(leaving, k, tmp_path / f"left {n}").msg_ids for n, k in kinds.items()}
     wait_for(lambda: any(result.progress for result in results.values()))
     os.kill(cluster.controller.pid, signal.SIGKILL)
     gate.touch()
-    for name, kind in KINDS.items():
+    assert arrays.numbers(too_large.get(TIMEOUT_S)) == negated(count)
+    for name, kind in kinds.items():
         assert kind.numbers(results[name].get(TIMEOUT_S)) == negated()
         assert kind.numbers(rc.get_result(left[name]).get(TIMEOUT_S)) == negated()
         for log in (name, f"left {name}"):
