@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Sequence
 from itertools import groupby
 
+from parallelz.ids import task_id_of
 from parallelz.protocol.messages import SubmitMap
 from parallelz.store import shared_values
 from parallelz.store.record import BatchEndRecord, EndRecord, Record, SubmissionRecord
@@ -45,11 +46,12 @@ def write(db: sqlite3.Connection, records: Sequence[Record], run: int) -> None:
     slices, batch = SliceWriter(db, run), Batch(())
     for record in records:
         if isinstance(record, SubmissionRecord):
-            if is_slice(record):
-                if batch.tasks or batch.ends:  # rows come after the slices that precede them
+            if is_slice(record) and not _has_ended_some(batch, record):
+                if batch.tasks:  # rows come after the slices that precede them
                     slices.write()
-                    _put(db, batch, run)
-                    batch = Batch(())
+                    earlier = Batch(())
+                    earlier.tasks, batch.tasks = batch.tasks, {}
+                    _put(db, earlier, run)
                 if slices.submit(record):
                     continue
             batch.add(record)
@@ -61,6 +63,12 @@ def write(db: sqlite3.Connection, records: Sequence[Record], run: int) -> None:
             batch.add(record)
     slices.write()
     _put(db, batch, run)
+
+
+def _has_ended_some(batch: Batch, record: SubmissionRecord) -> bool:
+    """Return whether the end of a task of a map has arrived before the map."""
+    numbers = range(*_numbers_of(record)) if batch.ends else ()
+    return any(task_id_of(record.client, number) in batch.ends for number in numbers)
 
 
 def _numbers_of(record: SubmissionRecord) -> tuple[int, int]:
