@@ -67,6 +67,18 @@ def test_a_generator_that_only_the_constructor_uses_does_not_count(script):
     assert names_for(script.predicts, {"model": script.model}) == []
 
 
+def test_a_generator_in_a_dict_counts_if_the_code_names_its_key(script):
+    settings = {"rng": np.random.default_rng(0), "inner": {"model": script.model}, "n": 3}
+    values = {"settings": settings}
+    assert names_for(lambda: settings["rng"].normal(), values) == ["settings['rng']"]
+    assert names_for(lambda: settings.get("rng"), values) == ["settings['rng']"]
+    assert names_for(lambda: settings["inner"]["model"].sample(), values) == [
+        "settings['inner']['model'].rng"
+    ]
+    assert names_for(lambda: settings["n"], values) == []
+    assert names_for(lambda name: settings[name], values) == []  # one for each task
+
+
 def test_generators_of_globals_and_of_inner_objects_count(script):
     assert names_for(script.samples, {"model": script.model}) == ["model.rng"]
     assert names_for(script.hands_over, {"model": script.model}) == ["model.rng"]

@@ -1,8 +1,8 @@
 """Warns about random generators that are copied to engines with a function.
 
 A generator inside an object counts only if the code can reach it. That is judged by names: the
-attributes that lead to it must occur in the function, in its helpers, or in the methods that
-these name.
+attributes and keys that lead to it must occur in the function, in its helpers, or in the
+methods that these name.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from parallelz.protocol.warn_user import warn_user
 
 _DEPTH_MAX = 3  # of attributes, as in ``study.sampler._rng._rng``; no limit inside samplers
 _OBJECTS_MAX = 500  # that are searched in one value
+_KEYS_MAX = 100  # a dict with more holds data, not settings
 
 _SAMPLERS = (("scipy.stats.qmc", "QMCEngine"), ("optuna.samplers", "BaseSampler"))
 """Classes of libraries whose objects exist to draw numbers, whatever their code looks like."""
@@ -114,14 +115,18 @@ def _paths_in(name: str, value: object) -> Iterator[_Path]:
                 continue
             seen.add(id(inner))
             if sampler is None:
-                found = Found(f"{name}.{attribute}", inner, None)
+                step = f"[{attribute!r}]" if type(value) is dict else f".{attribute}"
+                found = Found(name + step, inner, None)
                 waiting.append(_Path(found, (*holders, value), (*attributes, attribute)))
             else:
                 waiting.append(_Path(Found(name, inner, sampler), holders, attributes))
 
 
 def _attributes_of(value: object) -> dict[str, object]:
-    """Return the attributes of an object without running its code."""
+    """Return an object's attributes, or a dict's named items, without running its code."""
+    if type(value) is dict:
+        items = list(value.items()) if len(value) <= _KEYS_MAX else ()
+        return {key: item for key, item in items if type(key) is str and not _is_plain(item)}
     if issubclass(type(value), type | ModuleType | FunctionType):
         return {}
     try:
@@ -129,6 +134,10 @@ def _attributes_of(value: object) -> dict[str, object]:
     except AttributeError:
         return {}
     return dict(attributes) if type(attributes) is dict else {}
+
+
+def _is_plain(value: object) -> bool:
+    return value is None or type(value) in (bool, int, float, str)
 
 
 def _is_sampler(value: object) -> bool:
