@@ -53,6 +53,18 @@ def test_an_executor_keeps_shared_arrays_shared(rc):
     )
 
 
+@pytest.mark.parametrize("size", [3, 300_000])
+def test_an_executor_keeps_an_array_of_a_partial_shared(rc, size):
+    def change(given, *, named):
+        given += 1
+        return named["values"][0]
+
+    values = np.zeros(size)
+    function = partial(change, named={"values": values})
+    assert rc.executor().submit(function, values).result() == 1
+    assert list(rc.executor().map(function, [values] * 3)) == [1, 1, 1]
+
+
 def test_an_argument_that_the_function_has_too_is_writable(rc):
     values = np.zeros(3)
     assert rc.executor().submit(lambda same: shifted(same)[0] + values[0], values).result() == 2

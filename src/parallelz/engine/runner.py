@@ -45,7 +45,7 @@ from parallelz.protocol.references import (
 from parallelz.protocol.sent_modules import importable
 from parallelz.protocol.supplies import current_supplies
 from parallelz.protocol.texts import sendable_text
-from parallelz.protocol.writable import WRITABLE, with_writable_arrays
+from parallelz.protocol.writable import WRITABLE, writable_call
 from parallelz.transport.sockets import belong_to
 
 INTERRUPTS_COUNT_MAX = 1000
@@ -246,14 +246,14 @@ class Runner:
             self._serve(task.session_id)
         function = task.function.resolve()  # first, because it may bring modules
         kind, args, kwargs = loaded or load_call(task, task.function)
-        if kind == JOINT:
+        if is_joint := kind == JOINT:
             # `resolve` has replaced the global values that came with a call loaded earlier.
             joint: Any = load_call(task, task.function)[1] if loaded else args
             kind, args, kwargs, function = joint
             task.function.adopt_globals()
             self.is_disturbed = True  # the next task needs the usual global values again
         if kwargs and kwargs.pop(WRITABLE, False):
-            args, kwargs = cast("Any", with_writable_arrays((args, kwargs)))
+            function, args, kwargs = writable_call(function, args, kwargs, is_joint=is_joint)
         if task.inputs:  # results bring classes and variables as they were when their task ran
             task.function.supply()
         may_refer = (

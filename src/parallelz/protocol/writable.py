@@ -7,7 +7,8 @@ those that arrive read-only.
 from __future__ import annotations
 
 import operator
-from typing import Any
+from functools import partial
+from typing import Any, cast
 
 from parallelz.protocol.arrays import array_type
 from parallelz.protocol.payload import SIMPLE_TYPES, Call
@@ -30,6 +31,17 @@ def with_writable_arrays(obj: object) -> object:
     """Return an unpickled object with writable bare arrays. Lists and dicts change in place."""
     array = array_type()
     return obj if array is None else _writable(obj, _CONTAINERS | {array}, {})
+
+
+def writable_call(function: object, *arguments: object, is_joint: bool) -> tuple[Any, ...]:
+    """Return a function and its arguments, with writable arrays.
+
+    In a joint call, an array that a `partial` and the arguments share stays one array.
+    """
+    if not is_joint or type(function) is not partial:
+        return function, *cast("Any", with_writable_arrays(arguments))
+    made: Any = with_writable_arrays((function.args, function.keywords, *arguments))
+    return partial(function.func, *made[0], **made[1]), *made[2:]
 
 
 def _writable(obj: Any, wanted: frozenset[type], seen: dict[int, tuple[Any, Any]]) -> object:  # noqa: ANN401 - any object
