@@ -6,17 +6,17 @@ import logging
 import math
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from parallelz.client.client import Client
 from parallelz.client.onlooker import Onlooker
 from parallelz.core.overview import ONE_ENGINE
 from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.launch.engine_sets import EngineSets, is_special
-from parallelz.launch.launcher import Place
+from parallelz.launch.launcher import EngineSet, Place
 from parallelz.pauses import Pauses
 from parallelz.protocol.answers import Overview
-from parallelz.protocol.messages import AbandonTasks
+from parallelz.protocol.messages import AbandonTasks, Offer
 
 logger = logging.getLogger(__name__)
 
@@ -79,7 +79,7 @@ class JobWatch:
 
     def _resubmit(self, overview: Overview) -> None:
         # Tasks with special needs may be the only ones that miss the lost engines.
-        has_special_tasks = any(each.needs not in ("", ONE_ENGINE) for each in overview.queues)
+        has_special_tasks = _has_special_tasks(overview)
         wanted = [
             set_id
             for set_id, engines in self._sets.replaceable().items()
@@ -99,15 +99,33 @@ class JobWatch:
         self._paused_until_s = time.monotonic() + self._pauses.after(0.0)
 
     def _end_stranded_tasks(self, overview: Overview, client: Client) -> None:
-        if overview.engines or not overview.ready_count or self._sets.may_get_engines():
+        lost = self._sets.lost()
+        is_deserted = not overview.engines and not self._sets.may_get_engines()
+        may_miss_lost = _has_special_tasks(overview) and any(map(is_special, lost.values()))
+        if not overview.ready_count or not (is_deserted or may_miss_lost):
             self._stranded_s = math.inf
             return
         now_s = time.monotonic()
         self._stranded_s = min(self._stranded_s, now_s)
         if now_s < self._stranded_s + (GRACE_S if self._sets.are_all_own else SHARED_GRACE_S):
             return
-        if not self._sets.refresh(self._place):
+        if self._sets.refresh(self._place):
+            return
+        if is_deserted:
             abandon_tasks(client, self._sets.why_no_engines())
+            return
+        self._stranded_s = math.inf  # the tasks may well be waiting for other engines
+        expected = [_offer(each) for key, each in self._sets.by_id().items() if key not in lost]
+        for engines in filter(is_special, lost.values()):
+            abandon_tasks(client, engines.explain_end(), _offer(engines), expected)
+
+
+def _has_special_tasks(overview: Overview) -> bool:
+    return any(each.needs not in ("", ONE_ENGINE) for each in overview.queues)
+
+
+def _offer(engines: EngineSet) -> Offer:
+    return Offer(list(engines.options.labels), engines.options.offered_resources)
 
 
 def finished_count(overview: Overview) -> int:
@@ -115,6 +133,10 @@ def finished_count(overview: Overview) -> int:
     return sum(overview.ended_counts.get(status, 0) for status in ("ok", "error"))
 
 
-def abandon_tasks(client: Client, cause: str) -> None:
-    """End the tasks that wait for an engine, unless one has joined meanwhile."""
-    client.connection.ask(lambda number: AbandonTasks(number, cause), is_read=False)
+def abandon_tasks(
+    client: Client, cause: str, lost: Offer | None = None, expected: Sequence[Offer] = ()
+) -> None:
+    """End the tasks for which no engine can come; see `AbandonTasks`."""
+    client.connection.ask(
+        lambda number: AbandonTasks(number, cause, lost, [*expected]), is_read=False
+    )

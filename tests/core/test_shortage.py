@@ -11,7 +11,7 @@ from helpers_core import ME, NOBODY, arrive, lose, submit
 from parallelz.core.events import Action, EndBatch, EnginesMissed, Event, PlaceBatch, Warn
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import SessionId
-from parallelz.protocol.messages import TaskOptions
+from parallelz.protocol.messages import Offer, TaskOptions
 
 COMING = EnginesMissed("others are being started")
 NONE_COMES = EnginesMissed("nobody starts others", is_final=True)
@@ -85,3 +85,22 @@ def test_who_was_told_at_the_submission_is_not_told_again() -> None:
     assert [type(action) for action in scheduler.handle(submit(0), ME, 1.0)] == [Warn]
     for _ in range(3):
         assert scheduler.handle(COMING, NOBODY, 1.0) == []
+
+
+@pytest.mark.parametrize(
+    ("options", "expected", "is_ended"),
+    [
+        (TaskOptions(labels=["gpu"]), [], True),
+        (TaskOptions(resources={"gpu": 1}), [Offer([], {"gpu": 0.5})], True),
+        (TaskOptions(labels=["gpu"]), [Offer(["gpu"], {})], False),
+        (TaskOptions(labels=["gpu", "licence"]), [], False),
+        (TaskOptions(resources={"gpu": 2}), [], False),
+    ],
+)
+def test_tasks_end_if_only_a_lost_set_could_run_them(handle, options, expected, is_ended):
+    handle(arrive(1))
+    handle(msgspec.structs.replace(submit(0), options=options), ME)
+    handle(COMING)
+    lost = Offer(["gpu"], {"gpu": 1})
+    actions = handle(msgspec.structs.replace(NONE_COMES, lost=lost, expected=(*expected,)))
+    assert [type(action) for action in actions] == [EndBatch] * is_ended

@@ -304,3 +304,18 @@ def test_tasks_end_with_the_cause_if_jobs_keep_failing(
         cluster.stop_cluster_sync()
     assert "2 jobs in a row have failed" in str(caught.value)
     assert sum(path.is_dir() for path in fake.iterdir()) <= 3
+
+
+@pytest.mark.filterwarnings("ignore:no engine has")
+def test_tasks_that_need_a_lost_set_end_while_other_engines_run(fake, tmp_path, monkeypatch):
+    fresh_queue(monkeypatch, "pbs", fake)
+    monkeypatch.setattr("parallelz.job_watch.LOOK_PERIOD_S", 0.1)
+    monkeypatch.setattr("parallelz.job_watch.GRACE_S", 0.0)
+    options = {"setup": "echo no such module; exit 3", "resubmit_limit": 0}
+    cluster = Cluster(n=1, profile_dir=tmp_path / "p", store="none", controller_ip="127.0.0.1")
+    with cluster as rc:
+        cluster.start_engines_sync(1, engines="pbs", labels=["big"], launcher_options=options)
+        result = rc.load_balanced_view(labels=["big"]).apply_async(abs, -1)
+        with pytest.raises(EngineError, match=r"(?s)label 'big'.*no such module"):
+            result.get(TIMEOUT_S)
+        assert rc.load_balanced_view().apply_sync(abs, -1) == 1

@@ -132,7 +132,10 @@ class Requests:
                 self._reply(session, Reply(message.request_id))
             case AbandonTasks():
                 outlook = f"no job is left to start others: {message.cause}\n"
-                self._tasks.handle(EnginesMissed(outlook, is_final=True), session.id, now_s)
+                missed = EnginesMissed(
+                    outlook, is_final=True, lost=message.lost, expected=(*message.expected,)
+                )
+                self._tasks.handle(missed, session.id, now_s)
                 self._reply(session, Reply(message.request_id))
             case RunMeanwhile():
                 self._tasks.handle(message, session.id, now_s)

@@ -17,6 +17,7 @@ from parallelz.protocol.messages import (
     EngineReturned,
     ErrorInfo,
     FinishStatus,
+    Offer,
     RunMeanwhile,
     Status,
     SubmitDirect,
@@ -67,6 +68,8 @@ class EnginesMissed(Item, frozen=True):
 
     outlook: str  # a clause, such as "others are being started"
     is_final: bool = False  # no process will start any
+    lost: Offer | None = None  # if only such engines will not come; see `AbandonTasks`
+    expected: tuple[Offer, ...] = ()
 
 
 class RecoveryBegan(Item, frozen=True):

@@ -29,7 +29,7 @@ from parallelz.core.fairness import FairQueue, Shares
 from parallelz.core.placement import Draw, LeastLoad, Room
 from parallelz.errors import InitializerFailed
 from parallelz.ids import Digest, EngineId, SessionId, TaskId
-from parallelz.protocol.messages import EngineInfo, ErrorInfo
+from parallelz.protocol.messages import EngineInfo, ErrorInfo, Offer
 from parallelz.protocol.texts import clip, printable
 
 PREFETCH_S = 0.005
@@ -66,6 +66,12 @@ class Needs(NamedTuple):
         if self.refused:
             parts.append(f"is none of {list(self.refused)}, which refused it")
         return " and ".join(parts) or "is there"
+
+    def is_offered_by(self, engine: EngineInfo | Offer) -> bool:
+        """Return whether an engine has these labels and resources."""
+        return set(self.labels) <= set(engine.labels) and all(
+            engine.resources.get(name, 0.0) >= amount for name, amount in self.resources
+        )
 
 
 ANY = Needs()
@@ -160,10 +166,7 @@ class Engine:
         return (
             (needs.engine_ids is None or self.id in needs.engine_ids)
             and self.id not in needs.refused
-            and set(needs.labels) <= set(self.info.labels)
-            and all(
-                self.info.resources.get(name, 0.0) >= amount for name, amount in needs.resources
-            )
+            and needs.is_offered_by(self.info)
         )
 
 

@@ -42,14 +42,21 @@ class Shortage:
         for lane in short:
             if lane.needs not in self._seen:
                 continue
-            if event.is_final and not self._roster.engines:
+            if self._is_hopeless(lane.needs, event):
                 self._end(lane, event)
-            elif lane.needs not in self._told and self._is_news(lane):
+            elif event.lost is None and lane.needs not in self._told and self._is_news(lane):
                 self._told[lane.needs] = None
                 self._tell(lane, event)
         self._seen = {lane.needs: None for lane in short}
         self._told = {needs: None for needs in self._told if needs in self._seen}
         self._deserted = {needs: None for needs in self._deserted if needs in self._seen}
+
+    def _is_hopeless(self, needs: Needs, event: EnginesMissed) -> bool:
+        if event.lost is None:
+            return event.is_final and not self._roster.engines
+        is_special = bool(needs.labels or needs.resources)
+        is_expected = any(map(needs.is_offered_by, event.expected))
+        return is_special and needs.is_offered_by(event.lost) and not is_expected
 
     def _is_news(self, lane: Lane) -> bool:
         has_none = bool(self._roster.last_loss) and not self._roster.engines

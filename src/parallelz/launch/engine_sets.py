@@ -164,6 +164,16 @@ class EngineSets:
             if isinstance(engines, Resubmitting) and engines.may_resubmit
         }
 
+    def lost(self) -> dict[str, EngineSet]:
+        """Return the sets that have ended for good without being stopped."""
+        return {
+            set_id: engines
+            for set_id, engines in self.by_id().items()
+            if engines.state == "after"
+            and not engines.is_stopping
+            and not (isinstance(engines, Resubmitting) and engines.may_resubmit)
+        }
+
     def resubmit(self, set_id: str, finished_count: int, *, is_last_chance: bool) -> bool:
         """Call `Resubmitting.resubmit` of a set, and note its new jobs in the cluster file."""
         with self._changing_facts() as facts:

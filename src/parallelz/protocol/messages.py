@@ -570,14 +570,24 @@ class DrainEngines(Message, frozen=True):
     engine_ids: list[EngineId]
 
 
-class AbandonTasks(Message, frozen=True):
-    """Client to controller: no engine can join any more, so end the tasks that wait for one.
+class Offer(Value, frozen=True):
+    """The labels and resources of each engine of a set."""
 
-    It has no effect while the cluster has an engine.
+    labels: list[str]
+    resources: dict[str, float]
+
+
+class AbandonTasks(Message, frozen=True):
+    """Client to controller: some engines cannot join any more, so end the tasks that need them.
+
+    With `lost`, these are the tasks that such an engine could run, but no present or `expected`
+    one. Without it, they are all that wait for an engine, unless the cluster has one.
     """
 
     request_id: int
     cause: str
+    lost: Offer | None = None
+    expected: list[Offer] = []
 
 
 class AskState(Message, frozen=True):
