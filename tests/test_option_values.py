@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from parallelz import Cluster, ClusterError
+from parallelz import Client, Cluster, ClusterError
 from parallelz.engine_options import EngineOptions
 from parallelz.option import changed
 
@@ -48,8 +48,9 @@ def test_nothing_is_written_for_a_refused_value(tmp_path, arguments, message):
     assert not os.listdir(tmp_path)
 
 
-def test_users_of_windows_hear_of_wsl(monkeypatch):
+@pytest.mark.parametrize("entry", [Cluster, Client])
+def test_users_of_windows_hear_of_wsl(monkeypatch, entry):
     with monkeypatch.context() as patch:
         patch.setattr("sys.platform", "win32")
         with pytest.raises(ClusterError, match="WSL"):
-            Cluster()
+            entry()

@@ -49,6 +49,7 @@ def connect(
             " To connect to a Cluster object, call cluster.connect_client_sync(); to start four"
             " engines, call Cluster(n=4).start_and_connect_sync()"
         )
+    settings.check_system()
     check_threads()
     until_s = time.monotonic() + timeout_s
     server = None if sshserver is None else SSHServer.of(sshserver, sshkey)
