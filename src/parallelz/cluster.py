@@ -32,7 +32,12 @@ import msgspec
 from parallelz import settings
 from parallelz.client.client import Client
 from parallelz.client.guesses import OF_CLUSTERS, explaining
-from parallelz.client.last_tasks import CLUSTER_STOPPED, LastTasks, warn_of_unfinished
+from parallelz.client.last_tasks import (
+    CLUSTER_STOPPED,
+    LastTasks,
+    wait_for_history,
+    warn_of_unfinished,
+)
 from parallelz.client.magics.activation import is_interactive
 from parallelz.client.results.html_table import html_table
 from parallelz.client.showing import earlier_clusters_text
@@ -617,6 +622,7 @@ class Cluster:
             connection.pump.expected_end = "this cluster was stopped by stop_cluster()"
         try:
             warn_of_unfinished(connections)
+            wait_for_history(connections)
         finally:  # even if warnings are errors
             self._stop_cluster()
 
@@ -772,12 +778,12 @@ class Cluster:
     # -- inside --------------------------------------------------------------------------------
 
     def _end_block(self) -> None:
-        try:
-            if self._client is not None:
-                self._client.connection.close(CLUSTER_STOPPED, ends_cluster=True)
-        finally:
-            self._client = None
-            self._stop_cluster()
+        with contextlib.ExitStack() as steps:  # in reverse order, even after Ctrl-C
+            steps.callback(self._stop_cluster)
+            client, self._client = self._client, None
+            if client is not None:
+                steps.callback(client.connection.close, CLUSTER_STOPPED, ends_cluster=True)
+            wait_for_history(self._connections)
 
     def _last_tasks(self) -> LastTasks:
         return LastTasks(self._connections, self._engine_sets.may_get_engines)

@@ -229,3 +229,21 @@ def test_who_has_results_can_wait_until_the_history_has_them(cluster: Cluster) -
         kill(recorder.pid, controller_pid(cluster))
     with cluster.connect_client_sync() as other:
         assert other.get_result(result.msg_ids).get(TIMEOUT_S) == list(range(100))
+
+
+def test_a_stop_waits_for_a_slow_recorder(tmp_path, monkeypatch):
+    monkeypatch.setattr("parallelz.client.last_tasks.HISTORY_NOTICE_S", 0.0)
+    monkeypatch.setattr("parallelz.client.last_tasks.NOTICE_S", TIMEOUT_S)
+    cluster = Cluster(n=1, profile_dir=tmp_path)
+    with cluster as rc:
+        rc.hub_history()
+        recorder = psutil.Process(recorder_pid(cluster))
+        recorder.suspend()
+        monkeypatch.setattr(
+            "parallelz.client.last_tasks.warn_user", lambda _: recorder.resume()
+        )
+        result = rc.load_balanced_view().map_async(abs, range(10))
+        result.get(TIMEOUT_S)
+        assert not result.wait_for_send(0.1)
+    with Cluster(n=1, profile_dir=tmp_path) as rc:
+        assert rc.get_result(result.msg_ids).get(TIMEOUT_S) == list(range(10))

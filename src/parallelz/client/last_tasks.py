@@ -1,4 +1,4 @@
-"""Waits for the unfinished tasks of this process before their cluster ends."""
+"""Waits for the unfinished tasks of this process, and their records, before a cluster ends."""
 
 from __future__ import annotations
 
@@ -11,15 +11,17 @@ from operator import not_
 
 import msgspec
 
+from parallelz.client.onlooker import Onlooker
 from parallelz.client.showing import counted
 from parallelz.client.wire.connection import Connection
 from parallelz.errors import ClientClosed, ClusterError
 from parallelz.protocol.answers import content_of
-from parallelz.protocol.messages import AskState
+from parallelz.protocol.messages import AskHistory, AskState
 from parallelz.protocol.warn_user import warn_user
 
 CLUSTER_STOPPED = "the cluster of this client was stopped"
 NOTICE_S = 2.0
+HISTORY_NOTICE_S, HISTORY_TIMEOUT_S = 10.0, 60.0
 STEP_S = 0.5  # how often to check whether any engine is left
 
 
@@ -94,6 +96,33 @@ def warn_of_unfinished(connections: Sequence[Connection]) -> None:
             f"the cluster stops before {counted(count, 'task')} of this program finished"
             + (_cause(connections) or how)
         )
+
+
+def wait_for_history(connections: Sequence[Connection]) -> None:
+    """Wait until the recorder has caught up; warn if it does not.
+
+    A controller that is being stopped waits for its recorder only briefly, which is not enough
+    on a busy host or a slow file system.
+    """
+    connection = next((each for each in connections if not each.is_closed), None)
+    if connection is None:
+        return
+    with contextlib.suppress(ClientClosed, ClusterError):  # the controller has ended
+        overview = Onlooker(connection).look(NOTICE_S)
+        if overview is None or overview.trouble or not overview.totals.unrecorded_bytes:
+            return
+        # The recorder answers after it has stored all earlier records.
+        nothing = msgspec.msgpack.encode(None)
+        request_id = connection.ask(lambda number: AskHistory(number, "runs", nothing))
+        is_stored = partial(connection.has_reply, request_id)
+        if connection.wait(is_stored, HISTORY_NOTICE_S):
+            return
+        warn_user("the cluster writes its history before it stops; press Ctrl-C to stop it now")
+        if not connection.wait(is_stored, HISTORY_TIMEOUT_S):
+            warn_user(
+                f"the history may lack the latest tasks, because writing it took more than"
+                f" {HISTORY_TIMEOUT_S:g} s; check the disk or the database"
+            )
 
 
 def _cause(connections: Sequence[Connection]) -> str:
