@@ -65,6 +65,7 @@ class Scaling:
         self._paused_until_s = -math.inf
         self._attempts = Attempts()
         self._why_given_up = ""
+        self._first_set = next(iter(engine_sets.by_id().values()), None)  # all others are alike
         self._is_over = threading.Event()
         self._thread = threading.Thread(target=self._run, name="parallelz-scaling", daemon=True)
         self._thread.start()
@@ -129,6 +130,8 @@ class Scaling:
         except (ClusterError, OSError) as error:  # such as a full disk
             self._paused_until_s = now_s + self._pauses.after(now_s - self._paused_until_s)
             logger.warning("! cannot start more engines for the tasks that wait: %s", error)
+            if not count and not self._engine_sets.has_running:
+                self._count_refusal(error)
             return
         self._expected_count = count + change.start_count
         self._expected_by_s = now_s + settings.START_TIMEOUT_S
@@ -153,6 +156,14 @@ class Scaling:
         self._why_given_up = why and f"{why}. The last one: {ended.explain_end()}"
         if why and overview.balanced_count:
             logger.warning("! no more jobs are submitted, because %s", self._why_given_up)
+
+    def _count_refusal(self, refusal: Exception) -> None:
+        """Count a refused job of a cluster without engines, unless the system is down."""
+        first = self._first_set
+        if isinstance(first, Resubmitting) and first.is_system_up():
+            self._attempts.note_refusal()
+            why = self._attempts.why_exhausted(first.resubmit_limit)
+            self._why_given_up = why and f"{why}. The last one was refused: {refusal}"
 
     def _end_stranded_tasks(self, overview: Overview, client: Client) -> None:
         if not overview.balanced_count:  # later tasks get new attempts

@@ -319,3 +319,24 @@ def test_tasks_that_need_a_lost_set_end_while_other_engines_run(fake, tmp_path, 
         with pytest.raises(EngineError, match=r"(?s)label 'big'.*no such module"):
             result.get(TIMEOUT_S)
         assert rc.load_balanced_view().apply_sync(abs, -1) == 1
+
+
+@pytest.mark.filterwarnings("ignore:there are no engines")
+def test_adaptive_scaling_gives_up_if_jobs_are_refused(fake, tmp_path, monkeypatch):
+    def refuse(*_):
+        raise batch_queue.QueueError("the budget is used up")
+
+    fresh_queue(monkeypatch, "pbs", fake)
+    monkeypatch.setattr("parallelz.scaling.LOOK_PERIOD_S", 0.1)
+    monkeypatch.setattr("parallelz.pauses.PAUSE_MIN_S", 0.1)
+    options = {"setup": "exit 3", "resubmit_limit": 1}
+    cluster = Cluster(
+        n=1, n_max=2, profile_dir=tmp_path / "p", engines="pbs", launcher_options=options
+    )
+    try:
+        with cluster.start_cluster_sync().connect_client_sync() as rc:
+            monkeypatch.setattr(BatchQueue, "submit", refuse)
+            with pytest.raises(EngineError, match="was refused: the budget is used up"):
+                rc.load_balanced_view().apply_async(abs, -1).get(TIMEOUT_S)
+    finally:
+        cluster.stop_cluster_sync()

@@ -57,6 +57,10 @@ class Resubmitting(Protocol):
         """Whether a job has failed soon after its submission."""
         ...
 
+    def is_system_up(self) -> bool:
+        """Return whether the batch system answers a query now."""
+        ...
+
     def resubmit(self, finished_count: int, *, is_last_chance: bool) -> bool:
         """Replace the jobs that have ended; return False if one was refused.
 

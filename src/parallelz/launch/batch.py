@@ -456,6 +456,14 @@ class JobEngines(BatchJobs):
         """Whether a job has failed soon after its submission."""
         return any(slot.has_failed for slot in self._slots)
 
+    def is_system_up(self) -> bool:
+        """Return whether the batch system answers a query now."""
+        try:
+            self.queue.ask(list(self._jobs)[:1])
+        except QueueError:
+            return False
+        return True
+
     def resubmit(self, finished_count: int, *, is_last_chance: bool) -> bool:
         """Replace the jobs that have ended; see `Resubmitting.resubmit`."""
         is_accepted = True
@@ -482,10 +490,8 @@ class JobEngines(BatchJobs):
         except ClusterError as refusal:
             logger.warning("! %s, and cannot be replaced yet: %s", loss, refusal)
             slot.refusal = str(refusal)
-            with contextlib.suppress(QueueError):  # wait for a system that is down
-                if is_last_chance:
-                    self.queue.ask([job_id])
-                    slot.attempts.note_refusal()
+            if is_last_chance and self.is_system_up():
+                slot.attempts.note_refusal()
             return False
         slot.occupy()
         logger.warning("= %s; job %s replaces it", loss, list(self._jobs)[index])
