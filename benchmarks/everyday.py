@@ -30,7 +30,7 @@ import parallelz
 from benchmarks.parts import Figures, measure_parts
 
 WORKER_COUNT = 2
-ROUNDS = 5
+ROUNDS = 3
 PAUSE_S = 1.5  # after our turn, so that the recorder's work does not slow down a peer
 OURS = "parallelz"
 

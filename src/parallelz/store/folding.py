@@ -29,6 +29,8 @@ SMALL_BYTES_MAX = 64 * 1024
 # take many times as much memory.
 FOLDED_COUNT_MAX = 20_000
 FOLDED_BYTES_MAX = 2 * 1024 * 1024
+# If all of the journal is needed now. A slice is cheapest if it ends in the same transaction.
+URGENT_BYTES_MAX = 16 * 1024 * 1024
 
 
 class _Entry(NamedTuple):

@@ -72,6 +72,7 @@ from parallelz.store.folding import (
     FOLDED_BYTES_MAX,
     FOLDED_COUNT_MAX,
     SMALL_BYTES_MAX,
+    URGENT_BYTES_MAX,
     Folding,
 )
 from parallelz.store.interface import (
@@ -313,13 +314,13 @@ class Recorder:
         self._lose(bad)
 
     def _fold_all(self, store: Store) -> None:
-        while self._folding and self._fold(store):
+        while self._folding and self._fold(store, URGENT_BYTES_MAX):
             pass
 
-    def _fold(self, store: Store) -> bool:
+    def _fold(self, store: Store, bytes_max: int = FOLDED_BYTES_MAX) -> bool:
         """Turn the first entries of the journal into rows; return whether there were any."""
         bad: list[Exception] = []
-        entry_count = _fold_first(store, bad)
+        entry_count = _fold_first(store, bad, bytes_max)
         if not entry_count:
             self._folding.clear()
             return False
@@ -462,9 +463,9 @@ def fold_journal(store: Store) -> None:
         pass
 
 
-def _fold_first(store: Store, bad: list[Exception]) -> int:
+def _fold_first(store: Store, bad: list[Exception], bytes_max: int = FOLDED_BYTES_MAX) -> int:
     """Fold some entries and return their number; add errors of invalid records to `bad`."""
-    journaled = store.journaled(FOLDED_COUNT_MAX, FOLDED_BYTES_MAX)
+    journaled = store.journaled(FOLDED_COUNT_MAX, bytes_max)
     if journaled is None:
         return 0
     records = _decoded(journaled.records, bad)

@@ -14,6 +14,7 @@ from parallelz.store.rows import COLUMNS, END_COLUMNS, Batch, Row, orphan_row
 from parallelz.store.sqlite_put import PUT_END, PUT_ENDED, PUT_PENDING
 from parallelz.store.sqlite_slices import SliceWriter, is_slice
 
+ROWS_COUNT_MAX = 40_000  # in memory at once
 ROW_PAYLOAD_BYTES_MAX = 8 * 1024  # larger payloads are in a separate table
 
 _PAYLOAD, _DATA = COLUMNS.index("payload"), COLUMNS.index("data")
@@ -45,6 +46,10 @@ def write(db: sqlite3.Connection, records: Sequence[Record], run: int) -> None:
     """Apply records in order; see `Store.apply`. The caller must begin a transaction."""
     slices, batch = SliceWriter(db, run), Batch(())
     for record in records:
+        if len(batch.tasks) + len(batch.ends) > ROWS_COUNT_MAX:
+            slices.write()
+            _put(db, batch, run)
+            batch = Batch(())
         if isinstance(record, SubmissionRecord):
             if is_slice(record) and not _has_ended_some(batch, record):
                 if batch.tasks:  # rows come after the slices that precede them
