@@ -205,9 +205,77 @@ def test_the_closure_of_a_helper_counts(rc):
 
 def test_a_map_that_copies_much_for_each_task_says_so(lv, monkeypatch):
     monkeypatch.setattr("parallelz.client.wire.repeated.COPIED_BYTES_MAX", 100)
-    names = program("rows = [[n] for n in range(20)]\ndef place(row): return rows.index(row)")
+    names = program(
+        "rows = [[n] for n in range(20)]\ndef place(row): row.append(0); return rows.index(row)"
+    )
     with pytest.warns(UserWarning, match="Pass indices"):
         assert lv.map_sync(names["place"], names["rows"]) == list(range(20))
+
+
+ROWS = """
+class Counted:
+    def __reduce__(self):
+        return (eval, ("__import__('uuid').uuid4().hex",))  # which tells the copies apart
+
+def node(n):
+    made = Node()
+    made.n, made.inner = n, []
+    return made
+
+rows = [{make} for n in range(100)]
+rows.append(Counted())
+places = {{n: row for n, row in enumerate(rows)}}
+"""
+
+
+@pytest.mark.parametrize("make", ["{'n': []}", "Node()", "np.full(3, n)"])
+def test_tasks_that_only_read_a_global_list_use_one_copy_per_engine(rc, lv, make):
+    names = program(
+        ROWS.format(make=make) + "def look(row, n):"
+        " return describe(row, rows[n], places[n]) == describe(row, row, row), rows[-1]"
+    )
+    found = lv.map_sync(names["look"], names["rows"], range(100), chunksize=1)
+    assert all(is_same for is_same, _ in found)
+    assert len({copy for _, copy in found}) <= len(rc.ids)
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        ("row.n = -1; return sum(each.n < 0 for each in rows[:-1])", 1),
+        ("rows.remove(row); return len(rows)", 100),
+        ("row.inner += [0] * (row.n == 40); return len(rows[40].inner) - (row.n == 40)", 0),
+        ("rows[90].inner += [0] * (row.n == 70); return len(row.inner)", 0),
+    ],
+)
+def test_tasks_that_change_the_items_of_a_global_list_disturb_no_others(rc, body, expected):
+    names = program(ROWS.format(make="node(n)") + f"def change(row): {body}")
+    view = rc.load_balanced_view(targets=rc.ids[:1])
+    assert view.map_sync(names["change"], names["rows"][:-1], chunksize=1) == [expected] * 100
+
+
+def test_a_map_over_global_items_sees_what_tasks_have_prepared_elsewhere(rc, lv):
+    names = program(
+        ROWS.format(make="[n]") + "table = {}\n"
+        "def prepare(): table['offset'] = 5\n"
+        "def work(row): return rows.index(row) + table['offset']"
+    )
+    rc[:].apply_sync(names["prepare"])
+    assert lv.map_sync(names["work"], names["rows"][:-1], chunksize=1) == list(range(5, 105))
+
+
+@SIZES
+@pytest.mark.parametrize("also", ["", "model, "])
+def test_the_globals_of_a_method_and_of_the_function_stay_connected(rc, lv, size, also):
+    names = learning(
+        size,
+        "Node.read = lambda self: float(model.weights[0])\n"
+        f"def work(node): before = node.read(); {also}optimizer.step(2); "
+        "return node.read() - before",
+    )
+    work, node = names["work"], names["Node"]()
+    assert [view.apply_sync(work, node) for view in (lv, lv, rc[0])] == [2, 2, 2]
+    assert lv.map_sync(work, [node] * 3) == [2, 2, 2]
 
 
 def test_slices_of_a_table_do_not_count_as_shared():

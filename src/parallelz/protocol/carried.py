@@ -25,7 +25,7 @@ from typing import Any
 
 from parallelz.protocol.arrays import array_type
 from parallelz.protocol.decorated import CACHED, attributes_of
-from parallelz.protocol.members import Members, is_mutable, members_in
+from parallelz.protocol.members import Members, Memo, is_mutable, members_in
 from parallelz.protocol.pickling import DataPickler, Scale, global_names, is_sent_by_value
 from parallelz.protocol.reducers import by_name
 from parallelz.protocol.supplies import MISSING
@@ -142,9 +142,13 @@ class Survey:
 
     def members(self) -> Members:
         """Return the members of all that was read, and forget it."""
-        members = members_in(self._pickler.memo.copy())
+        return members_in(self.memo())
+
+    def memo(self) -> Memo:
+        """Return all objects that were read, and forget them."""
+        memo: Memo = self._pickler.memo.copy()
         self._pickler.clear_memo()
-        return members
+        return memo
 
 
 def members_of(root: object, *, is_carried: bool = False) -> Members:
@@ -153,6 +157,16 @@ def members_of(root: object, *, is_carried: bool = False) -> Members:
     for _ in walk(root, survey.code_in, is_carried=is_carried):
         pass
     return survey.members()
+
+
+def globals_read_by(root: object) -> dict[str, object]:
+    """Return the global values of all functions that `walk` finds."""
+    return {
+        name: each.__globals__.get(name)
+        for each in walk(root)
+        if type(each) is FunctionType and is_sent_by_value(each)
+        for name in global_names(each.__code__)
+    }
 
 
 def data_carried_by(function: object) -> list[object]:
@@ -221,5 +235,6 @@ def _assigned_names(code: CodeType) -> frozenset[str]:
 def _is_fixed(value: object) -> bool:
     if type(value) is array_type():
         return not (value.flags.writeable or value.dtype.hasobject)  # type: ignore[attr-defined]
-    is_compiled = callable(value) and not is_mutable(type(value))
+    kind: type = type(value)
+    is_compiled = callable(value) and not is_mutable(kind)
     return is_compiled or by_name(value) is not None

@@ -94,18 +94,18 @@ class Graph(Variable):
         pickler = DataPickler(file, buffers.append, is_bare=self.is_bare)
         self.outside = pickler.outside
         self.outside += bases
-        stand_ins = [(each, _Reduced(partial(pickler.put_outside, to))) for each, to in links]
+        stand_ins = [(each, Reduced(partial(pickler.put_outside, to))) for each, to in links]
 
         def tail() -> object:  # pickle calls it when it has read the value
             self.own = members_in(pickler.memo.copy())
             for each, _ in links:
                 self.own.pop(id(each), None)
-            self.code = [each for each in self.outside if type(each) not in (Graph, _Reduced)]
+            self.code = [each for each in self.outside if type(each) not in (Graph, Reduced)]
             marks = [self.mark, *(base.mark for base in bases)]
             version = repr((marks, self.code and digest_of_state(self.code)))
             return (tuple, ((list(self.own.values()), version),))
 
-        whole = _Reduced(lambda: (_arrived, (value, _Reduced(tail))))
+        whole = Reduced(lambda: (_arrived, (value, Reduced(tail))))
         try:
             dump_linked(pickler, file, whole, [*stand_ins, *payload.raw_links(value)])
         finally:
@@ -123,7 +123,7 @@ class Graph(Variable):
 
     def link(self, number: int | None = None) -> object:
         """Return what is unpickled as one of its members, or as the whole value."""
-        return _Reduced(lambda: (_member, (self, number)))
+        return Reduced(lambda: (_member, (self, number)))
 
     @property
     def is_large(self) -> bool:
@@ -145,7 +145,7 @@ class Graph(Variable):
         return (_variable, (self.mark, load, self.outside, self.is_shared or self.is_bare))
 
 
-class _Reduced:
+class Reduced:
     """Is pickled as whatever a function returns at that moment."""
 
     __slots__ = ("_reduce",)

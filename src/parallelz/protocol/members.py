@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 import gc
 import operator
-from functools import partial
+from functools import lru_cache, partial
 from itertools import compress
 from types import BuiltinFunctionType, CodeType, MethodType, ModuleType
 
@@ -60,11 +60,12 @@ def members_in(memo: Memo) -> Members:
     return members
 
 
-def overlap(one: Members, other: Members) -> bool:
+def overlap(one: Members, other: Members | Memo) -> bool:
     """Return whether two values have a member in common that a copy would separate."""
     return any(by_name(one[key]) is None for key in one.keys() & other.keys())
 
 
+@lru_cache(maxsize=256)
 def is_mutable(kind: type) -> bool:
     """Return whether a task may change objects of a class, apart from compiling them."""
     if not kind.__dictoffset__ and kind.__hash__ not in (None, object.__hash__):  # type: ignore[comparison-overlap]
@@ -76,6 +77,7 @@ def is_mutable(kind: type) -> bool:
     return not (is_code or kind in (object, *left_behind.kinds) or _is_constant(kind))
 
 
+@lru_cache(maxsize=256)
 def _is_constant(kind: type) -> bool:
     return any(
         base.__name__ in _CONSTANT_CLASSES.get(str(base.__module__).partition(".")[0], ())

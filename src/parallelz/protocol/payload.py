@@ -397,8 +397,8 @@ def _dump_by_value(
     return _dump(ByValuePickler(file, buffers.append), file, obj, links, memo)
 
 
-def members_of_classes(classes: Classes) -> set[int]:
-    """Return the ids of objects that must be pickled together with these classes."""
+def members_of_classes(classes: Iterable[int]) -> set[int]:
+    """Return the ids of objects that must be pickled together with the classes of these ids."""
     return _classes.members_of(classes)
 
 

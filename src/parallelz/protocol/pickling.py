@@ -214,9 +214,7 @@ def _globals_to_send(
     withheld: dict[str, str] = {}
     for name in global_names(function.__code__):
         value = function.__globals__.get(name, MISSING)
-        if (
-            value is MISSING
-        ):  # a builtin, a name that the engine has, or an error to raise there
+        if value is MISSING:  # a builtin, a name of the engine, or an error to raise there
             if home in _MAIN_HOMES:
                 withheld[name] = ""  # it may have come with an earlier function
             continue
@@ -403,9 +401,6 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         found[2][0].pop("__slotnames__", None)  # which pickle has noted there
         if "__slots__" in vars(kind):
             found = _with_slots(kind, found)
-        return self._mark_class(kind, found)
-
-    def _mark_class(self, kind: object, found: tuple[Any, ...]) -> object:
         digest = digest_of_state(found[2])
         return with_mark(kind, found, digest, is_in_function=self._share is not None)
 

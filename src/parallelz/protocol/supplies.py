@@ -16,7 +16,7 @@ import contextlib
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from parallelz.protocol.arrays import with_fixed_arrays
@@ -51,6 +51,7 @@ class Supplies:
     def __init__(self, namespace: dict[str, object]) -> None:
         self.namespace = namespace
         self.collected: Globals | None = None  # of the function being loaded
+        self.loans: dict[bytes, Any] = {}  # see `protocol.loans`
         self._supplied: dict[str, object] = {}
         self._required: dict[str, object] = {}  # the program need not have them
         # By their marks, as long as a function refers to them.
@@ -63,6 +64,7 @@ class Supplies:
     def serve(self, program: str) -> None:
         """Prepare for tasks of another program."""
         self.uncover()
+        self.loans.clear()
         self.withhold(dict.fromkeys(vars(builtins).keys() & self._supplied.keys(), ""))
         known, self._owned = self._owned, {}
         for name, value in self.namespace.copy().items():
@@ -91,6 +93,7 @@ class Supplies:
 
     def forget(self) -> None:
         """Note that the namespace is about to be cleared."""
+        self.loans.clear()
         self._supplied.clear()
         self._required.clear()
         self._owned.clear()

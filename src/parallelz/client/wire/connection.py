@@ -441,7 +441,7 @@ class Connection:
                 if sent.submissions:
                     self.spin()  # the engines can begin
                 items, _ = pickling(None, slicer.pickled)
-                if items is None:
+                if items is None or joint.is_separated_by(slicer.classes):
                     rest = slicer.calls()
                     with collection_paused():
                         made = self._dumped(function, definition, rest, sent.count)

@@ -5,7 +5,8 @@ A large argument that several tasks have is sent once per engine, as a part of t
 are objects that an earlier call had as well, if they have not changed.
 
 A call whose arguments overlap what its function refers to is *joint*: it is pickled together
-with a copy of the function. `protocol.graphs` keeps objects shared in both cases.
+with a copy of the function. `protocol.graphs` keeps objects shared in both cases, and
+`protocol.loans` saves most of the copies in a long map.
 """
 
 from __future__ import annotations
@@ -19,15 +20,25 @@ from types import FunctionType
 
 from parallelz.client.wire.definitions import Definitions, Fixed, Function
 from parallelz.protocol import payload
-from parallelz.protocol.carried import Survey, data_carried_by, members_of, walk
-from parallelz.protocol.functions import Definition, GraphPart, parts_of, with_arguments
+from parallelz.protocol.carried import (
+    Survey,
+    data_carried_by,
+    globals_read_by,
+    may_change,
+    members_of,
+    walk,
+)
+from parallelz.protocol.class_states import class_with
+from parallelz.protocol.functions import Definition, GraphPart, define, parts_of, with_arguments
 from parallelz.protocol.graphs import Graph, Splitter
+from parallelz.protocol.loans import RATIO_MIN, Offer
 from parallelz.protocol.members import Members, Memo, overlap
-from parallelz.protocol.payload import JOINT, Call, Payload, replaced_in
+from parallelz.protocol.payload import JOINT, Call, Payload, members_of_classes, replaced_in
 from parallelz.protocol.pickled_classes import Classes
 from parallelz.protocol.pickling import VALUE_BYTES_MAX
 from parallelz.protocol.variables import COPY
 from parallelz.protocol.warn_user import warn_user
+from parallelz.protocol.writers import writers_among
 from parallelz.signal_errors import pass_on_signal_error
 
 COPIED_BYTES_MAX = 1024**3
@@ -74,50 +85,97 @@ class CallPickler:
         self._seen = seen
         self._repeated: set[int] | None = None  # None: no call was large so far
         self._is_joint = False  # whether any call was
+        self._offer: tuple[Offer, Definition] | None = None
+        self._separating: dict[tuple[int, ...], bool] = {}  # see `_would_separate`
 
     def shares(self, value: object) -> bool:
         """Return whether a value, such as a call, overlaps what the function refers to."""
         if not self.ids:
             return False
         survey = Survey()
-        found = walk(value, survey.code_in, is_carried=True)
+        found = list(walk(value, survey.code_in, is_carried=True))
         callbacks = tuple(each for each in found if type(each) is FunctionType)
         members = survey.members() | members_of(callbacks)
-        return not self.ids.isdisjoint(members) and overlap(members, self._members)
+        if not self.ids.isdisjoint(members) and overlap(members, self._members):
+            return True
+        return self._would_separate(tuple(k for k in found if issubclass(type(k), type)))
+
+    def is_separated_by(self, classes: Classes) -> bool:
+        """Return whether calls with objects of these classes must be joint."""
+        kinds = tuple(class_with(each.id) for each in classes.values())
+        return bool(self.ids) and self._would_separate(kinds)
+
+    def _would_separate(self, classes: tuple[object, ...]) -> bool:
+        """Return whether classes bring copies of what the function has under other names."""
+        key = tuple(map(id, classes))
+        if classes and key not in self._separating:
+            read, brought = globals_read_by(self._function), globals_read_by(classes)
+            others = (self._function, *(read[name] for name in read.keys() - brought.keys()))
+            theirs = members_of(tuple(brought.values()), is_carried=True)
+            self._separating[key] = not self.ids.isdisjoint(theirs) and overlap(
+                theirs, members_of(others, is_carried=True)
+            )
+        return self._separating.get(key, False)
 
     def dump(self, definition: Definition, call: Call) -> Dumped:
         """Return a pickled call, and the definition with the parts that it needs."""
         apart = self._apart(call) if self._repeated else []
+        if self._offer and not apart and (lent := self._offer[0].dump(call)) is not None:
+            return self._offer[1], lent
         if apart:
             pickled, graphs = self._splitter.dump(call, [call], self._place, apart)
             may_share = not all(self.ids.isdisjoint(k.keys()) for k in self._splitter.members)
         else:
             memo: Memo | None = {} if self.ids else None
             pickled, graphs = payload.dump(call, classes=self.classes, memo=memo), []
-            may_share = memo is not None and not memo.keys().isdisjoint(self.ids)
+            may_share = memo is not None and not (
+                memo.keys().isdisjoint(self.ids)
+                and self.ids.isdisjoint(members_of_classes(memo))
+            )
             if pickled.buffers and self._repeated is None and pickled.nbytes > VALUE_BYTES_MAX:
                 self._repeated = self._find_repeated()
                 if self._apart(call):
                     return self.dump(definition, call)
         if may_share and self.shares(call):
-            pickled, graphs = self._dump_joint(call, apart)
+            offer = self._offer
+            pickled, graphs = self._dump_joint(definition, call, apart)
+            if self._offer is not offer:
+                return self.dump(definition, call)
         parts = parts_of(graphs)
         return with_arguments(definition, parts) if parts else definition, pickled
 
-    def _dump_joint(self, call: Call, apart: list[object]) -> tuple[Payload, list[Graph]]:
+    def _dump_joint(
+        self, definition: Definition, call: Call, apart: list[object]
+    ) -> tuple[Payload, list[Graph]]:
         is_first, self._is_joint = not self._is_joint, True
         joint: Call = (JOINT, (*call, self._function), {})
         carried = self._carried
         apart = [*apart, *filter(self._is_worth_part, carried)]
         pickled, graphs = self._splitter.dump(joint, [call, *carried], self._place, apart)
-        nbytes = sum(each.object_bytes for each in graphs if each.mark == COPY)
-        if is_first and nbytes * len(self._calls) > COPIED_BYTES_MAX:
+        if is_first and len(self._calls) > 1:
+            self._plan_copies(definition, call, [k for k in graphs if k.mark == COPY])
+        return pickled, graphs
+
+    def _plan_copies(self, definition: Definition, call: Call, copies: list[Graph]) -> None:
+        """Offer engines a loan of what the first joint call has copied, or warn of the cost."""
+        count, nbytes = len(self._calls), sum(each.object_bytes for each in copies)
+        # Graphs also have the temporary objects of pickling.
+        members = {k: each.own[k] for each in copies for k in each.own if k in self._members}
+        if min(count, len(members)) >= RATIO_MIN and not may_change(self._function):
+            lent = list(members.values())
+            pickled, graphs = self._splitter.dump((self._function, lent), [lent], self._place)
+            part = define("data", pickled)
+            offer = Offer(GraphPart(part, is_copy=True), members, self._members)
+            if not self._apart(call) and offer.dump(call) is not None:
+                self._offer = offer, with_arguments(definition, [*parts_of(graphs), part])
+        functions = [each for each in walk(self._function) if type(each) is FunctionType]
+        is_spared = self._offer is not None and not writers_among(functions)
+        if nbytes * count > COPIED_BYTES_MAX and not is_spared:
             warn_user(
-                f"each of these {len(self._calls):,} tasks unpickles its own copy of"
+                f"each of these {count:,} tasks may need its own copy of"
                 f" {nbytes / 2**20:.1f} MiB, because its arguments are part of data that the"
                 " function uses, too. Pass indices or copies instead, or set a chunksize"
             )
-        return pickled, graphs
 
     @cached_property
     def _members(self) -> Members:
