@@ -141,7 +141,7 @@ class SimClient(SimProcess):
     def submit_map(self, works: list[SimWork], options: TaskOptions | None) -> list[TaskId]:
         """Submit a slice of balanced tasks, of which every fourth or so is a frame."""
         encoded = ((work, msgspec.msgpack.encode(work)) for work in works)
-        items = [data if work.value % 4 else memoryview(data) for work, data in encoded]
+        items: list[Buffer] = [data if w.value % 4 else memoryview(data) for w, data in encoded]
         return self._submit_slice(works, options, *without_frames(items))
 
     def submit_range(self, numbers: range, options: TaskOptions | None) -> list[TaskId]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -266,7 +266,7 @@ class SimEngine(SimProcess):
 
     def _add_to_batch(self, task: QueuedTask, result: TaskFinished, *, is_frame: bool) -> None:
         """Keep a result as `BatchRunner` does: without the head of its batch, or as a frame."""
-        item = memoryview(result.data) if is_frame else result.data.removeprefix(HEAD)
+        item: Any = memoryview(result.data) if is_frame else result.data.removeprefix(HEAD)
         plain = PlainResult(result.started_s, result.completed_s, item)
         if not (self._list and self._list.add(task, plain)):
             self._list = self._results.begin_list(task, self.timeline.now_s)

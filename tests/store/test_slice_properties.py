@@ -67,7 +67,7 @@ def failure(number: int) -> Record:
 
 
 class Twins:
-    """Both stores, which get the same records in the order that a controller keeps."""
+    """Both stores, which get the same records."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -89,7 +89,6 @@ class Twins:
                 records.append(self.submissions.setdefault(first, made))
                 continue
             numbers, *args = args
-            numbers = [n for n in numbers if self.is_submitted(n + first)]
             numbers = [n + first for n in numbers]
             if name == "fail":
                 records += map(failure, numbers)
@@ -97,9 +96,6 @@ class Twins:
                 series = range(numbers[0], numbers[0] + len(numbers))
                 records.append(ends(series if numbers == [*series] else numbers, *args))
         self.both("apply", records)
-
-    def is_submitted(self, number: int) -> bool:
-        return any(0 <= number - first < LENGTHS.get(first, 1) for first in self.submissions)
 
     def purge(self, task_ids: list[TaskId] | None) -> None:
         self.both("purge", task_ids, None)
@@ -211,13 +207,16 @@ ALL_PENDING = [
 ]
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=100, deadline=None, derandomize=True)
 @given(
     before=st.lists(st.sampled_from(ALL_PENDING), unique=True),
     steps=st.lists(STEPS, min_size=2, max_size=10),
 )
 @example(  # a transaction takes the latest slice out, and adds another one
     before=[("submit", 0)], steps=[("apply", [("end", 0, range(3)), ("submit", 7)])]
+)
+@example(  # an end arrives before its submission
+    before=[], steps=[("apply", [("end", 0, range(1)), ("submit", 0), ("submit", 95)])]
 )
 def test_slices_show_the_same_as_rows(
     tmp_path_factory: pytest.TempPathFactory, before: list[Any], steps: list[Any]
@@ -232,7 +231,7 @@ def test_slices_show_the_same_as_rows(
             twins.sqlite.close()
 
 
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=30, deadline=None, derandomize=True)
 @given(batches=st.lists(st.lists(RECORDS, min_size=1, max_size=6), min_size=2, max_size=6))
 def test_a_reader_sees_each_end_once(
     tmp_path_factory: pytest.TempPathFactory, batches: list[Any]
