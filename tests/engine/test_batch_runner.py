@@ -137,3 +137,15 @@ def test_results_with_classes_and_frames_outlive_the_engine(stage: Stage) -> Non
     results = stage.plain()
     assert [type(each).__name__ for each in results] == [each.__name__ for each in kinds] * 4
     assert [getattr(each, "number", each) for each in results] == [*range(20)]
+
+
+def test_a_series_in_the_crash_log_keeps_each_result_and_its_times(stage: Stage) -> None:
+    count = 300  # their results fill more than one chunk
+    batch = stage.begin(lambda x: bytes([x % 256]) * (x * 50), count)
+    while batch.left_count:
+        assert stage.batch_runner.run(batch, 60.0) is None
+    stage.started.settle(7)  # the first results of the series
+    assert stage.plain() == [bytes([x % 256]) * (x * 50) for x in range(7, count)]
+    finished = [each for each, _ in stage.started.finished(pytest.fail)]
+    assert [each.task_id for each in finished] == [f"me-{x}" for x in range(7, count)]
+    assert [each.started_s for each in finished[1:]] == [x.completed_s for x in finished[:-1]]

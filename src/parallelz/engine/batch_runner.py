@@ -103,8 +103,6 @@ class BatchRunner:
         )
         self._pickler.reset()
         self._runner.is_disturbed = False
-        output.begin(task)
-        began_s = time.monotonic()
         before_count = self._started.count
         output.begin(task)
         output.is_touched = output.is_used

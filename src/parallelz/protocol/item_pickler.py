@@ -133,11 +133,12 @@ class ItemPickler:
         if self._has_head and self._head_count != len(self.classes):
             self._head_count, self.head = len(self.classes), head_of(self.classes)
         if not buffers:
-            if len(stream) >= INLINE_BYTES_MAX:
-                stream = self.head + stream
-                return memoryview(stream) if len(stream) <= ITEM_BYTES_MAX else None
-            is_mistaken = self._rules.has_objects and stream.startswith(_PLAIN_START)
-            return b"\x80\x05" + stream if is_mistaken else stream
+            if self._rules.has_objects and stream.startswith(_PLAIN_START):
+                stream = b"\x80\x05" + stream
+            if len(stream) < INLINE_BYTES_MAX:
+                return stream
+            stream = self.head + stream
+            return memoryview(stream) if len(stream) <= ITEM_BYTES_MAX else None
         block = payload.block_of(self.head + stream, buffers, ITEM_BYTES_MAX)
         return None if block is None else memoryview(block)
 

@@ -1,0 +1,109 @@
+"""Items that one pickler writes load like pickles of their own, alone or joined."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from decimal import Decimal
+from fractions import Fraction
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from parallelz.protocol import payload
+from parallelz.protocol.item_pickler import ItemPickler, are_plain, load_items
+from parallelz.protocol.pickled_classes import load_head
+from parallelz.protocol.shared import INLINE_BYTES_MAX
+from parallelz.protocol.slices import ITEM_BYTES_MAX, payload_of
+
+np = pytest.importorskip("numpy")
+
+
+def _local_class() -> type:
+    class Box:  # it cannot be imported, like a class of a script
+        def __init__(self, content):
+            self.content = content
+
+        def __repr__(self):
+            return f"Box({self.content!r})"
+
+    return Box
+
+
+Box = _local_class()
+LEAVES = [
+    *(None, -1, 10**30, 0.5, "text", b"\x80\x03.", bytearray(b"a"), {1}, frozenset([2])),
+    *(1j, range(3), Fraction(1, 3), Decimal(2), OrderedDict, len, np.float64(2), np.int8(3)),
+    *("x" * 3000, bytes(INLINE_BYTES_MAX), np.arange(3), np.ones((60, 60))),
+]
+values = st.recursive(
+    st.sampled_from(range(len(LEAVES))).map(LEAVES.__getitem__),
+    lambda inner: (
+        inner.map(Box)
+        | inner.map(lambda value: {"key": value})
+        | inner.map(lambda value: [value, value])
+        | st.tuples(inner, inner)
+    ),
+    max_leaves=4,
+)
+
+
+def shape_of(value: Any, depth: int = 0) -> Any:
+    """Return all that is promised about a value that arrives."""
+    if isinstance(value, np.ndarray):
+        # For large arrays the transport decides, and deep in containers nothing is promised.
+        has_rule = value.nbytes < INLINE_BYTES_MAX and depth < 2
+        return value.shape, value.tobytes(), value.dtype, has_rule and value.flags.writeable
+    if type(value) is Box:
+        return Box, shape_of(value.content, -100)
+    if type(value) in (list, tuple, dict):
+        inner = value.values() if type(value) is dict else value
+        return type(value), [shape_of(each, depth + 1) for each in inner]
+    return type(value), repr(value)
+
+
+@settings(max_examples=150, deadline=None, derandomize=True)
+@given(st.lists(values, min_size=1, max_size=4), st.lists(st.integers(0, 3), max_size=8))
+def test_results_load_like_single_ones(different: list[Any], repeats: list[int]) -> None:
+    results = [*different, *(different[place % len(different)] for place in repeats)]
+    expected = [shape_of(payload.load(*payload.dump(result))) for result in results]
+    pickler = ItemPickler(has_head=True)
+    items = [*map(pickler.dump, results)]
+    alone = [payload.load(*payload_of(item, pickler.head)) for item in items]
+    assert [*map(shape_of, alone)] == expected
+    # The history keeps a frame as plain data.
+    stored = [pickler.head + item if type(item) is bytes else bytes(item) for item in items]
+    assert [shape_of(payload.load(data)) for data in stored] == expected
+    if all(type(item) is bytes for item in items):
+        _classes = load_head(pickler.head)
+        joined = load_items(items)
+        assert [*map(shape_of, joined)] == expected
+        mutable = [id(value) for value in joined if type(value) in (list, dict, set, Box)]
+        assert len(set(mutable)) == len(mutable)
+
+
+def test_an_item_with_objects_is_never_marked_as_plain() -> None:
+    for padding in (0, INLINE_BYTES_MAX):
+        item = ItemPickler().dump((payload.PLAIN, (Fraction(1, 3), bytes(padding)), {}))
+        assert not are_plain([bytes(item)])
+
+
+def test_cycles_survive_in_joined_items() -> None:
+    box = Box(set())
+    box.content.add(box)
+    pickler = ItemPickler(has_head=True)
+    items = [pickler.dump(box) for _ in range(5)]
+    _classes = load_head(pickler.head)
+    boxes = load_items(items)
+    assert [each.content for each in boxes] == [{each} for each in boxes]
+
+
+@pytest.mark.parametrize(
+    "refused", [lambda: 0, bytes(ITEM_BYTES_MAX + 1)], ids=["code", "size"]
+)
+def test_a_refused_item_does_not_affect_the_next(refused: object) -> None:
+    pickler, before = ItemPickler(has_head=True), [Fraction(1, 2), "text"]
+    items = [pickler.dump(item) for item in (before, [before, refused], before)]
+    assert items.pop(1) is None
+    assert load_items(items) == [before, before]
