@@ -75,8 +75,8 @@ BUGS = [
     Bug(
         "an engine must have all labels that a task needs",
         "core/roster",
-        "set(needs.labels) <= set(self.info.labels)",
-        "bool(set(needs.labels) & set(self.info.labels)) >= bool(self.info.labels)",
+        "set(self.labels) <= set(engine.labels)",
+        "bool(set(self.labels) & set(engine.labels)) >= bool(engine.labels)",
     ),
     Bug(
         "tasks with a higher priority start first",
