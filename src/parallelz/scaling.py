@@ -57,7 +57,8 @@ class Scaling:
         self._engine_sets = engine_sets
         self._connect = connect
         self._start_engines = start_engines
-        self._set_ids: list[str] = []  # of the engines that were started here
+        # For each set that was started here, how many tasks had finished by then.
+        self._started: dict[str, int] = {}
         # How many engines there are when the latest have joined, which may take until then.
         self._expected_count = demand.count_min
         self._expected_by_s = time.monotonic() + settings.START_TIMEOUT_S
@@ -88,7 +89,7 @@ class Scaling:
                     self._end_stranded_tasks(overview, client)
                     is_growing = self._is_growing(len(overview.engines), now_s)
                     change = self._demand.look(overview, now_s, is_growing=is_growing)
-                    self._follow(change, client, len(overview.engines), now_s)
+                    self._follow(change, client, overview, now_s)
         except ClusterError as error:
             if not self._is_over.is_set():
                 logger.info("= the number of engines stays as it is: %s", error)
@@ -113,7 +114,8 @@ class Scaling:
             now_s < self._expected_by_s or bool(self._engine_sets.why_waiting())
         )
 
-    def _follow(self, change: Change, client: Client, count: int, now_s: float) -> None:
+    def _follow(self, change: Change, client: Client, overview: Overview, now_s: float) -> None:
+        count = len(overview.engines)
         if change.idle:
             logger.info("= ends %s that had no tasks", counted(len(change.idle), "engine"))
             # Not `Client.drain`, which fails if one of them has just ended, and may wait for a
@@ -126,7 +128,7 @@ class Scaling:
             return
         logger.info("= starts %s for waiting tasks", counted(change.start_count, "engine"))
         try:
-            self._set_ids.append(self._start_engines(change.start_count))
+            self._started[self._start_engines(change.start_count)] = finished_count(overview)
         except (ClusterError, OSError) as error:  # such as a full disk
             self._paused_until_s = now_s + self._pauses.after(now_s - self._paused_until_s)
             logger.warning("! cannot start more engines for the tasks that wait: %s", error)
@@ -139,19 +141,21 @@ class Scaling:
     def _forget_ended(self, overview: Overview) -> None:
         """Remove sets whose engines have all ended, because more may follow for weeks."""
         sets = self._engine_sets.by_id()
-        for set_id in self._set_ids[:]:
+        for set_id in list(self._started):
             if set_id not in sets or sets[set_id].state == "after":
-                self._set_ids.remove(set_id)
+                since = self._started.pop(set_id)
                 if set_id in sets:
-                    self._count_attempt(sets[set_id], overview)
+                    self._count_attempt(sets[set_id], overview, since)
                 with contextlib.suppress(ClusterError):  # the user has just stopped it
                     self._engine_sets.stop(set_id)
 
-    def _count_attempt(self, ended: EngineSet, overview: Overview) -> None:
+    def _count_attempt(self, ended: EngineSet, overview: Overview, since: int) -> None:
         if not isinstance(ended, Resubmitting):
             return
         self._expected_count = 0
-        self._attempts.note_end(finished_count(overview), has_failed=ended.has_failed_early)
+        self._attempts.note_end(
+            finished_count(overview), has_failed=ended.has_failed_early, since=since
+        )
         why = self._attempts.why_exhausted(ended.resubmit_limit)
         self._why_given_up = why and f"{why}. The last one: {ended.explain_end()}"
         if why and overview.balanced_count:

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from parallelz.engine_options import EngineOptions
+from parallelz.launch.attempts import Attempts
 from parallelz.launch.batch_queue import QueueError
 from parallelz.launch.batch_system import Job
 from parallelz.launch.launcher import Place
@@ -121,3 +122,12 @@ def test_refusals_count_only_if_the_system_answers_and_nothing_else_runs(
         engines.resubmit(1, is_last_chance=True)
     assert not engines.may_resubmit
     assert "the budget is used up" in engines.explain_end()
+
+
+def test_jobs_that_work_side_by_side_and_end_together_are_not_wasted() -> None:
+    attempts = Attempts()
+    for since in (0, 0, 10, 20, 30):
+        attempts.note_end(500, has_failed=False, since=since)
+    assert not attempts.why_exhausted(0)
+    attempts.note_end(500, has_failed=False, since=500)
+    assert attempts.why_exhausted(0)

@@ -17,10 +17,16 @@ class Attempts:
         self.wasted_count = 0
         self._finished_count = 0
 
-    def note_end(self, finished_count: int, *, has_failed: bool) -> None:
-        """Count a job that has ended, given how many tasks the cluster has finished so far."""
+    def note_end(
+        self, finished_count: int, *, has_failed: bool, since: int | None = None
+    ) -> None:
+        """Count a job that has ended, given how many tasks the cluster has finished so far.
+
+        If jobs run side by side, `since` is that number at the submission of this one.
+        """
+        since = self._finished_count if since is None else since
         # Not "more": a controller that is restarted counts from 0.
-        is_useful = finished_count not in (0, self._finished_count) and not has_failed
+        is_useful = finished_count not in (0, since) and not has_failed
         self.wasted_count = 0 if is_useful else self.wasted_count + 1
         self._finished_count = finished_count
 
