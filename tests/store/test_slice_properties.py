@@ -251,6 +251,21 @@ def test_a_reader_sees_each_end_once(
             seen += new
 
 
+def test_an_update_by_sql_changes_only_the_chosen_tasks(tmp_path: Path) -> None:
+    twins = Twins(tmp_path / "tasks.sqlite")
+    chosen = [tid(SINGLE), tid(2), tid(9), tid(10)]
+    with contextlib.closing(twins.sqlite):
+        twins.apply([("submit", 0, "range"), ("submit", SINGLE), ("submit", 7, "small")])
+        twins.apply([("end", 7, range(12))])
+        with contextlib.closing(sqlite3.connect(twins.path)) as db, db:
+            db.execute("UPDATE tasks SET label = 'kept' WHERE msg_id IN (?, ?, ?, ?)", chosen)
+        before, after = (
+            store.query({}, list(KEYS), order=[], limit=None)
+            for store in (twins.memory, twins.sqlite)
+        )
+    assert after == [t | {"label": "kept"} if t["msg_id"] in chosen else t for t in before]
+
+
 def ended_before(twins: Twins) -> list[tuple[Any, ...]]:
     tasks = twins.memory.query({"status": {"$ne": "pending"}}, ["msg_id"], order=[], limit=None)
     return [(task["msg_id"],) for task in tasks]

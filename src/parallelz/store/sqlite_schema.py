@@ -166,6 +166,9 @@ _RECORD = """run, msg_id, client_uuid, queue, name, digest, submitted, arrived, 
 # See `protocol.slices.RANGE_CALL`.
 _RANGE_CALL = """CAST(x'80032849300a2849' || (range_start + range_step * item.key)
     || x'0a747d742e' AS BLOB)"""
+_SPLIT_SLICE = """DELETE FROM slices WHERE msg_id =
+    (SELECT msg_id FROM task_rows WHERE rowid <= OLD.rowid ORDER BY rowid DESC LIMIT 1)"""
+_NEW_TASK = ", ".join(f"NEW.{name.strip()}" for name in _TASK.split(","))
 _SEVENTH = f"""
 DROP VIEW records;
 ALTER TABLE tasks RENAME TO task_rows;
@@ -230,9 +233,12 @@ CREATE TRIGGER a_deleted_slice_leaves_rows BEFORE DELETE ON slices BEGIN
         WHERE msg_id = OLD.msg_id;
 END;
 CREATE TRIGGER tasks_can_be_deleted INSTEAD OF DELETE ON tasks BEGIN
-    DELETE FROM slices WHERE msg_id =
-        (SELECT msg_id FROM task_rows WHERE rowid <= OLD.rowid ORDER BY rowid DESC LIMIT 1);
+    {_SPLIT_SLICE};
     DELETE FROM task_rows WHERE msg_id = OLD.msg_id;
+END;
+CREATE TRIGGER tasks_can_be_updated INSTEAD OF UPDATE ON tasks BEGIN
+    {_SPLIT_SLICE};
+    UPDATE task_rows SET ({_TASK}) = ({_NEW_TASK}) WHERE msg_id = OLD.msg_id;
 END;
 """
 _MIGRATIONS = (
