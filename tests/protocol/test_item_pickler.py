@@ -107,3 +107,16 @@ def test_a_refused_item_does_not_affect_the_next(refused: object) -> None:
     items = [pickler.dump(item) for item in (before, [before, refused], before)]
     assert items.pop(1) is None
     assert load_items(items) == [before, before]
+
+
+def test_a_class_that_the_receiver_lacks_fails_only_its_own_items(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    pickler = ItemPickler()
+    values = [Fraction(1, 2), Decimal(2), 3, Decimal(4), Fraction(1, 5)]
+    items = [pickler.dump((0, (each,), {})) for each in values]
+    monkeypatch.delattr("fractions.Fraction")
+    assert [payload.load(each)[1][0] for each in items[1:4]] == values[1:4]
+    for item in (items[0], items[4]):
+        with pytest.raises(AttributeError, match="Fraction"):
+            payload.load(item)

@@ -33,6 +33,7 @@ from parallelz.protocol.mapped_files import reducers_of_mapped_files
 from parallelz.protocol.payload import NUMPY_MARK, PLAIN_PROTOCOL, SIMPLE_TYPES
 from parallelz.protocol.pickled_classes import Classes, head_of
 from parallelz.protocol.pickling import is_importable
+from parallelz.protocol.prefixes import prefix_in, prefix_of
 from parallelz.protocol.reducers import reducers
 from parallelz.protocol.shared import INLINE_BYTES_MAX
 from parallelz.protocol.slices import ITEM_BYTES_MAX
@@ -41,7 +42,6 @@ from parallelz.signal_errors import pass_on_signal_error
 NUMBER_TYPES = frozenset([type(None), bool, int, float])
 _CODE_COUNT_MAX = 64  # in a prefix
 _JOINED_BYTES_MAX = 2048  # copying a larger item takes longer than loading it alone
-_PREFIX_START = b"\x80\x05" + pickle.BININT  # followed by the length of the prefix
 _PLAIN_START = bytes([0x80, PLAIN_PROTOCOL])
 
 
@@ -144,16 +144,7 @@ class ItemPickler:
 
     def _make_prefix(self) -> None:
         code = [each for each, _ in self._rules.code.values()][:_CODE_COUNT_MAX]
-        file = io.BytesIO()
-        pickler = self._rules.pickler(file, PLAIN_PROTOCOL)
-        pickler.fast = True  # so that it adds nothing else to the memo
-        for number, each in enumerate(code):
-            pickler.dump(each)
-            file.seek(-len(pickle.STOP), io.SEEK_CUR)
-            file.write(pickle.BINPUT + bytes([number]) + pickle.POP)
-        body = pickle.POP + file.getvalue()
-        length = len(_PREFIX_START) + 4 + len(body)
-        self._prefix = _PREFIX_START + length.to_bytes(4, "little") + body
+        self._prefix = prefix_of(map(self._rules.without_memo, code))
         self._memo = {id(each): (number, each) for number, each in enumerate(code)}
         self._watched = self._watched - self._memo.keys()
         self._code_count = len(self._rules.code)
@@ -184,6 +175,14 @@ class _Rules:
         pickler = _Pickler(file, protocol, buffer_callback=on_buffer)
         pickler.reducer_override = self._reduce  # type: ignore[method-assign]
         return pickler
+
+    def without_memo(self, code: object) -> bytes:
+        """Pickle a class or function for a prefix."""
+        file = io.BytesIO()
+        pickler = self.pickler(file, PLAIN_PROTOCOL)
+        pickler.fast = True
+        pickler.dump(code)
+        return file.getvalue()
 
     def _reduce(self, obj: object) -> Any:  # noqa: ANN401 - as pickle wants it
         try:
@@ -249,9 +248,7 @@ def are_plain(items: Sequence[bytes]) -> bool:
 def load_items(items: Sequence[bytes]) -> list[Any]:
     """Unpickle items that are no frames, as `payload.load` would do one by one."""
     last = items[-1]
-    prefix = b""
-    if last.startswith(_PREFIX_START):
-        prefix = last[: int.from_bytes(last[len(_PREFIX_START) :][:4], "little")]
+    prefix = prefix_in(last)
     start = prefix + _PLAIN_START
     if len(last) > _JOINED_BYTES_MAX or not last.startswith(start):
         return [*map(payload.load, items)]

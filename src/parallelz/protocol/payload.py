@@ -39,6 +39,7 @@ from parallelz.protocol.members import Memo
 from parallelz.protocol.no_memory import check_present
 from parallelz.protocol.pickled_classes import Classes, PickledClasses, arrived_class
 from parallelz.protocol.pickling import ByValuePickler, Link, Raw, Share, dump_linked
+from parallelz.protocol.prefixes import without_unused
 from parallelz.protocol.reducers import RUN_PATH, reducers, serializers
 from parallelz.protocol.shared import (
     INLINE_BYTES_MAX,
@@ -243,7 +244,15 @@ def load(data: bytes, frames: Sequence[Buffer] = (), *, are_ours: bool = False) 
         and otherwise a copy.
     """
     if data and not frames and data[0] == _PICKLE:
-        loaded = pickle.loads(data)
+        try:
+            loaded = pickle.loads(data)
+        except (
+            ImportError,
+            AttributeError,
+        ):  # perhaps for a class of another item
+            if (own := without_unused(data)) == data:
+                raise
+            loaded = pickle.loads(own)
         has_arrays = data[1] != PLAIN_PROTOCOL and data.find(NUMPY_MARK) >= 0
         return with_fixed_arrays(loaded) if has_arrays else loaded
     pickled, buffers = pickle_in(data, frames, are_ours=are_ours)
