@@ -475,7 +475,7 @@ class Connection:
 
     def _add_to_map(self, sent: OpenMap, parts: Sequence[tuple[Definition, Part]]) -> None:
         defined = None
-        with self._registration:
+        with self._registration, sent.growing(self.pump.waiting) as messages:
             for definition, part in parts:
                 number = self._registration.next_number
                 submission, message = sent.add(number, definition, part)
@@ -484,7 +484,7 @@ class Connection:
                     self._define(defined := definition, submission)
                 if isinstance(part, Payload):
                     submission.watch_sending(part.buffers, self.pump.nudge)
-                self.pump.waiting.append(message)
+                messages.append(message)
         self.pump.wake()
 
     def submit_direct(

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import contextlib
+from collections import deque
+from collections.abc import Iterable, Iterator
 
 from parallelz.client.wire.ledger import Ledger
+from parallelz.client.wire.merging import Unsent
 from parallelz.client.wire.outgoing import submit_message
 from parallelz.client.wire.registration import HAS_GIL
 from parallelz.client.wire.submission import Submission
@@ -23,7 +26,7 @@ class OpenMap:
     """Gives the parts of a map their numbers, and turns them into messages.
 
     A submission grows while another thread stores its answers. Both change its `pending_count`,
-    which needs the GIL.
+    which needs the GIL. Without it, a submission only grows until its first message has left.
 
     Attributes
     ----------
@@ -39,16 +42,29 @@ class OpenMap:
         self._options = options
         self.submissions: list[Submission] = []
         self.count = 0
+        self._growing: Submission | None = None
+
+    @contextlib.contextmanager
+    def growing(self, waiting: deque[Unsent]) -> Iterator[deque[Unsent]]:
+        """Yield where to put the messages from `add`, so that they end up in `waiting`."""
+        held: deque[Unsent] = deque()
+        try:
+            yield waiting if HAS_GIL else held
+        finally:
+            if held:
+                self._growing = None
+                waiting.extend(held)
 
     def add(self, number: int, definition: Definition, part: Part) -> tuple[Submission, Item]:
         """Expect the tasks of a part, from `number` on. The caller must hold the lock."""
         session_id, now_s, options = self._ledger.session_id, self._now_s, self._options
-        last = self.submissions[-1] if self.submissions else None
-        if last is None or last.first_number + last.count != number or not HAS_GIL:
+        last = self._growing
+        if last is None or last.first_number + last.count != number:
             last = Submission(session_id, number, now_s, None, options, definition.name)
             self._ledger.expect(last.with_tasks(0))
             last.pending_count = int(HAS_GIL)  # it must not finish while it may grow
             self.submissions.append(last)
+            self._growing = last
         count = 1 if isinstance(part, Payload) else len(part)
         self._ledger.awaited.add_to_map(last, count)
         self.count += count
