@@ -511,3 +511,9 @@ class Roster:
 
 def _listed(words: tuple[str, ...]) -> str:
     return " and ".join(map(repr, words))
+
+
+def obituary(engine: Engine, cause: str) -> str:
+    """Return the sentence that says why an engine is gone."""
+    peer = engine.info.peer
+    return f"engine {engine.id} (pid {peer.pid} on {peer.host}) is gone: {cause}"

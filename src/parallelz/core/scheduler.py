@@ -46,7 +46,7 @@ from parallelz.core.events import (
 )
 from parallelz.core.intake import Intake
 from parallelz.core.placement import Draw, LeastLoad, Room
-from parallelz.core.roster import PREFETCH_S, Engine, Lane, Roster, needs_of
+from parallelz.core.roster import PREFETCH_S, Engine, Lane, Roster, needs_of, obituary
 from parallelz.core.shortage import Shortage
 from parallelz.core.task import ENDED, READY, WAITING, Stop, Transition
 from parallelz.errors import InitializerFailed
@@ -483,7 +483,7 @@ class Scheduler:
                 continue
             engine.is_dismissed = True
             engine.takes_direct = event.takes_direct
-            self.roster.note_gone(engine_id, _obituary(engine, event.cause))
+            self.roster.note_gone(engine_id, obituary(engine, event.cause))
             self._take_back_balanced(engine)
             self.board.actions.append(AnnounceLoss(engine_id, event.cause))
 
@@ -515,7 +515,7 @@ class Scheduler:
             return
         if not engine.is_dismissed:
             self.board.actions.append(AnnounceLoss(engine.id, event.cause))
-        text = _obituary(engine, event.cause)
+        text = obituary(engine, event.cause)
         lanes = list(engine.lanes)
         self.roster.remove(engine, text)
         error = ErrorInfo("EngineError", text)
@@ -669,11 +669,6 @@ def _series_end(numbers: Sequence[int], place: int, count_max: int) -> int:
     while end < end_max and numbers[end] == number + end - place:
         end += 1
     return end
-
-
-def _obituary(engine: Engine, cause: str) -> str:
-    peer = engine.info.peer
-    return f"engine {engine.id} (pid {peer.pid} on {peer.host}) is gone: {cause}"
 
 
 def _waiting_for(engine: Engine) -> list[SessionId]:
