@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-import sys
+
+from parallelz.running_shell import running_shell
 
 
 def name_of_cell(file: str) -> str:
     """Return a name such as ``Cell In[2]`` for the file of a cell; other files as they are."""
-    ipython = sys.modules.get("IPython")
-    shell = None if ipython is None else ipython.get_ipython()
+    shell = running_shell()
     cell = None if shell is None else shell.compile.format_code_name(file)
     return " ".join(cell) if cell else file
 

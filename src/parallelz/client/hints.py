@@ -12,6 +12,7 @@ from typing import Any
 
 from parallelz.protocol import own_modules
 from parallelz.protocol.failures import READ_ONLY_HINT, add_read_only_hint
+from parallelz.running_shell import running_shell
 
 _hinted_shells: list[object] = []
 
@@ -20,8 +21,7 @@ def give_hints() -> None:
     """Add hints to uncaught errors from now on. Further calls do nothing."""
     if not isinstance(sys.excepthook, _ExceptHook):
         sys.excepthook = _ExceptHook(sys.excepthook)
-    ipython = sys.modules.get("IPython")
-    shell = None if ipython is None else ipython.get_ipython()
+    shell = running_shell()
     if shell is not None and shell not in _hinted_shells:
         _hinted_shells.append(shell)
         shell.events.register("post_run_cell", _end_cell)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 from parallelz.client.magics.asking import View
+from parallelz.running_shell import running_shell
 
 Shell = Any
 """The shell of IPython, whose module is slow to import."""
@@ -31,8 +32,8 @@ def is_interactive() -> bool:
 
 def current_shell() -> Shell | None:
     """Return the shell of IPython that runs here; None if there is none."""
-    ipython = sys.modules.get("IPython")
-    return None if ipython is None else ipython.get_ipython()
+    shell: Shell | None = running_shell()
+    return shell
 
 
 def activate(view: View, suffix: str) -> None:

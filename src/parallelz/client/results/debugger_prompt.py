@@ -20,6 +20,7 @@ from parallelz.errors import NothingToDebug
 from parallelz.ids import EngineId, number_of
 from parallelz.protocol.functions import named_definition
 from parallelz.protocol.payload import BOUND, Call
+from parallelz.running_shell import running_shell
 
 __tracebackhide__ = is_told_by_its_text
 
@@ -276,8 +277,7 @@ def debug_failed(connection: Connection, task_id: str, engine_id: EngineId) -> N
 
 def _theme() -> str:
     """Return the name of the colours that IPython uses here."""
-    ipython = sys.modules.get("IPython")
-    shell = None if ipython is None else ipython.get_ipython()
+    shell = running_shell()
     return "nocolor" if shell is None else str(shell.colors)
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterable, Sequence
 from typing import Literal
 
@@ -10,6 +9,7 @@ from parallelz.client.results.outcomes import Metadata
 from parallelz.client.wire import streams
 from parallelz.client.wire.notebook import is_notebook, is_open
 from parallelz.protocol.changing_lines import as_shown
+from parallelz.running_shell import running_shell
 
 WIDGET_VIEW = "application/vnd.jupyter.widget-view+json"
 
@@ -82,8 +82,7 @@ def show_bundle(bundle: dict[str, object], heading: str) -> object:
 
 def _can_show(bundle: dict[str, object]) -> bool:
     """Return whether IPython can show more of a display than its text."""
-    ipython = sys.modules.get("IPython")
-    shell = None if ipython is None else ipython.get_ipython()
+    shell = running_shell()
     kinds = bundle.keys() - {"text/plain"}
     # Terminals show only those kinds that the user has configured.
     return bool(kinds) and (
@@ -93,7 +92,6 @@ def _can_show(bundle: dict[str, object]) -> bool:
 
 def _in_colour(prompt: str) -> str:
     """Return the prompt of a value in red, where IPython uses colours."""
-    ipython = sys.modules.get("IPython")
-    shell = None if ipython is None else ipython.get_ipython()
+    shell = running_shell()
     has_colours = getattr(shell, "colors", "nocolor").lower() != "nocolor"
     return f"\x1b[31m{prompt}\x1b[0m" if has_colours else prompt

@@ -7,7 +7,6 @@ engine. To the browser, it looks like one of its own.
 from __future__ import annotations
 
 import logging
-import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -20,6 +19,7 @@ from parallelz.client.wire import streams
 from parallelz.client.wire.widget_copy import WidgetCopy
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import CommMessage, Message, WidgetsChanged, WidgetsUsed
+from parallelz.running_shell import running_shell
 
 logger = logging.getLogger(__name__)
 
@@ -32,8 +32,7 @@ _closed: deque[str] = deque(maxlen=CLOSED_COUNT_MAX)  # by their tasks
 
 def is_notebook() -> bool:
     """Return whether this process runs the cells of a notebook."""
-    ipython = sys.modules.get("IPython")
-    return ipython is not None and hasattr(ipython.get_ipython(), "kernel")
+    return hasattr(running_shell(), "kernel")
 
 
 def is_open(comm_id: str) -> bool:
