@@ -203,6 +203,7 @@ def test_the_closure_of_a_helper_counts(rc):
     assert [rc[0].apply_sync(names["task"], rate) for rate in (1, 2)] == [1, 2]
 
 
+@pytest.mark.usefixtures("long_maps")
 def test_a_map_that_copies_much_for_each_task_says_so(lv, monkeypatch):
     monkeypatch.setattr("parallelz.client.wire.repeated.COPIED_BYTES_MAX", 100)
     names = program(
@@ -228,6 +229,13 @@ places = {{n: row for n, row in enumerate(rows)}}
 """
 
 
+@pytest.fixture
+def long_maps(monkeypatch):
+    """Treat short maps over global items like long ones."""
+    monkeypatch.setattr("parallelz.client.wire.repeated.VALUE_BYTES_MAX", 1000)
+
+
+@pytest.mark.usefixtures("long_maps")
 @pytest.mark.parametrize("make", ["{'n': []}", "Node()", "np.full(3, n)"])
 def test_tasks_that_only_read_a_global_list_use_one_copy_per_engine(rc, lv, make):
     names = program(
@@ -239,6 +247,7 @@ def test_tasks_that_only_read_a_global_list_use_one_copy_per_engine(rc, lv, make
     assert len({copy for _, copy in found}) <= len(rc.ids)
 
 
+@pytest.mark.usefixtures("long_maps")
 @pytest.mark.parametrize(
     ("body", "expected"),
     [
@@ -254,6 +263,39 @@ def test_tasks_that_change_the_items_of_a_global_list_disturb_no_others(rc, body
     assert view.map_sync(names["change"], names["rows"][:-1], chunksize=1) == [expected] * 100
 
 
+@pytest.mark.usefixtures("long_maps")
+@pytest.mark.parametrize("count", [3, 100])
+def test_the_methods_of_items_may_read_their_global_list(lv, count):
+    names = program(
+        f"nodes = [Node() for _ in range({count})]\n"
+        "Node.place = lambda self: nodes.index(self)\n"
+        "def work(node): return node.place(), len(nodes)\n"
+        "def last(): return nodes[-1].place()"
+    )
+    assert lv.apply_sync(names["last"]) == count - 1
+    assert lv.map_sync(names["work"], names["nodes"]) == [(n, count) for n in range(count)]
+
+
+def test_a_class_may_hold_the_objects_of_a_global_list(lv):
+    names = program(
+        "nodes = [Node(), Node()]\n"
+        "Node.all = list(nodes)\n"
+        "def are_same(): return nodes[1] is Node.all[1]"
+    )
+    assert lv.apply_sync(names["are_same"])
+
+
+def test_an_executor_changes_an_array_in_its_global_list(rc):
+    names = program(
+        "arrays = [np.zeros(2), np.zeros(2)]\n"
+        "def add(array): array += 1; return sum(each[0] for each in arrays)"
+    )
+    with rc.executor() as executor:
+        assert list(executor.map(names["add"], names["arrays"])) == [1, 1]
+        assert executor.submit(names["add"], names["arrays"][1]).result() == 1
+
+
+@pytest.mark.usefixtures("long_maps")
 def test_a_map_over_global_items_sees_what_tasks_have_prepared_elsewhere(rc, lv):
     names = program(
         ROWS.format(make="[n]") + "table = {}\n"

@@ -142,7 +142,8 @@ class Graph(Variable):
             views = [*map(view_of, frames)]
             # As bytes, because `own_modules` searches the pickle for names of modules.
             load = partial(payload.load, data or bytes(views.pop(0)), views)
-        return (_variable, (self.mark, load, self.outside, self.is_shared or self.is_bare))
+        # A new list each time, because its code may read this value, and needs it complete.
+        return (_variable, (self.mark, load, [*self.outside], self.is_shared or self.is_bare))
 
 
 class Reduced:
@@ -210,6 +211,9 @@ class Splitter:
         common = {
             key: outer[key] for own in self.members[1:] for key in outer.keys() & own.keys()
         }
+        if common:
+            self._drop_cyclic(common)
+            roots = {key: each for key, each in roots.items() if key in self._values}
         final = self._final = self._link(common, carried, set(roots), place)
         links = [(each.value, final[key].link()) for key, each in roots.items()]
         for graph in sorted(final.values(), key=lambda each: each.mark != COPY):
@@ -250,6 +254,30 @@ class Splitter:
             self._made[key] = Graph(value, bases, links, is_copy=is_copy, is_shared=is_shared)
         return self._made[key]
 
+    def _drop_cyclic(self, common: Members) -> None:
+        """Leave values to the surrounding pickle if their own code holds members of them.
+
+        A class with a list of its objects is an example. Neither could be unpickled first.
+        """
+        cyclic = []
+        for graph in list(self._values.values()):
+            if graph.code and overlap(graph.own, common):
+                held: Memo = {}
+                payload.dump(graph.code, self, memo=held)
+                cyclic += [graph.own] if overlap(graph.own, held) else []
+        for key in self._connected(cyclic):
+            del self._values[key]
+
+    def _connected(self, waiting: list[Members]) -> set[int]:
+        """Return the ids of the values that overlap these members, also through others."""
+        values, found = self._values, set[int]()
+        while waiting:
+            members = waiting.pop()
+            more = [k for k in values.keys() - found if overlap(values[k].own, members)]
+            found.update(more)
+            waiting += (values[key].own for key in more)
+        return found
+
     def _link(
         self, common: Members, carried: Sequence[object], copies: set[int], place: Place
     ) -> dict[int, Graph]:
@@ -265,12 +293,7 @@ class Splitter:
         reached = members_of(others, is_carried=True) if common else {}
         if all(map(payload.is_bare, carried)):
             common = {key: each for key, each in common.items() if key not in reached}
-        waiting = [reached, *(values[key].own for key in copies)]
-        while waiting:
-            members = waiting.pop()
-            more = [k for k in values.keys() - copies if overlap(values[k].own, members)]
-            copies.update(more)
-            waiting += (values[key].own for key in more)
+        copies |= self._connected([reached, *(values[key].own for key in copies)])
         earlier = self._add_earlier([values[key] for key in values.keys() - copies])
         # Engines may have changed the values that they know, so the others link to those.
         ages = {k: earlier[k].age for k in earlier.keys() & values if not values[k].is_large}

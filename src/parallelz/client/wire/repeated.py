@@ -38,6 +38,7 @@ from parallelz.protocol.pickled_classes import Classes
 from parallelz.protocol.pickling import VALUE_BYTES_MAX
 from parallelz.protocol.variables import COPY
 from parallelz.protocol.warn_user import warn_user
+from parallelz.protocol.writable import WRITABLE
 from parallelz.protocol.writers import writers_among
 from parallelz.signal_errors import pass_on_signal_error
 
@@ -151,6 +152,8 @@ class CallPickler:
         joint: Call = (JOINT, (*call, self._function), {})
         carried = self._carried
         apart = [*apart, *filter(self._is_worth_part, carried)]
+        if WRITABLE in call[2]:  # so that no array counts as bare
+            carried = [*carried, object()]
         pickled, graphs = self._splitter.dump(joint, [call, *carried], self._place, apart)
         if is_first and len(self._calls) > 1:
             self._plan_copies(definition, call, [k for k in graphs if k.mark == COPY])
@@ -159,6 +162,8 @@ class CallPickler:
     def _plan_copies(self, definition: Definition, call: Call, copies: list[Graph]) -> None:
         """Offer engines a loan of what the first joint call has copied, or warn of the cost."""
         count, nbytes = len(self._calls), sum(each.object_bytes for each in copies)
+        if not parts_of(copies):  # the copies are cheap, and the history can keep the calls
+            return
         # Graphs also have the temporary objects of pickling.
         members = {k: each.own[k] for each in copies for k in each.own if k in self._members}
         if min(count, len(members)) >= RATIO_MIN and not may_change(self._function):
