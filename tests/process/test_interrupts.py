@@ -208,12 +208,14 @@ def within() -> Iterator[Callable[[float, Callable[[], object]], bool]]:
 def test_no_result_is_lost_when_the_time_for_a_call_is_up(
     lv: LoadBalancedView, within: Callable[[float, Callable[[], object]], bool]
 ) -> None:
-    result = lv.map_async(abs, range(30_000))
-    limit_s = 0.002
-    while not within(limit_s, result.get):
-        limit_s *= 1.2
-    assert limit_s > 0.01
-    assert result.get(TIMEOUT_S) == list(range(30_000))
+    interrupted_count = 0
+    while interrupted_count < 10:
+        result = lv.map_async(abs, range(100_000))
+        limit_s = 0.001
+        while not within(limit_s, result.get):
+            limit_s *= 1.2
+            interrupted_count += 1
+        assert result.get(TIMEOUT_S) == list(range(100_000))
 
 
 def test_all_calls_that_returned_have_submitted_their_tasks_when_the_time_is_up(

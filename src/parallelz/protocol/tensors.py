@@ -55,6 +55,6 @@ def _make_tensor(
 ) -> Tensor:
     import torch
 
-    values = torch.from_numpy(memory).view(dtype).reshape(shape)  # type: ignore[call-overload]
+    values = torch.from_numpy(memory).view(dtype).reshape(shape)
     values = values.permute([axes.index(axis) for axis in range(len(axes))])
     return values.detach().requires_grad_(requires_grad)
