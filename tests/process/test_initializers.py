@@ -232,3 +232,8 @@ def test_a_rebound_name_causes_one_warning(own, main, assign):
         assert lv.map_sync(main.scaled, [1]) == [5]
     main.scale = 11
     assert lv.map_sync(main.scaled, [1]) == [5]
+
+
+def test_arguments_that_overlap_the_globals_of_an_initializer_cause_a_warning(own, main):
+    with pytest.warns(UserWarning, match="set_offset share objects"):
+        own.add_initializer(main.set_offset, [main.options])

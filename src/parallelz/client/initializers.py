@@ -10,15 +10,23 @@ from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.wire.arguments import dump_waiting
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.definitions import Fixed, UserFunction
+from parallelz.client.wire.repeated import CallPickler
 from parallelz.client.wire.submission import Submission
 from parallelz.ids import EngineId
 from parallelz.protocol.functions import Definition, named_definition
 from parallelz.protocol.messages import TaskOptions
 from parallelz.protocol.payload import PLAIN, Call
+from parallelz.protocol.warn_user import warn_user
 
 
 def add_initializer(connection: Connection, function: UserFunction, call: Call) -> None:
     """Call a function on all present and later engines; see `Client.add_initializer`."""
+    name = connection.definitions.plain(function).name
+    if CallPickler(connection.definitions, function, [call]).shares(call):
+        warn_user(
+            f"the arguments of the initializer {name} share objects with the data that it uses,"
+            " but engines get separate copies. Pass both as arguments, or both as globals"
+        )
     number, trial = add_step(connection, function, call, list(connection.ledger.engines))
     if trial is not None:
         try:
