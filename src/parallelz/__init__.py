@@ -41,46 +41,11 @@ from parallelz.errors import (
     UnmetDependency,
 )
 from parallelz.joblib_hook import introduce_to_joblib
+from parallelz.public_names import HOMES
 
 __version__ = "0.1.0"
 version_info = (0, 1, 0)
 
-_HOMES = {
-    "ALL_COMPLETED": "concurrent.futures",
-    "AsyncHubResult": "parallelz.client.results.recorded",
-    "AsyncMapResult": "parallelz.client.results.map_results",
-    "AsyncResult": "parallelz.client.results.async_result",
-    "BroadcastView": "parallelz.client.views.broadcast",
-    "Client": "parallelz.client.client",
-    "Cluster": "parallelz.cluster",
-    "Dependency": "parallelz.client.views.dependencies",
-    "DetachedResult": "parallelz.client.results.detached",
-    "DirectView": "parallelz.client.views.direct",
-    "FIRST_COMPLETED": "concurrent.futures",
-    "FIRST_EXCEPTION": "concurrent.futures",
-    "LoadBalancedView": "parallelz.client.views.balanced",
-    "ParallelFunction": "parallelz.client.views.remote",
-    "Reference": "parallelz.protocol.references",
-    "RemoteFunction": "parallelz.client.views.remote",
-    "TaskFuture": "parallelz.client.views.executor",
-    "ViewExecutor": "parallelz.client.views.executor",
-    "bind_kernel": "parallelz.engine.binding",
-    "depend": "parallelz.protocol.conditions",
-    "dependent": "parallelz.protocol.conditions",
-    "interactive": "parallelz.protocol.conditions",
-    "parallel": "parallelz.client.views.remote",
-    "plot_dag": "parallelz.client.interop.dag",
-    "publish_data": "parallelz.engine.output",
-    "register_joblib_backend": "parallelz.client.interop.register_joblib",
-    "register_serializer": "parallelz.protocol.payload",
-    "remote": "parallelz.client.views.remote",
-    "require": "parallelz.protocol.conditions",
-    "submit_graph": "parallelz.client.interop.dag",
-    "use_cloudpickle": "parallelz.protocol.last_resort",
-    "use_dill": "parallelz.protocol.last_resort",
-    "use_pickle": "parallelz.protocol.last_resort",
-    "validate_graph": "parallelz.client.interop.dag",
-}
 
 __all__ = [
     "ALL_COMPLETED",
@@ -147,13 +112,13 @@ def __getattr__(name: str) -> object:
         return importlib.import_module(f"parallelz.{name}")
     if name in ("KernelError", "TimeoutError"):  # as in ipyparallel
         return getattr(importlib.import_module("parallelz.error"), name)
-    if name not in _HOMES:
+    if name not in HOMES:
         from parallelz.former_names import advice_on
 
         raise AttributeError(
             advice_on(name) or f"module {__name__!r} has no attribute {name!r}"
         )
-    value: object = getattr(importlib.import_module(_HOMES[name]), name)
+    value: object = getattr(importlib.import_module(HOMES[name]), name)
     globals()[name] = value
     return value
 

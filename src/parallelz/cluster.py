@@ -70,8 +70,9 @@ from parallelz.launch.launcher import (
     Place,
     launcher_row,
 )
-from parallelz.launch.local import LocalWatcher, has_ended
+from parallelz.launch.local import LocalWatcher
 from parallelz.launch.names import ClusterOptions
+from parallelz.launch.pids import has_ended
 from parallelz.launch.registry import controller_launcher, engine_launcher
 from parallelz.option import changed
 from parallelz.option_values import named, suggesting, to_count, to_flag, to_mapping, to_text

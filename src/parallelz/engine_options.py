@@ -6,7 +6,7 @@ import json
 import math
 import os
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Annotated
 
 import msgspec
@@ -15,6 +15,7 @@ from parallelz import settings
 from parallelz.errors import ClusterError
 from parallelz.option import Option
 from parallelz.option_values import (
+    check_labels,
     to_allowance,
     to_count,
     to_gpu_share,
@@ -28,8 +29,6 @@ STOP_MARGIN_S = 3.0
 STOP_SHARE = 0.4  # where the margin would leave less
 
 HOST_ENGINES_MAX = 2048
-LABEL_LENGTH_MAX = 256  # of the labels of engines, and the names of their resources
-LABELS_COUNT_MAX = 256
 CODE_BYTES_MAX = 130_000  # it travels in an environment variable, which Linux limits to 128 KiB
 
 _NAME = re.compile(r"[^\s,=]+")
@@ -216,20 +215,6 @@ def to_resources(resources: Mapping[str, float] | str) -> dict[str, float]:
         return dict(_resource(name, amount) for name, amount in pairs)
     check_labels(resources.keys())
     return dict(_resource(name, amount) for name, amount in resources.items())
-
-
-def check_labels(names: Collection[object]) -> None:
-    """Raise ClusterError if there are too many labels or resources, or one is too long."""
-    if len(names) > LABELS_COUNT_MAX:
-        raise ClusterError(
-            f"{len(names):,} names are too many; the limit is {LABELS_COUNT_MAX}"
-        )
-    for name in names:
-        if isinstance(name, str) and len(name) > LABEL_LENGTH_MAX:
-            raise ClusterError(
-                f"the name {name[:20]!r}... has {len(name):,} characters; the limit is"
-                f" {LABEL_LENGTH_MAX}"
-            )
 
 
 def check_engine_count(count: int) -> None:

@@ -40,7 +40,10 @@ from pathlib import Path
 from traceback import TracebackException
 from typing import ClassVar, NamedTuple, NoReturn, Self, TypeVar
 
-from parallelz.cell_names import with_names_of_cells
+from parallelz.ipython_shell import with_names_of_cells
+
+PACKAGE_DIR = f"{Path(__file__).parent}{os.sep}"
+"""The prefix of all files of parallelz, by which tracebacks and warnings skip its frames."""
 
 R = TypeVar("R")
 
@@ -646,9 +649,8 @@ def rendered_traceback(error: BaseException) -> list[str]:
 
 def has_our_frames(trace: types.TracebackType | None) -> bool:
     """Return whether code of parallelz was running when an error was raised."""
-    ours = f"{Path(__file__).parent}{os.sep}"
     while trace is not None:
-        if trace.tb_frame.f_code.co_filename.startswith(ours):
+        if trace.tb_frame.f_code.co_filename.startswith(PACKAGE_DIR):
             return True
         trace = trace.tb_next
     return False

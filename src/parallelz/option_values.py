@@ -235,3 +235,22 @@ def _number(value: Measurable) -> float:
         return math.nan if isinstance(value, bool) else float(value)
     except (TypeError, ValueError):
         return math.nan
+
+
+LABEL_LENGTH_MAX = 256  # of the labels of engines, and the names of their resources
+
+LABELS_COUNT_MAX = 256
+
+
+def check_labels(names: Collection[object]) -> None:
+    """Raise ClusterError if there are too many labels or resources, or one is too long."""
+    if len(names) > LABELS_COUNT_MAX:
+        raise ClusterError(
+            f"{len(names):,} names are too many; the limit is {LABELS_COUNT_MAX}"
+        )
+    for name in names:
+        if isinstance(name, str) and len(name) > LABEL_LENGTH_MAX:
+            raise ClusterError(
+                f"the name {name[:20]!r}... has {len(name):,} characters; the limit is"
+                f" {LABEL_LENGTH_MAX}"
+            )

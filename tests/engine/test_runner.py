@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from parallelz.engine import verbs
+from parallelz.engine import current_shell
 from parallelz.engine.namespace import Main
 from parallelz.engine.plain_result import PlainResult
 from parallelz.engine.runner import Runner
@@ -37,7 +37,7 @@ class Stage:
 
     def __init__(self) -> None:
         self.main = Main()
-        verbs.serve(self.main)
+        current_shell.serve(self.main)
         self.table = FunctionTable(self.main.names)
         self.runner = Runner(self.main)
         self.cache = DefinitionCache()

@@ -18,14 +18,9 @@ from parallelz.controller_options import ControllerOptions
 from parallelz.engine_options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.launcher import Launcher, Place
-from parallelz.launch.local import (
-    LocalEngines,
-    LocalProcess,
-    engines_command,
-    is_alive,
-    process_started,
-)
+from parallelz.launch.local import LocalEngines, LocalProcess, engines_command
 from parallelz.launch.local_controller import LocalController, controller_command
+from parallelz.launch.pids import is_alive, process_started
 from parallelz.store.choice import HistoryOptions
 from parallelz.transport.network import NetworkOptions
 

@@ -14,16 +14,12 @@ from __future__ import annotations
 
 import importlib
 
-_HOMES = {
-    "AsyncHubResult": "parallelz.client.results.recorded",
-    "AsyncMapResult": "parallelz.client.results.map_results",
-    "AsyncResult": "parallelz.client.results.async_result",
-    "BroadcastView": "parallelz.client.views.broadcast",
-    "Client": "parallelz.client.client",
-    "DirectView": "parallelz.client.views.direct",
-    "LoadBalancedView": "parallelz.client.views.balanced",
-    "View": "parallelz.client.views.view",
-}
+from parallelz.public_names import HOMES
+
+_VIEWS = ("BroadcastView", "DirectView", "LoadBalancedView")
+_RESULTS = ("AsyncHubResult", "AsyncMapResult", "AsyncResult")
+_HOMES = {name: HOMES[name] for name in ("Client", *_VIEWS, *_RESULTS)}
+_HOMES["View"] = "parallelz.client.views.view"
 
 
 def __getattr__(name: str) -> object:

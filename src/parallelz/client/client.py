@@ -25,7 +25,7 @@ from parallelz.client.engines import SomeTargets, Targets, is_all
 from parallelz.client.guesses import OF_CLIENTS, explaining
 from parallelz.client.hints import give_hints
 from parallelz.client.initializers import add_initializer
-from parallelz.client.magics.activation import activate_for_first
+from parallelz.client.magics.activation import activate, activate_for_first
 from parallelz.client.performance.past_run import Chosen, read_run
 from parallelz.client.performance.profile import Profile, profile_now
 from parallelz.client.performance.stacks import StacksNow, stacks_now
@@ -307,6 +307,9 @@ class Client:
         view = self.direct_view(targets, block=True)
         view.activate(suffix)
         return view
+
+    def _activate_magics(self, view: DirectView, suffix: str) -> None:
+        activate(view, suffix)
 
     def _direct(self, targets: Targets) -> DirectView:
         found = self.view(targets, balanced=False)

@@ -10,9 +10,9 @@ import sys
 from types import TracebackType
 from typing import Any
 
+from parallelz.ipython_shell import running_shell
 from parallelz.protocol import own_modules
 from parallelz.protocol.failures import READ_ONLY_HINT, add_read_only_hint
-from parallelz.running_shell import running_shell
 
 _hinted_shells: list[object] = []
 

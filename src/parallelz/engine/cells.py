@@ -11,7 +11,7 @@ from typing import Any
 from IPython.core.completer import provisionalcompleter, rectify_completions
 from IPython.utils.tokenutil import token_at_cursor
 
-from parallelz.engine import verbs
+from parallelz.engine import current_shell
 from parallelz.engine.cell_output import CellOutput
 from parallelz.engine.missing import add_hint
 from parallelz.engine.output import output
@@ -41,7 +41,7 @@ def run_cell(
     ask
         Replaces `input` and `getpass`. None: the frontend cannot ask its user.
     """
-    shell = verbs.shell()
+    shell = current_shell.shell()
     reply: Reply = {"status": "ok", "execution_count": shell.execution_count, "payload": []}
     with output.diverted(shown.write, shown.display, shown.clear), _asking(ask):
         try:
@@ -80,7 +80,7 @@ def _asking(ask: Callable[..., str] | None) -> Iterator[None]:
 def complete(code: str, cursor_pos: int) -> Reply:
     """Return how the name at the cursor may continue."""
     with provisionalcompleter():
-        found = list(verbs.shell().Completer.completions(code, cursor_pos))
+        found = list(current_shell.shell().Completer.completions(code, cursor_pos))
         found = list(rectify_completions(code, found))
     return {
         "status": "ok",
@@ -95,7 +95,7 @@ def inspect(code: str, cursor_pos: int, detail: int, omitted: Collection[str]) -
     """Return the documentation of the name at the cursor."""
     name = token_at_cursor(code, cursor_pos)
     try:
-        data = verbs.shell().object_inspect_mime(
+        data = current_shell.shell().object_inspect_mime(
             name, detail_level=detail, omit_sections=omitted
         )
     except KeyError:

@@ -15,7 +15,7 @@ import comm
 import msgspec
 from comm.base_comm import BaseComm
 
-from parallelz.engine import verbs
+from parallelz.engine import current_shell
 from parallelz.engine.captured import Captured
 from parallelz.engine.cell_output import CellOutput
 from parallelz.engine.comm_relay import relay
@@ -89,7 +89,7 @@ class EngineComm(BaseComm):
             relay.guest_id = self.session_id
             self._captured.begin()
         else:
-            verbs.shell().print_errors(None)  # those that the block has raised
+            current_shell.shell().print_errors(None)  # those that the block has raised
             self._captured.end()
             relay.guest_id = self._guest_before
 
@@ -130,7 +130,7 @@ def _handle_one(target: EngineComm, message: CommMessage) -> None:
         with output.diverted(shown.write, shown.display, shown.clear):
             try:
                 target.handle_msg(request)
-                verbs.shell().end_task()
+                current_shell.shell().end_task()
             except BaseException:  # noqa: BLE001 - the user's handler may raise SystemExit
                 traceback.print_exc()
     finally:

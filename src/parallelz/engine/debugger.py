@@ -11,7 +11,7 @@ from typing import Any
 from IPython.core.completer import IPCompleter
 from IPython.core.debugger import Pdb
 
-from parallelz.engine import verbs
+from parallelz.engine import current_shell
 from parallelz.engine.conversation import Conversation, Ending
 from parallelz.engine.user_frames import is_below_task, is_ours
 
@@ -40,7 +40,7 @@ class TaskDebugger(Pdb):
         **options: Any,  # noqa: ANN401 - those of IPython
     ) -> None:
         assert stdout is not None
-        verbs.shell()  # otherwise IPython creates one for a terminal
+        current_shell.shell()  # otherwise IPython creates one for a terminal
         # SIGINT has a handler of the engine.
         super().__init__(completekey, stdin, stdout, nosigint=True, **options)
         self.use_rawinput = False

@@ -30,7 +30,7 @@ from types import FrameType
 from typing import Any
 
 from parallelz import uploaded_files
-from parallelz.engine import pace, verbs
+from parallelz.engine import current_shell, pace
 from parallelz.engine.batch_runner import BatchRunner
 from parallelz.engine.comm_relay import relay
 from parallelz.engine.debugging import debugging
@@ -156,7 +156,7 @@ class Engine:
         self._options = options
         self._session_id = session_id
         self._main = Main()
-        verbs.serve(self._main)
+        current_shell.serve(self._main)
         watch_imports()
         importable.started_s = time.time()
         self.runtime_dir = endpoint_for(info).runtime_dir

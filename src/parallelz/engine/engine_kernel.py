@@ -14,7 +14,7 @@ from ipykernel._version import kernel_protocol_version
 from ipykernel.jsonutil import json_clean
 from ipykernel.kernelbase import Kernel
 
-from parallelz.engine import cells, verbs
+from parallelz.engine import cells, current_shell
 from parallelz.engine.cell_output import CellOutput
 from parallelz.engine.cells import Reply
 from parallelz.engine.engine import Engine
@@ -180,7 +180,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
 
     async def do_is_complete(self, code: str) -> dict[str, Any]:
         """Return whether a console should run the code or ask for another line."""
-        manager = verbs.shell().input_transformer_manager
+        manager = current_shell.shell().input_transformer_manager
         status, indent = manager.check_complete(code)
         return {"status": status, "indent": " " * (indent or 0)}
 

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import NoReturn
 
-from parallelz.protocol.failures import OWN_FILES
+from parallelz.errors import PACKAGE_DIR
 
 
 def leave(error: BaseException | None = None) -> NoReturn:
@@ -63,7 +63,7 @@ def _status_after(error: BaseException | None) -> int:
 
 
 def _without_own_frames(frames: TracebackType | None) -> TracebackType | None:
-    while frames and frames.tb_frame.f_code.co_filename.startswith(OWN_FILES):
+    while frames and frames.tb_frame.f_code.co_filename.startswith(PACKAGE_DIR):
         frames = frames.tb_next
     return frames
 

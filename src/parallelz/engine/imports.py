@@ -11,7 +11,7 @@ import time
 from types import FrameType
 
 from parallelz.after_import import call_after_import
-from parallelz.engine import verbs
+from parallelz.engine import current_shell
 from parallelz.engine.attached_memory import leave_to_owners
 from parallelz.engine.figures import watch_figures
 from parallelz.engine.randomness import keep_numbers_at_imports
@@ -24,7 +24,7 @@ INLINE_BACKEND = "module://matplotlib_inline.backend_inline"
 def watch_imports() -> None:
     """Prepare for what the startup code or a task imports."""
     keep_numbers_at_imports()
-    call_after_import("IPython", verbs.shell)
+    call_after_import("IPython", current_shell.shell)
     call_after_import("matplotlib", _draw_inline)
     call_after_import("matplotlib.figure", watch_figures)
     call_after_import("comm", _connect_widgets)

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from parallelz.engine import forked, verbs
+from parallelz.engine import current_shell, forked
 from parallelz.engine.debugging import debugging
 from parallelz.engine.imports import Imports
 from parallelz.engine.missing import add_hint
@@ -146,7 +146,7 @@ class Runner:
         """Return the outcome of a task that has raised an error."""
         if self.is_forked:
             forked.leave(error)
-        if isinstance(error, Exception) and verbs.stops_at_errors():
+        if isinstance(error, Exception) and current_shell.stops_at_errors():
             debugging.stop_at_error(error)
         failure = self._failure(error)
         self.running = None

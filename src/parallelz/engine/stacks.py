@@ -22,8 +22,8 @@ from types import FrameType
 import msgspec
 
 from parallelz.engine import runner
+from parallelz.errors import PACKAGE_DIR
 from parallelz.protocol.answers import Frame, Stack, Stacks
-from parallelz.protocol.failures import OWN_FILES
 from parallelz.protocol.messages import StacksTaken, TakeStacks
 from parallelz.protocol.module_files import is_own_file
 
@@ -137,12 +137,12 @@ def _calls_in_thread(calls: Sequence[Call]) -> list[Call]:
 def _without_ours(calls: Sequence[Call]) -> list[Call]:
     """Leave out the calls of parallelz and of imports, and the outermost ones that run us."""
     modules = filter(None, map(sys.modules.get, _RUNNING_US))
-    outer = (OWN_FILES, *(str(Path(module.__file__ or "").parent) for module in modules))
+    outer = (PACKAGE_DIR, *(str(Path(module.__file__ or "").parent) for module in modules))
     begin = next(
         (n for n, call in enumerate(calls) if not call[0].startswith((*outer, _IMPORTS))),
         len(calls),
     )
-    return [call for call in calls[begin:] if not call[0].startswith((OWN_FILES, _IMPORTS))]
+    return [call for call in calls[begin:] if not call[0].startswith((PACKAGE_DIR, _IMPORTS))]
 
 
 class StackTable:
@@ -177,4 +177,4 @@ class StackTable:
 def _frame(file: str, line: int, function: str) -> Frame:
     text = linecache.getline(file, line).strip()[:TEXT_LENGTH_MAX]
     is_own = is_own_file(file) or (file.startswith("<") and not file.startswith("<frozen"))
-    return Frame(file, line, function, text, is_own and not file.startswith(OWN_FILES))
+    return Frame(file, line, function, text, is_own and not file.startswith(PACKAGE_DIR))

@@ -6,9 +6,9 @@ import sys
 from pathlib import Path
 from types import FrameType, TracebackType
 
-from parallelz.protocol.failures import OWN_FILES
+from parallelz.errors import PACKAGE_DIR
 
-RUNNER_FILE = str(Path(__file__).with_name("runner.py"))
+RUNNER_FILE = str(Path(PACKAGE_DIR, "engine", "runner.py"))
 
 
 def files_to_skip() -> list[str]:
@@ -19,7 +19,7 @@ def files_to_skip() -> list[str]:
 
 def is_ours(frame: FrameType) -> bool:
     """Return whether a frame belongs to parallelz or IPython."""
-    return frame.f_code.co_filename.startswith((OWN_FILES, *files_to_skip()))
+    return frame.f_code.co_filename.startswith((PACKAGE_DIR, *files_to_skip()))
 
 
 def is_below_task(frame: FrameType | None) -> bool:

@@ -3,26 +3,21 @@
 from __future__ import annotations
 
 import linecache
-from typing import Any
 
+from parallelz.engine.current_shell import (
+    hidden_names,
+    main_module,
+    shell,
+)
 from parallelz.engine.debugging import debugging
-from parallelz.engine.namespace import Main, Namespace
+from parallelz.engine.namespace import Namespace
 from parallelz.protocol.executed import ExecuteReply
 from parallelz.protocol.supplies import current_supplies
-
-_main: list[Main] = []
-_shell: list[Any] = []  # the EngineShell, if there is one
-
-
-def serve(main: Main) -> None:
-    """Set the module that these functions work in."""
-    _main[:] = [main]
-    _shell.clear()
 
 
 def push(namespace: Namespace, values: dict[str, object]) -> None:
     """Assign each value to its name, which may be dotted or indexed (``a.b``, ``x[3]``)."""
-    names = _main[0].names
+    names = main_module().names
     current_supplies().claim(values)
     for name, value in values.items():
         if name.isidentifier():
@@ -40,7 +35,7 @@ def pull(namespace: Namespace, names: str | list[str]) -> object:
 
 
 def _pull_one(name: str) -> object:
-    names = _main[0].names
+    names = main_module().names
     if name.isidentifier():
         if name in names:
             return names[name]
@@ -50,7 +45,7 @@ def _pull_one(name: str) -> object:
 
 def clear(namespace: Namespace) -> None:
     """Delete all names that users have defined."""
-    _main[0].clear()
+    main_module().clear()
 
 
 def execute(
@@ -69,7 +64,7 @@ def execute(
         if filename:
             lines = code.splitlines(keepends=True)
             linecache.cache[filename] = (len(code), None, lines, filename)
-            exec(compile(code, filename, "exec"), _main[0].names)
+            exec(compile(code, filename, "exec"), main_module().names)
         else:
             number = shell().execution_count - silent  # a silent cell gets no number of its own
             shell().run(code, silent=silent)
@@ -80,10 +75,10 @@ def execute(
 
 def names(namespace: Namespace) -> list[str]:
     """Return the names that users have defined."""
-    hidden = _shell[0].user_ns_hidden if _shell else {}
+    hidden = hidden_names()
     return [
         name
-        for name, value in _main[0].names.items()
+        for name, value in main_module().names.items()
         if not name.startswith("_") and (name not in hidden or value is not hidden[name])
     ]
 
@@ -97,19 +92,3 @@ def complete(namespace: Namespace, line: str, column: int) -> tuple[str, list[st
 def debug(namespace: Namespace, task_id: str, theme: str) -> str:
     """Let the user look at a failed task; see `Debugging.look_at`."""
     return debugging.look_at(task_id, theme)
-
-
-def stops_at_errors() -> bool:
-    """Return whether the user wants to look at each error: ``%px %pdb on``."""
-    return bool(_shell) and bool(_shell[0].call_pdb)
-
-
-def shell() -> Any:  # noqa: ANN401 - an EngineShell, whose module is imported late
-    """Return the IPython shell; the first call creates it, because importing it is slow."""
-    import IPython  # noqa: F401 - first, because `imports` calls this function after it
-
-    from parallelz.engine.shell import make_shell
-
-    if not _shell:
-        _shell.append(make_shell(_main[0]))
-    return _shell[0]

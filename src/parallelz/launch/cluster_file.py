@@ -34,7 +34,7 @@ from parallelz.errors import ClusterError
 from parallelz.launch import file_locks
 from parallelz.launch.abandoned_jobs import cancel_jobs
 from parallelz.launch.launcher import LaunchedFacts
-from parallelz.launch.local import is_alive, process_started
+from parallelz.launch.pids import is_alive, process_started
 from parallelz.mounts import mount_of
 from parallelz.transport.security import (
     ClusterSecrets,

@@ -37,11 +37,10 @@ from parallelz.launch.launcher import (
     describe_code,
     describe_end,
 )
+from parallelz.launch.pids import is_alive, process_started
 from parallelz.option import as_arguments, as_variables
 from parallelz.pauses import Pauses
-from parallelz.protocol.messages import EngineInfo
 from parallelz.system_calls import open_pidfd
-from parallelz.transport.sockets import host_id
 
 logger = logging.getLogger(__name__)
 
@@ -515,55 +514,6 @@ class LocalWatcher(LocalProcess):
         """Wait until it has seen that its cluster was stopped, and has ended."""
         if not self.wait(settings.STOP_GRACE_S):
             self.stop()
-
-
-def process_started(pid: int) -> str:
-    """Return when a process started, in whatever unit; "" if there is no such process.
-
-    With it, a process is told from a later one that was given the same pid.
-
-    Raises
-    ------
-    OSError
-        If no more files can be opened, so that this cannot be found out.
-    """
-    try:
-        stat = Path(f"/proc/{pid}/stat").read_bytes()
-    except (FileNotFoundError, ProcessLookupError, PermissionError):
-        if sys.platform == "linux":
-            return ""
-        return _process_started_elsewhere(pid)
-    # The name, in parentheses, may hold anything, so count from its end.
-    fields = stat[stat.rindex(b")") + 2 :].split()
-    return "" if fields[0] in (b"Z", b"X") else fields[19].decode()
-
-
-def has_ended(engine: EngineInfo) -> bool:
-    """Return whether an engine is dead, as far as this host can tell."""
-    with contextlib.suppress(OSError):  # no more files can be opened
-        return engine.peer.host_id == host_id() and not process_started(engine.peer.pid)
-    return False
-
-
-def is_alive(pid: int, started: str) -> bool:
-    """Return whether the process runs that was given `pid` at the time `started`."""
-    try:
-        return bool(started) and process_started(pid) == started
-    except OSError:  # the files of a cluster that runs must not be removed
-        return True
-
-
-def _process_started_elsewhere(pid: int) -> str:
-    # Linux does without psutil, which takes a while to import.
-    import psutil
-
-    try:
-        process = psutil.Process(pid)
-        # `create_time` moves when the clock is set; the time in psutil's own identity does not.
-        _, started_s = getattr(process, "_ident", (pid, None))
-        return f"{started_s or process.create_time():.0f}"
-    except psutil.Error:
-        return ""
 
 
 def _wait_for_stranger(pid: int, started: str) -> int:

@@ -12,11 +12,17 @@ import builtins
 import re
 import traceback
 from collections.abc import Collection, Mapping, Sequence
-from pathlib import Path
 from typing import NamedTuple
 
 from parallelz import errors
-from parallelz.errors import Chained, ExceptionState, RemoteError, TaskAborted, remote_error
+from parallelz.errors import (
+    PACKAGE_DIR,
+    Chained,
+    ExceptionState,
+    RemoteError,
+    TaskAborted,
+    remote_error,
+)
 from parallelz.ids import EngineId
 from parallelz.protocol import payload
 from parallelz.protocol.envelope import Buffer
@@ -29,7 +35,6 @@ from parallelz.protocol.texts import clip, printable, repr_of, text_of
 CHAIN_LENGTH_MAX = 10
 CHAINED_LENGTH = 1000  # characters of the text of a cause or context
 
-OWN_FILES = str(Path(__file__).parent.parent)
 READ_ONLY_HINT = (
     "This array is read-only, as arrays from another process are, and some of pandas; use a"
     " copy instead: x = x.copy()"
@@ -64,7 +69,7 @@ def describe(
     if isinstance(error, NameError) and isinstance(error.name, str):
         _add_note(error, current_supplies().hint(error.name))
     report = traceback.TracebackException.from_exception(error)
-    _trim(report, (OWN_FILES, *skip_frames_of), set())
+    _trim(report, (PACKAGE_DIR, *skip_frames_of), set())
     text = "".join(report.format())
     info = ErrorInfo(type(error).__name__, clip(text_of(error)), clip(text))
     return info, _pickle(error)

@@ -15,6 +15,7 @@ from importlib.machinery import ModuleSpec, SourceFileLoader
 from pathlib import Path
 from typing import Any
 
+from parallelz.errors import PACKAGE_DIR
 from parallelz.ids import digest_of
 from parallelz.protocol.bundles import Source
 from parallelz.protocol.imported_names import has_late_imports, imports_in
@@ -22,7 +23,6 @@ from parallelz.protocol.imported_names import has_late_imports, imports_in
 _STANDARD_LIBRARY = tuple(
     sysconfig.get_path(name) + os.sep for name in ("stdlib", "platstdlib")
 )
-_PARALLELZ = os.path.dirname(os.path.dirname(__file__)) + os.sep
 _PACKAGE_DIRS = tuple(f"{os.sep}{name}{os.sep}" for name in ("site-packages", "dist-packages"))
 
 
@@ -36,7 +36,7 @@ def is_own_file(file: str | None) -> bool:
     return (
         file is not None
         and file.endswith(".py")
-        and not file.startswith((*_STANDARD_LIBRARY, _PARALLELZ))
+        and not file.startswith((*_STANDARD_LIBRARY, PACKAGE_DIR))
         and not any(part in file for part in _PACKAGE_DIRS)
         and not file.startswith(_targets(tuple(sys.path)))
     )

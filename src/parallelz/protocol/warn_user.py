@@ -9,7 +9,9 @@ from types import FrameType
 
 import cloudpickle
 
-_OURS = (str(Path(__file__).parent.parent), str(Path(cloudpickle.__file__).parent))
+from parallelz.errors import PACKAGE_DIR
+
+_OURS = (PACKAGE_DIR, str(Path(cloudpickle.__file__).parent))
 
 
 def warn_user(text: str) -> None:

@@ -137,14 +137,12 @@ def to_store(text: str) -> str:
             f" name only {POSTGRESQL!r}, or put the password into ~/.pgpass"
         )
     try:
-        # Not at the top: psycopg is slow to import, seldom needed and may be missing.
-        from parallelz.store.postgres_address import check_conninfo
+        check_conninfo(conninfo_of(text))
     except ImportError as error:
         raise ClusterError(
             f"the store {POSTGRESQL!r} needs psycopg ({error}): pip install"
             " 'parallelz[postgres]'"
         ) from error
-    check_conninfo(conninfo_of(text))
     return text
 
 
@@ -157,3 +155,27 @@ def _has_password(url: str) -> bool:
     parts = urlsplit(url)
     queried = {name for name, _ in parse_qsl(parts.query, keep_blank_values=True)}
     return parts.password is not None or not _SECRETS.isdisjoint(queried)
+
+
+def check_conninfo(conninfo: str) -> None:
+    """Raise ClusterError if the address is invalid. The message never contains a password."""
+    # Not at the top: psycopg is slow to import, seldom needed and may be missing.
+    import psycopg
+    from psycopg.conninfo import conninfo_to_dict
+
+    # libpq cuts a password at an unescaped special character. Then the rest of it looks like an
+    # invalid port, host or database, and would appear in the error of the first connection.
+    try:
+        given = conninfo_to_dict(conninfo)
+        ports = str(given.get("port") or "").split(",")
+        names = (str(given.get("host") or "")[1:], str(given.get("dbname") or ""))
+        makes_sense = all(
+            port == "" or (port.isascii() and port.isdecimal()) for port in ports
+        ) and not any("@" in name for name in names)
+    except psycopg.Error:
+        makes_sense = False
+    if not makes_sense:
+        raise ClusterError(
+            "the address of the PostgreSQL database is invalid; a URL looks like"
+            " postgresql://user@host:port/database, with special characters written as %XX"
+        )

@@ -7,8 +7,8 @@ import warnings
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from parallelz.client.magics.asking import View
-from parallelz.running_shell import running_shell
+from parallelz.client.views.direct import DirectView
+from parallelz.ipython_shell import running_shell
 
 Shell = Any
 """The shell of IPython, whose module is slow to import."""
@@ -17,7 +17,7 @@ Shell = Any
 class ViewMaker(Protocol):
     """The part of a client that the magics use."""
 
-    def direct_view(self, targets: str = "all", **flags: object) -> View:
+    def direct_view(self, targets: str = "all", **flags: object) -> DirectView:
         """Return a new view."""
 
 
@@ -27,22 +27,16 @@ FindClients = Callable[[], Sequence[ViewMaker]]
 
 def is_interactive() -> bool:
     """Return whether this process is a prompt or a notebook."""
-    return hasattr(sys, "ps1") or current_shell() is not None
+    return hasattr(sys, "ps1") or running_shell() is not None
 
 
-def current_shell() -> Shell | None:
-    """Return the shell of IPython that runs here; None if there is none."""
-    shell: Shell | None = running_shell()
-    return shell
-
-
-def activate(view: View, suffix: str) -> None:
+def activate(view: DirectView, suffix: str) -> None:
     """Register magics for a view; see `DirectView.activate`."""
-    shell = current_shell()
+    shell = running_shell()
     if shell is None:
         warnings.warn(
             "activate() has no effect here, because only IPython and Jupyter have magics",
-            stacklevel=3,
+            stacklevel=4,
         )
         return
     register(shell, lambda: view, suffix)
@@ -50,7 +44,7 @@ def activate(view: View, suffix: str) -> None:
 
 def activate_for_first(find_clients: FindClients) -> None:
     """Register magics for the first client, unless this shell has a ``%px`` already."""
-    shell = current_shell()
+    shell = running_shell()
     if shell is not None and "px" not in shell.magics_manager.magics["line"]:
         load(shell, find_clients)
 
@@ -60,7 +54,7 @@ def load(shell: Shell, find_clients: FindClients) -> None:
     register(shell, lambda: _view_of_first(shell, find_clients()), "")
 
 
-def register(shell: Shell, find_view: Callable[[], View], suffix: str) -> None:
+def register(shell: Shell, find_view: Callable[[], DirectView], suffix: str) -> None:
     """Register magics for the view that `find_view` returns at the time of each call."""
     from parallelz.client.magics.completion import complete_keys
     from parallelz.client.magics.error_display import show_users_lines
@@ -71,7 +65,7 @@ def register(shell: Shell, find_view: Callable[[], View], suffix: str) -> None:
     show_users_lines(shell)
 
 
-def _view_of_first(shell: Shell, clients: Sequence[ViewMaker]) -> View:
+def _view_of_first(shell: Shell, clients: Sequence[ViewMaker]) -> DirectView:
     """Return a view of all engines of the first client that the user has a name for.
 
     A client whose name was given to another one may stay open for a while.

@@ -16,8 +16,7 @@ from IPython.core.completer import (
 from IPython.core.error import UsageError
 from IPython.core.interactiveshell import InteractiveShell
 
-from parallelz.client.magics.asking import ask
-from parallelz.client.views.direct import DirectView
+from parallelz.client.views.direct import DirectView, ask_first_engine
 from parallelz.errors import ParallelzError
 
 _KEY_OF_ENGINES = re.compile(r"""(?<![\w.])(\w+)\[([^"']+?)\]\[["'](\w*)$""")
@@ -50,7 +49,9 @@ def complete_on_engines(
             is_automatic=is_automatic(),
         )
         try:
-            answer = None if place is None else ask(find_view(), "complete", *place)
+            answer = (
+                None if place is None else ask_first_engine(find_view(), "complete", *place)
+            )
         except UsageError:  # there is no client
             answer = None
         fragment, texts = answer or ("", [])
@@ -74,7 +75,9 @@ def complete_keys(shell: InteractiveShell) -> None:
         view = _view_of(shell.user_ns.get(found[1]), found[2]) if found else None
         if found is None or view is None:
             return SimpleMatcherResult(completions=[], suppress=False)
-        names = [name for name in ask(view, "names") or () if name.startswith(found[3])]
+        names = [
+            name for name in ask_first_engine(view, "names") or () if name.startswith(found[3])
+        ]
         return SimpleMatcherResult(
             completions=[SimpleCompletion(text=name) for name in names],
             suppress=bool(names),

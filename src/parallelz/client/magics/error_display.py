@@ -13,16 +13,16 @@ from typing import Any
 
 import IPython
 
-from parallelz.cell_names import with_names_of_cells
 from parallelz.client.magics.failure_report import coloured
 from parallelz.client.magics.remote_traceback import remote_traceback
 from parallelz.errors import (
+    PACKAGE_DIR,
     AlreadyDisplayedError,
     RemoteError,
     has_our_frames,
     rendered_traceback,
 )
-from parallelz.protocol.failures import OWN_FILES
+from parallelz.ipython_shell import with_names_of_cells
 
 KINDS = (RemoteError, TimeoutError, KeyboardInterrupt)
 
@@ -56,6 +56,6 @@ def _text_of(error: RemoteError) -> str:
     behind = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
     if behind is not None and behind.__traceback__ is not None:
         return "\n".join(rendered_traceback(error))  # an error of this process led to it
-    skipped = (OWN_FILES, str(Path(IPython.__file__).parent))
+    skipped = (PACKAGE_DIR, str(Path(IPython.__file__).parent))
     frames = traceback.extract_tb(error.__traceback__)
     return remote_traceback(error, [f for f in frames if not f.filename.startswith(skipped)])

@@ -8,9 +8,9 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from parallelz.cell_names import name_of_cell
 from parallelz.client.wire.connection import Connection
 from parallelz.ids import EngineId
+from parallelz.ipython_shell import name_of_cell
 from parallelz.protocol.answers import Stacks, content_of
 from parallelz.protocol.messages import AskStacks
 

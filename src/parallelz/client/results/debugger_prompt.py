@@ -18,9 +18,9 @@ from parallelz.client.wire.debuggers import Debugged
 from parallelz.client.wire.notebook import is_notebook
 from parallelz.errors import NothingToDebug
 from parallelz.ids import EngineId, number_of
+from parallelz.ipython_shell import running_shell
 from parallelz.protocol.functions import named_definition
 from parallelz.protocol.payload import BOUND, Call
-from parallelz.running_shell import running_shell
 
 __tracebackhide__ = is_told_by_its_text
 

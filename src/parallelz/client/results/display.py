@@ -8,8 +8,8 @@ from typing import Literal
 from parallelz.client.results.outcomes import Metadata
 from parallelz.client.wire import streams
 from parallelz.client.wire.notebook import is_notebook, is_open
+from parallelz.ipython_shell import running_shell
 from parallelz.protocol.changing_lines import as_shown
-from parallelz.running_shell import running_shell
 
 WIDGET_VIEW = "application/vnd.jupyter.widget-view+json"
 

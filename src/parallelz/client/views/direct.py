@@ -16,8 +16,6 @@ from parallelz.client import engines
 from parallelz.client.engines import Targets
 from parallelz.client.guesses import OF_VIEWS, explaining
 from parallelz.client.initializers import add_step
-from parallelz.client.magics import activation
-from parallelz.client.magics.asking import ask
 from parallelz.client.results.async_result import AsyncResult, Value
 from parallelz.client.results.joined_results import AsyncJoinedResult
 from parallelz.client.results.joining import check_dist
@@ -37,6 +35,7 @@ from parallelz.client.views.unsendable import items_named
 from parallelz.client.views.view import Owner, View, verb
 from parallelz.client.wire.definitions import Fixed, Function, UserFunction
 from parallelz.client.wire.submission import Submission
+from parallelz.errors import ParallelzError
 from parallelz.ids import EngineId
 from parallelz.protocol.assigned_names import assigned_by_cell
 from parallelz.protocol.functions import Definition, named_definition
@@ -155,7 +154,7 @@ class DirectView(View):
         suffix
             What the names of these magics end with: ``"_gpu"`` makes ``%px_gpu``.
         """
-        activation.activate(self, suffix)
+        self.client._activate_magics(self, suffix)
 
     # -- maps ------------------------------------------------------------------------------
 
@@ -301,7 +300,7 @@ class DirectView(View):
 
     def _ipython_key_completions_(self) -> list[str]:
         """Return the names on the first engine, for IPython: ``dv["<TAB>``."""
-        return ask(self, "names") or []
+        return ask_first_engine(self, "names") or []
 
     def __setitem__(self, key: str, value: object) -> None:
         """Assign a name on the engines. This waits, so that it can raise their errors."""
@@ -522,3 +521,23 @@ def _checked(key: object, statement: str, mode: str) -> str:
                 f" 'x[3]': {error.msg}"
             ) from None
     return key
+
+
+ANSWER_TIMEOUT_S = 0.5
+
+
+def ask_first_engine(view: DirectView, name: str, *args: object) -> Value:
+    """Call a built-in task on the first engine of a view; None if it is busy or away.
+
+    This is for completions, so it waits only briefly.
+    """
+    with contextlib.suppress(ParallelzError):
+        targets = view.targets
+        ids = view.client.ids if targets is None or isinstance(targets, str) else targets
+        first = ids if isinstance(ids, int) else ids[0]
+        result = view._at(first)._verb(name, *args)
+        if result.wait(ANSWER_TIMEOUT_S):
+            return result.get()
+        with contextlib.suppress(RuntimeError):  # it has come meanwhile
+            result.abort()
+    return None

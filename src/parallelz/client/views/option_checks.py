@@ -11,9 +11,8 @@ from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
 from typing import cast
 
-from parallelz.engine_options import check_labels
 from parallelz.errors import ClusterError
-from parallelz.option_values import integer_of
+from parallelz.option_values import check_labels, integer_of
 from parallelz.protocol.texts import brief_repr, plain
 from parallelz.store.tags import (
     COUNT_MAX,

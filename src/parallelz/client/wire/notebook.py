@@ -18,8 +18,8 @@ import msgspec
 from parallelz.client.wire import streams
 from parallelz.client.wire.widget_copy import WidgetCopy
 from parallelz.ids import EngineId
+from parallelz.ipython_shell import running_shell
 from parallelz.protocol.messages import CommMessage, Message, WidgetsChanged, WidgetsUsed
-from parallelz.running_shell import running_shell
 
 logger = logging.getLogger(__name__)
 

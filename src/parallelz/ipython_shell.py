@@ -1,10 +1,17 @@
-"""Names the cells of IPython as its tracebacks do, and not by their temporary files."""
+"""The IPython shell that runs in this process, if any. Nothing here imports IPython."""
 
 from __future__ import annotations
 
 import re
+import sys
+from typing import Any
 
-from parallelz.running_shell import running_shell
+
+def running_shell() -> Any:  # noqa: ANN401 - IPython need not be installed
+    """Return the shell that runs in this process, or None."""
+    # Another thread may be in the middle of importing IPython.
+    get_ipython = getattr(sys.modules.get("IPython"), "get_ipython", None)
+    return None if get_ipython is None else get_ipython()
 
 
 def name_of_cell(file: str) -> str:
