@@ -25,7 +25,7 @@ import psutil
 
 from parallelz import AsyncResult, Client, Cluster
 from parallelz.core.recovery import LOST
-from parallelz.pauses import PAUSE_MAX_S
+from parallelz.system.backoff import PAUSE_MAX_S
 
 MINUTES = 10.0
 PERIOD_S = 1.0

@@ -1,6 +1,6 @@
 """Write the texts about options that users read: ``make options``.
 
-Each option is declared once, in a struct (`parallelz.option`). This program copies the
+Each option is declared once, in a struct (`parallelz.options.option`). This program copies the
 declarations to the tables of configuration.md and to the signature and docstring of `Cluster`,
 where editors, type checkers and `help` find them.
 """
@@ -14,9 +14,9 @@ from pathlib import Path
 
 import msgspec
 
-from parallelz.engine_options import EngineOptions
-from parallelz.launch.configuration_sections import SECTIONS, sections_of
-from parallelz.option import OptionField, options_of
+from parallelz.engine.options import EngineOptions
+from parallelz.launch.config.sections import SECTIONS, sections_of
+from parallelz.options.option import OptionField, options_of
 
 ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs" / "configuration.md"

@@ -10,7 +10,7 @@ from parallelz.protocol.messages import EngineInfo, ErrorInfo, PeerInfo, SubmitT
 from parallelz.store import record
 from parallelz.store.interface import Run
 from parallelz.store.record import Record
-from parallelz.store.sqlite import SqliteStore
+from parallelz.store.sqlite.store import SqliteStore
 
 CLIENT = SessionId("0123456789abcdef")
 BEGIN_S = 1_700_000_000.0

@@ -18,13 +18,15 @@ from typing import Any, NamedTuple
 import cloudpickle
 import numpy as np
 
-from parallelz.client.wire.definitions import Definitions
+from parallelz.client.wire.outgoing.definitions import Definitions
 from parallelz.ids import Digest, SessionId
-from parallelz.protocol import class_states, payload, pickled_classes, sentinels
-from parallelz.protocol.functions import FunctionTable
-from parallelz.protocol.pickled_classes import Classes, PickledClasses
-from parallelz.protocol.shared import view_of
-from parallelz.protocol.supplies import current_supplies
+from parallelz.protocol.buffers import view_of
+from parallelz.serialize import payload
+from parallelz.serialize.by_value import class_cache, class_states
+from parallelz.serialize.by_value.class_cache import Classes, PickledClasses
+from parallelz.serialize.functions.definitions import FunctionTable
+from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.reducers import sentinels
 
 DEPTH_MAX = 5
 _CODE = (
@@ -177,7 +179,7 @@ class _Inside:
     """The engine in its own process."""
 
     def __init__(self) -> None:
-        for module in (class_states, pickled_classes, sentinels):
+        for module in (class_states, class_cache, sentinels):
             for name, table in vars(module).items():
                 if isinstance(table, MutableMapping) and name != "__builtins__":
                     table.clear()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from parallelz.after_import import call_after_import
+from parallelz.system.after_import import call_after_import
 
 
 def test_a_function_is_called_after_the_import_also_if_somebody_looked_for_the_module_before(

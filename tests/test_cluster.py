@@ -22,7 +22,7 @@ from helpers_processes import processes_of
 from parallelz import settings
 from parallelz.client.client import Client
 from parallelz.cluster import Cluster, ClusterRunning, NoCluster
-from parallelz.engine_options import EngineOptions
+from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClientClosed, ClusterError, RemoteError
 
 pytestmark = pytest.mark.process

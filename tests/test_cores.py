@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from parallelz.cores import job_core_count, thread_variables, usable_core_count
+from parallelz.system.cores import job_core_count, thread_variables, usable_core_count
 
 
 @pytest.fixture

@@ -9,14 +9,14 @@ import numpy
 import pytest
 
 from parallelz import settings
-from parallelz.engine_options import (
+from parallelz.engine.options import (
     EngineOptions,
     to_labels,
     to_resources,
 )
 from parallelz.errors import ClusterError
-from parallelz.option import as_arguments, as_variables, changed, from_arguments
-from parallelz.option_values import size_text, to_size
+from parallelz.options.option import as_arguments, as_variables, changed, from_arguments
+from parallelz.options.values import size_text, to_size
 
 
 @pytest.mark.parametrize(

@@ -8,9 +8,9 @@ import sys
 import pytest
 
 from parallelz import Cluster, ClusterError
-from parallelz.engine_options import EngineOptions
-from parallelz.gpus import CUDA, HIP, ROCR, usable_gpus
-from parallelz.slots import SLOT_VARIABLE, Slots
+from parallelz.engine.options import EngineOptions
+from parallelz.engine.slots import SLOT_VARIABLE, Slots
+from parallelz.system.gpus import CUDA, HIP, ROCR, usable_gpus
 
 PARTITIONED = """\
 GPU 0: NVIDIA A100-SXM4-40GB (UUID: GPU-aa)
@@ -24,7 +24,7 @@ def host_without_gpus(monkeypatch, tmp_path):
     for name in (CUDA, HIP, ROCR):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr("parallelz.gpus.AMD_NODES", tmp_path / "nodes")
+    monkeypatch.setattr("parallelz.system.gpus.AMD_NODES", tmp_path / "nodes")
 
 
 def fake_nvidia_smi(directory, output):
@@ -103,7 +103,7 @@ def test_too_few_gpus_are_an_error_before_anything_is_written(monkeypatch, tmp_p
 
 
 def test_engines_of_other_hosts_share_a_file_even_if_its_name_is_taken(monkeypatch, tmp_path):
-    monkeypatch.setattr("parallelz.slots.COMMON_DIR", tmp_path)
+    monkeypatch.setattr("parallelz.engine.slots.COMMON_DIR", tmp_path)
     taken = tmp_path / f"parallelz-slots-{os.geteuid()}"
     taken.symlink_to(tmp_path / "elsewhere")
     taken.with_suffix(".1").mkdir()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from parallelz.log_copy import copy_log
+from parallelz.system.log_tee import copy_log
 
 NAME = "parallelz.tests.log_copy"
 

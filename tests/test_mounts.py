@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from parallelz import mounts
+from parallelz.system import mounts
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the table is that of Linux")
 

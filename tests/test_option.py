@@ -9,13 +9,20 @@ import msgspec
 import pytest
 
 from parallelz.cli import common, ipclusterz
-from parallelz.controller_options import ControllerOptions
-from parallelz.engine_options import EngineOptions
+from parallelz.controller.options import ControllerOptions
+from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.launch.configuration import read_configuration, split_settings
-from parallelz.launch.configuration_sections import SECTIONS
-from parallelz.launch.configured import controller_options, with_arguments
-from parallelz.option import Option, OptionField, changed, from_json, options_of, to_json
+from parallelz.launch.config.files import read_configuration, split_settings
+from parallelz.launch.config.options import controller_options, with_arguments
+from parallelz.launch.config.sections import SECTIONS
+from parallelz.options.option import (
+    Option,
+    OptionField,
+    changed,
+    from_json,
+    options_of,
+    to_json,
+)
 
 GIVEN = {
     "store": "memory",

@@ -6,8 +6,8 @@ import os
 import pytest
 
 from parallelz import Client, Cluster, ClusterError
-from parallelz.engine_options import EngineOptions
-from parallelz.option import changed
+from parallelz.engine.options import EngineOptions
+from parallelz.options.option import changed
 
 ARGUMENTS = list(inspect.signature(Cluster).parameters)
 

@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from parallelz.system_calls import new_memory_file, open_pidfd
+from parallelz.system.calls import new_memory_file, open_pidfd
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these")
 

@@ -4,10 +4,10 @@ import codecs
 
 import pytest
 
-from parallelz.launch.configuration import read_configuration
-from parallelz.launch.configuration_sections import ConfigurationError
+from parallelz.launch.config.files import read_configuration
+from parallelz.launch.config.sections import ConfigurationError
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.text_files import read_text
+from parallelz.system.text_files import read_text
 
 
 @pytest.fixture(params=["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-16-le", "utf-32"])

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from parallelz import uploaded_files
-from parallelz.mounts import Mount
+from parallelz.serialize.modules import uploaded_files
+from parallelz.system.mounts import Mount
 
 
 def test_the_last_process_that_needs_files_removes_them(

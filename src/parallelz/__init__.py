@@ -40,8 +40,8 @@ from parallelz.errors import (
     TaskTimeout,
     UnmetDependency,
 )
-from parallelz.joblib_hook import introduce_to_joblib
 from parallelz.public_names import HOMES
+from parallelz.system.joblib_hook import introduce_to_joblib
 
 __version__ = "0.1.0"
 version_info = (0, 1, 0)

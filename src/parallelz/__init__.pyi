@@ -16,8 +16,8 @@ from parallelz.client.views.direct import DirectView
 from parallelz.client.views.executor import TaskFuture, ViewExecutor
 from parallelz.client.views.remote import ParallelFunction, RemoteFunction, parallel, remote
 from parallelz.cluster import Cluster
-from parallelz.engine.binding import bind_kernel
-from parallelz.engine.output import publish_data
+from parallelz.engine.kernel.binding import bind_kernel
+from parallelz.engine.runtime.output import publish_data
 from parallelz.errors import (
     AlreadyDisplayedError,
     ClientClosed,
@@ -41,10 +41,10 @@ from parallelz.errors import (
     TaskTimeout,
     UnmetDependency,
 )
-from parallelz.protocol.conditions import depend, dependent, interactive, require
-from parallelz.protocol.last_resort import use_cloudpickle, use_dill, use_pickle
-from parallelz.protocol.payload import register_serializer
-from parallelz.protocol.references import Reference
+from parallelz.serialize.conditions import depend, dependent, interactive, require
+from parallelz.serialize.payload import register_serializer
+from parallelz.serialize.reducers.dill_fallback import use_cloudpickle, use_dill, use_pickle
+from parallelz.serialize.references import Reference
 
 def load_ipython_extension(shell: object) -> None: ...
 

@@ -31,7 +31,6 @@ import msgspec
 
 from parallelz import settings
 from parallelz.client.client import Client
-from parallelz.client.guesses import OF_CLUSTERS, explaining
 from parallelz.client.last_tasks import (
     CLUSTER_STOPPED,
     LastTasks,
@@ -41,18 +40,16 @@ from parallelz.client.last_tasks import (
 from parallelz.client.magics.activation import is_interactive
 from parallelz.client.results.html_table import html_table
 from parallelz.client.showing import earlier_clusters_text
-from parallelz.client.wire import streams
+from parallelz.client.suggestions import OF_CLUSTERS, explaining
 from parallelz.client.wire.connection import Connection
 from parallelz.core.demand import Demand
-from parallelz.engine_options import EngineOptions
+from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.greenlets import check_threads
-from parallelz.job_watch import JobWatch
 from parallelz.launch import cluster_file
-from parallelz.launch.awaited import awaited
+from parallelz.launch.asynchronous import awaited
 from parallelz.launch.cluster_file import ClusterRunning, NoCluster
-from parallelz.launch.configuration import read_configuration
-from parallelz.launch.configured import (
+from parallelz.launch.config.files import read_configuration
+from parallelz.launch.config.options import (
     controller_launcher_options_for,
     controller_options,
     engine_options,
@@ -61,7 +58,7 @@ from parallelz.launch.configured import (
 )
 from parallelz.launch.engine_request import check_request, default_count, with_room_for
 from parallelz.launch.engine_sets import EngineSets
-from parallelz.launch.imports import refuse_in_imports
+from parallelz.launch.import_guard import refuse_in_imports
 from parallelz.launch.launcher import (
     EngineSet,
     LaunchedController,
@@ -70,15 +67,18 @@ from parallelz.launch.launcher import (
     Place,
     launcher_row,
 )
-from parallelz.launch.local import LocalWatcher
+from parallelz.launch.local.engines import LocalWatcher
 from parallelz.launch.names import ClusterOptions
 from parallelz.launch.pids import has_ended
 from parallelz.launch.registry import controller_launcher, engine_launcher
-from parallelz.option import changed
-from parallelz.option_values import named, suggesting, to_count, to_flag, to_mapping, to_text
-from parallelz.protocol.left_behind import stays
-from parallelz.scaling import Scaling
-from parallelz.system_calls import fill_standard_streams
+from parallelz.options.option import changed
+from parallelz.options.values import named, suggesting, to_count, to_flag, to_mapping, to_text
+from parallelz.scaling.autoscaler import Scaling
+from parallelz.scaling.job_replacement import JobWatch
+from parallelz.serialize.reducers.unsendable import stays
+from parallelz.system import streams
+from parallelz.system.calls import fill_standard_streams
+from parallelz.system.greenlets import check_threads
 
 __all__ = ["Cluster", "ClusterRunning", "NoCluster"]
 

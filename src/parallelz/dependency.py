@@ -4,6 +4,6 @@ from __future__ import annotations
 
 from parallelz.client.views.dependencies import Dependency
 from parallelz.errors import UnmetDependency
-from parallelz.protocol.conditions import depend, dependent, require
+from parallelz.serialize.conditions import depend, dependent, require
 
 __all__ = ["Dependency", "UnmetDependency", "depend", "dependent", "require"]

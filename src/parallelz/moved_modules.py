@@ -17,7 +17,7 @@ from functools import partial
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
-from parallelz.after_import import call_after_import
+from parallelz.system.after_import import call_after_import
 
 PICKLE_VERSION = 3
 """The version of the names in today's pickles; the releases so far have 1 and 2.
@@ -54,6 +54,46 @@ MOVED = {
     "protocol.conditions:Guard": "protocol.conditions:GuardedFunction",
     "protocol.functions:Reference": ":Reference",
     "protocol.pickling:_import_attribute": "protocol.reducers:import_attribute",
+    # Since version 2
+    "client.results.streaming": "client.results.output.streaming",
+    "client.wire.definitions": "client.wire.outgoing.definitions",
+    "engine.verbs": "engine.tasks.builtin_tasks",
+    "guests": "sidecars",
+    "guests.start": "sidecars.start",
+    "launch.configuration_sections": "launch.config.sections",
+    "protocol.arrays": "serialize.reducers.arrays",
+    "protocol.bundles": "serialize.modules.bundles",
+    "protocol.class_states": "serialize.by_value.class_states",
+    "protocol.code": "serialize.reducers.code",
+    "protocol.conditions": "serialize.conditions",
+    "protocol.decorated": "serialize.reducers.decorated",
+    "protocol.executed": "serialize.execute_reply",
+    "protocol.failures": "serialize.exceptions",
+    "protocol.fresh_copies": "serialize.functions.task_copies",
+    "protocol.functions": "serialize.functions.definitions",
+    "protocol.graphs": "serialize.functions.object_graph",
+    "protocol.initializers": "serialize.functions.initializers",
+    "protocol.inputs": "serialize.inputs",
+    "protocol.item_pickler": "serialize.item_pickler",
+    "protocol.last_resort": "serialize.reducers.dill_fallback",
+    "protocol.left_behind": "serialize.reducers.unsendable",
+    "protocol.loans": "serialize.functions.loans",
+    "protocol.mapped_files": "serialize.reducers.memmap",
+    "protocol.members": "serialize.mutable_members",
+    "protocol.parts": "serialize.functions.large_values",
+    "protocol.payload": "serialize.payload",
+    "protocol.pickled_classes": "serialize.by_value.class_cache",
+    "protocol.pickling": "serialize.by_value.pickler",
+    "protocol.prefixes": "serialize.memo_prefix",
+    "protocol.program_settings": "serialize.modules.program_settings",
+    "protocol.reducers": "serialize.reducers.table",
+    "protocol.references": "serialize.references",
+    "protocol.sentinels": "serialize.reducers.sentinels",
+    "protocol.supplies": "serialize.namespace.injected",
+    "protocol.tensors": "serialize.reducers.tensors",
+    "protocol.uploads": "serialize.modules.uploads",
+    "protocol.variables": "serialize.namespace.variables",
+    "protocol.writable": "serialize.writable_arrays",
 }
 """Old ``module`` or ``module:name``, and its successor, both below `parallelz`.
 

@@ -30,7 +30,7 @@ from pathlib import Path
 from typing import Literal
 
 from parallelz.errors import ClusterError
-from parallelz.option_values import named, to_path, to_text
+from parallelz.options.values import named, to_path, to_text
 
 logger = logging.getLogger(__name__)
 

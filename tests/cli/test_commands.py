@@ -16,11 +16,11 @@ from helpers_warnings import wait_until_warned
 
 from parallelz import settings
 from parallelz.client.client import Client
-from parallelz.controller_options import ControllerOptions
+from parallelz.controller.options import ControllerOptions
 from parallelz.launch import cluster_file
 from parallelz.launch.cluster_file import ProcessId
 from parallelz.launch.launcher import LaunchedFacts
-from parallelz.launch.local import keep_previous
+from parallelz.launch.local.engines import keep_previous
 from parallelz.settings import connection_file
 from parallelz.transport.network import NetworkOptions
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from parallelz.cli.top_screen import lines_of
-from parallelz.client.sampling import Moment, Usage, rates_of
+from parallelz.client.performance.sampling import Moment, Usage, rates_of
 from parallelz.ids import EngineId, SessionId
 from parallelz.protocol.answers import EngineLoad, FailedTask, Overview, Progress, Queue
 

@@ -17,8 +17,6 @@ from parallelz.controller.controller import Controller
 from parallelz.controller.recording import Recording
 from parallelz.ids import task_id_of
 from parallelz.protocol.envelope import Buffer
-from parallelz.protocol.failures import FailedItem, describe
-from parallelz.protocol.functions import FunctionTable
 from parallelz.protocol.messages import (
     ClearNamespace,
     DefineFunction,
@@ -32,8 +30,10 @@ from parallelz.protocol.messages import (
     TasksDropped,
 )
 from parallelz.protocol.outputs import Outputs
-from parallelz.protocol.payload import dump, load
 from parallelz.protocol.slices import payload_of, with_frames
+from parallelz.serialize.exceptions import FailedItem, describe
+from parallelz.serialize.functions.definitions import FunctionTable
+from parallelz.serialize.payload import dump, load
 from parallelz.transport.peer import PeerPoller, Waker
 from parallelz.transport.security import ClusterSecrets, new_secrets
 from parallelz.transport.sockets import term_context

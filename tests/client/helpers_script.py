@@ -12,6 +12,7 @@ import msgspec
 
 from parallelz import Client
 from parallelz.ids import task_id_of
+from parallelz.protocol.buffers import view_of
 from parallelz.protocol.envelope import Buffer, Envelope, Sender, pack
 from parallelz.protocol.messages import (
     ConfirmTasks,
@@ -24,7 +25,6 @@ from parallelz.protocol.messages import (
     Welcome,
 )
 from parallelz.protocol.roles import FromClient
-from parallelz.protocol.shared import view_of
 from parallelz.transport.host_router import open_router
 from parallelz.transport.security import new_secrets
 from parallelz.transport.sockets import Waker, term_context

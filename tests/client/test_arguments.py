@@ -17,7 +17,6 @@ from parallelz import (
 )
 from parallelz.ids import EngineId, TaskId
 from parallelz.protocol.envelope import Buffer
-from parallelz.protocol.inputs import providing
 from parallelz.protocol.messages import (
     ErrorInfo,
     FetchValues,
@@ -26,7 +25,8 @@ from parallelz.protocol.messages import (
     SubmitTask,
     TaskEnded,
 )
-from parallelz.protocol.payload import dump, load
+from parallelz.serialize.inputs import providing
+from parallelz.serialize.payload import dump, load
 
 
 def end(controller: ScriptedController, result: AsyncResult, *values: object) -> None:

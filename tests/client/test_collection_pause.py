@@ -7,7 +7,7 @@ import os
 
 import pytest
 
-from parallelz.client.wire.collection_pause import collection_paused
+from parallelz.system.gc_pause import collection_paused
 
 
 def test_two_threads_that_pause_it_never_leave_it_off(monkeypatch: pytest.MonkeyPatch) -> None:

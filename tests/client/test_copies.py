@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 import pytest
 
-from parallelz.client.wire import copies
-from parallelz.client.wire.copies import Copies
-from parallelz.protocol.shared import Buffer
+from parallelz.client.wire.outgoing import copies
+from parallelz.client.wire.outgoing.copies import Copies
+from parallelz.protocol.buffers import Buffer
 
 NBYTES = 50_000
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections import deque
 
-from parallelz.client.wire.crowding import NOTICE_S, Crowding
+from parallelz.client.wire.backpressure import NOTICE_S, Crowding
 from parallelz.ids import Digest, EngineId, TaskId
 from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import DefineFunction, SubmitDirect, SubmitMap, SubmitTask

@@ -7,8 +7,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from parallelz.client.wire import definitions
-from parallelz.client.wire.definitions import Definitions
+from parallelz.client.wire.outgoing import definitions
+from parallelz.client.wire.outgoing.definitions import Definitions
 
 
 def test_many_calls_that_look_long_for_changes_are_told_of_once(

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from parallelz.client.results.echo import LINES_MAX, echo_outputs
-from parallelz.client.wire.answer import Answer
-from parallelz.client.wire.submission import Submission
+from parallelz.client.results.output.echo import LINES_MAX, echo_outputs
+from parallelz.client.wire.pending.answer import Answer
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import EngineId, SessionId
 from parallelz.protocol.messages import TaskEnded
 from parallelz.protocol.outputs import Outputs

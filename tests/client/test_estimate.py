@@ -13,14 +13,14 @@ from helpers_client import TIMEOUT_S
 from helpers_script import Said, scripted
 
 from parallelz import Client
-from parallelz.client.results.estimate import Estimate
-from parallelz.client.results.progress import progress_bar
+from parallelz.client.results.progress.bars import progress_bar
+from parallelz.client.results.progress.estimate import Estimate
 from parallelz.client.results.task_group import places_of
-from parallelz.client.wire.answer import Answer
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.pending.answer import Answer
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import AskState, Message, Reply, TaskEnded
-from parallelz.protocol.payload import PLAIN
+from parallelz.serialize.payload import PLAIN
 
 TASK_S = 1000.0
 ABOUT = 100.0  # s that this test may take

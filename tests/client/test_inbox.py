@@ -6,11 +6,11 @@ import threading
 from collections import deque
 from types import SimpleNamespace
 
-from parallelz.client.wire.definitions import Definitions
 from parallelz.client.wire.inbox import Inbox
-from parallelz.client.wire.ledger import Ledger
+from parallelz.client.wire.outgoing.definitions import Definitions
+from parallelz.client.wire.pending.ledger import Ledger
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.receipts import Receipts
-from parallelz.client.wire.submission import Submission
 from parallelz.ids import SessionId
 from parallelz.protocol.envelope import Sender
 from parallelz.protocol.messages import ConfirmTasks, DefineFunction, ResumeTasks, SubmitMap

@@ -6,12 +6,11 @@ from bisect import bisect_right
 from hypothesis import given
 from hypothesis import strategies as st
 
-from parallelz.client.wire import awaited
-from parallelz.client.wire.ledger import Ledger
 from parallelz.client.wire.open_map import OpenMap
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.pending import awaited
+from parallelz.client.wire.pending.ledger import Ledger
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import EngineId, SessionId, TaskId
-from parallelz.protocol.functions import DefinitionCache
 from parallelz.protocol.messages import (
     BatchEnded,
     EngineInfo,
@@ -22,6 +21,7 @@ from parallelz.protocol.messages import (
     Welcome,
 )
 from parallelz.protocol.slices import RangeCalls
+from parallelz.serialize.functions.definitions import DefinitionCache
 
 ME = SessionId("me-too")
 

@@ -5,7 +5,7 @@ from collections import deque
 from hypothesis import given
 from hypothesis import strategies as st
 
-from parallelz.client.wire.merging import (
+from parallelz.client.wire.outgoing.outbox import (
     ALIKE_COUNT,
     MERGED_COUNT_MAX,
     SmallTask,
@@ -14,7 +14,7 @@ from parallelz.client.wire.merging import (
     passing_out,
     taken_out,
 )
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import Digest, SessionId, TaskId
 from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import (

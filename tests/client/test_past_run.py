@@ -12,13 +12,13 @@ import msgspec
 import pytest
 
 from parallelz.client.performance.findings import busy_share, findings
-from parallelz.client.performance.past_run import KEYS, PastRun, run_of
-from parallelz.client.performance.picture import (
+from parallelz.client.performance.heatmap import (
     COLUMNS_COUNT,
     FAILED_COLOR,
     colors_of,
     picture_of,
 )
+from parallelz.client.performance.past_run import KEYS, PastRun, run_of
 from parallelz.client.performance.report import report_about, write_report
 from parallelz.client.performance.trace import write_trace
 from parallelz.ids import TaskId

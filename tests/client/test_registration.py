@@ -15,11 +15,11 @@ from typing import Any
 import pytest
 
 from parallelz.client.wire import registration
-from parallelz.client.wire.definitions import Definitions
-from parallelz.client.wire.ledger import Ledger
-from parallelz.client.wire.merging import SmallTask, Unsent
+from parallelz.client.wire.outgoing.definitions import Definitions
+from parallelz.client.wire.outgoing.outbox import SmallTask, Unsent
+from parallelz.client.wire.pending.ledger import Ledger
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.registration import Registration
-from parallelz.client.wire.submission import Submission
 from parallelz.ids import SessionId
 
 ME = SessionId("me")

@@ -15,10 +15,10 @@ from helpers_script import TIMEOUT_S, ScriptedController, scripted
 
 from parallelz import AsyncResult, LoadBalancedView, SerializationError
 from parallelz.ids import EngineId
-from parallelz.protocol.functions import FunctionTable
+from parallelz.protocol.buffers import size_of
 from parallelz.protocol.messages import DefineFunction, SubmitMap, SubmitTask, TaskEnded
-from parallelz.protocol.payload import dump
-from parallelz.protocol.shared import size_of
+from parallelz.serialize.functions.definitions import FunctionTable
+from parallelz.serialize.payload import dump
 
 COUNT = 200_000  # numbers; eight bytes each
 

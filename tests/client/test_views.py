@@ -24,7 +24,7 @@ from parallelz import (
     Reference,
     TaskAborted,
 )
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import SessionId
 
 

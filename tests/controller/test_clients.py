@@ -18,8 +18,8 @@ from parallelz import AsyncResult, Client
 from parallelz.client.results.async_result import PICKLE_WAIT_S
 from parallelz.controller.controller import Controller
 from parallelz.controller.recording import Recording
+from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX
-from parallelz.protocol.shared import INLINE_BYTES_MAX
 from parallelz.transport.security import ClusterSecrets, new_secrets
 from parallelz.transport.sockets import term_context
 

@@ -6,7 +6,7 @@ from simulation.simulation import Simulation
 from simulation.work import SimWork
 from simulation.workload import Workload
 
-from parallelz.controller.attendance import SUPERVISOR_GRACE_S
+from parallelz.controller.membership import SUPERVISOR_GRACE_S
 from parallelz.protocol.messages import Leaving
 
 SEED_OF_SEVERAL_HOSTS = 1
@@ -74,7 +74,7 @@ def test_what_a_dead_client_had_sent_is_read_to_the_end(cluster):
 def test_an_engine_that_is_given_up_and_lives_comes_back_as_the_one_it_was(
     cluster, monkeypatch
 ):
-    monkeypatch.setattr("parallelz.controller.attendance.STOPPED_FACTOR", 0.1)
+    monkeypatch.setattr("parallelz.controller.membership.STOPPED_FACTOR", 0.1)
     engine = next(e for e in cluster.engines if e.peer.host == "host-0")
     engine.freeze()
     (line,) = [x for x in cluster.network.lines_of(engine.name) if x.link is engine.bulk]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from parallelz.controller.process import build_parser, recorder_command
-from parallelz.option import from_json
+from parallelz.options.option import from_json
 from parallelz.store.choice import HistoryOptions
 from parallelz.transport.security import new_secrets
 

@@ -16,9 +16,9 @@ import psutil
 import pytest
 
 from parallelz.controller.guard import secrets_for, take_place
-from parallelz.controller_options import ControllerOptions
+from parallelz.controller.options import ControllerOptions
 from parallelz.errors import ClusterError
-from parallelz.option import to_json
+from parallelz.options.option import to_json
 from parallelz.store.choice import HistoryOptions
 from parallelz.transport import remote_controller as remote
 from parallelz.transport.remote_controller import Lines, StartOrder

@@ -18,7 +18,7 @@ import pytest
 import zmq
 from helpers_controller import TIMEOUT_S, RawPeer, running_controller
 
-from parallelz.controller.complaints import LINES_MAX
+from parallelz.controller.throttled_log import LINES_MAX
 from parallelz.ids import Digest, TaskId
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.envelope import pack
@@ -34,13 +34,13 @@ from parallelz.protocol.messages import (
     TaskFinished,
     Welcome,
 )
-from parallelz.transport import attempts, peer, router, strangers
-from parallelz.transport.dealer_line import DealerLine
+from parallelz.transport import attempts, peer, strangers, zmq_server
 from parallelz.transport.frames import MESSAGE_BYTES_MAX, PIECE_BYTES_MAX
 from parallelz.transport.network import NetworkOptions
 from parallelz.transport.peer import PeerLink
 from parallelz.transport.security import ClusterSecrets, new_secrets
 from parallelz.transport.sockets import context
+from parallelz.transport.zmq_client import DealerLine
 
 F = Digest(b"f")
 NOISE = random.Random(1).randbytes(PIECE_BYTES_MAX)
@@ -53,7 +53,7 @@ MIB = 1024 * 1024
 @pytest.fixture
 def short_patience(monkeypatch: pytest.MonkeyPatch) -> None:
     """Do not wait for as long as others would."""
-    monkeypatch.setattr(router, "HANDSHAKE_TIMEOUT_MS", 500)
+    monkeypatch.setattr(zmq_server, "HANDSHAKE_TIMEOUT_MS", 500)
     monkeypatch.setattr(attempts, "FAILURES_S", 0.5)
 
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from parallelz.controller.left_arguments import LeftArguments
 from parallelz.controller.sessions import Definition
+from parallelz.controller.spill import LeftArguments
 from parallelz.controller.work import KeptResult, Work
 from parallelz.ids import Digest, SessionId, TaskId, task_id_of
 from parallelz.protocol.messages import TaskOptions

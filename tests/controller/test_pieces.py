@@ -12,8 +12,8 @@ from simulation.work import SimWork
 from simulation.workload import Workload
 
 from parallelz.controller.controller import PIECES_MAX
+from parallelz.protocol.buffers import Pieces
 from parallelz.protocol.envelope import WireFrame
-from parallelz.protocol.shared import Pieces
 
 FRAME = b"x" * (PIECES_MAX * PIECE_BYTES_MAX + 1)  # more than goes with others in one turn
 

@@ -33,7 +33,7 @@ from parallelz.protocol.messages import (
     TaskFinished,
     Welcome,
 )
-from parallelz.store.sqlite import SqliteStore
+from parallelz.store.sqlite.store import SqliteStore
 from parallelz.transport.security import ClusterSecrets, new_secrets
 from parallelz.transport.sockets import term_context
 

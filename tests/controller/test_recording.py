@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from parallelz.controller import recording as recording_module
+from parallelz.controller.limits import ControllerLimits
 from parallelz.controller.recording import (
     RECORD_PERIOD_S,
     RECORDS_COUNT_MAX,
@@ -12,7 +13,6 @@ from parallelz.controller.recording import (
     Recording,
 )
 from parallelz.controller.sessions import UNKNOWN_PEER, Session
-from parallelz.controller_limits import ControllerLimits
 from parallelz.ids import Digest, EngineId, SessionId, TaskId
 from parallelz.protocol.messages import (
     AskHistory,

@@ -27,7 +27,7 @@ from parallelz.core.events import (
 )
 from parallelz.core.scheduler import Scheduler
 from parallelz.core.task import Stop, TaskState
-from parallelz.engine.workqueue import QueuedBatch, QueuedTask, WorkQueue
+from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
 from parallelz.ids import EngineId, SessionId, TaskId, number_of, session_of
 from parallelz.protocol.messages import (
     BatchFinished,

@@ -19,9 +19,9 @@ from parallelz.client.performance.metrics import CONTENT_TYPE
 from parallelz.dashboard import records
 from parallelz.dashboard.access import TOKEN_HEADER, Access
 from parallelz.dashboard.app import make_app
-from parallelz.dashboard.watch import Watch
+from parallelz.dashboard.live_state import Watch
 from parallelz.dashboard.watched import WatchedCluster
-from parallelz.store.sqlite_reader import EndedTasks
+from parallelz.store.sqlite.reader import EndedTasks
 
 
 class Site:

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from parallelz.engine_options import EngineOptions
-from parallelz.launch.batch_job import JobPlan, job_script
-from parallelz.launch.kubernetes_job import TEMPLATE
+from parallelz.engine.options import EngineOptions
+from parallelz.launch.batch.job import JobPlan, job_script
+from parallelz.launch.kubernetes.manifests import TEMPLATE
 from parallelz.launch.launcher import Place
 from parallelz.launch.launcher_options import to_options
 from parallelz.launch.registry import engine_launcher

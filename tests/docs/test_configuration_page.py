@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from docs import write_options
 
-from parallelz.launch.configuration_sections import sections_of
+from parallelz.launch.config.sections import sections_of
 
 BATCH = ("Slurm", "PBS", "SGE", "LSF", "HTCondor")
 PAGE = write_options.PAGE.read_text()

@@ -16,10 +16,8 @@ import msgspec
 import zmq
 
 from parallelz.ids import EngineId, SessionId, TaskId
-from parallelz.protocol import payload
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.envelope import Buffer, Envelope, Frame, Receiver, Sender, pack
-from parallelz.protocol.functions import named_definition
 from parallelz.protocol.messages import (
     BatchFinished,
     DefineFunction,
@@ -32,6 +30,8 @@ from parallelz.protocol.messages import (
     Welcome,
 )
 from parallelz.protocol.roles import FromEngine, FromSupervisor
+from parallelz.serialize import payload
+from parallelz.serialize.functions.definitions import named_definition
 from parallelz.transport.frames import receive_frames, send_frames
 from parallelz.transport.sockets import host_id
 

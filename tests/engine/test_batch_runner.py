@@ -8,17 +8,17 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from parallelz.engine.batch_runner import BatchRunner
-from parallelz.engine.namespace import Main
-from parallelz.engine.results import Results
-from parallelz.engine.runner import Runner
-from parallelz.engine.started import StartedTasks
-from parallelz.engine.workqueue import QueuedBatch, QueuedTask, WorkQueue
+from parallelz.engine.crash_log.log import StartedTasks
+from parallelz.engine.runtime.namespace import Main
+from parallelz.engine.tasks.batch_runner import BatchRunner
+from parallelz.engine.tasks.results import Results
+from parallelz.engine.tasks.runner import Runner
+from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
 from parallelz.ids import SessionId, TaskId
-from parallelz.protocol import payload
-from parallelz.protocol.functions import DefinitionCache, FunctionTable
+from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.protocol.messages import TaskFinished
-from parallelz.protocol.shared import INLINE_BYTES_MAX
+from parallelz.serialize import payload
+from parallelz.serialize.functions.definitions import DefinitionCache, FunctionTable
 
 ME = SessionId("me")
 
@@ -98,7 +98,7 @@ def test_a_task_that_fails_is_the_last_one_for_now(stage: Stage) -> None:
 
 def test_what_a_task_prints_is_reported_with_it(stage: Stage) -> None:
     def show(x: int) -> None:
-        from parallelz.engine.output import output
+        from parallelz.engine.runtime.output import output
 
         if x == 1:
             print("one", file=output.stdout)

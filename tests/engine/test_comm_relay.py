@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from parallelz.engine.comm_relay import CommRelay
+from parallelz.engine.widgets.relay import CommRelay
 from parallelz.ids import EngineId, SessionId
 from parallelz.protocol.messages import CommMessage, WidgetsChanged, WidgetsUsed
 

@@ -15,8 +15,6 @@ from helpers_engine import BOUND, TIMEOUT_S, FakeController, Gate, call, start_e
 
 from parallelz.engine.engine import EXIT_BROKEN
 from parallelz.ids import SessionId, TaskId
-from parallelz.protocol import payload
-from parallelz.protocol.inputs import TaskInput
 from parallelz.protocol.messages import (
     ClearNamespace,
     DropTasks,
@@ -31,10 +29,12 @@ from parallelz.protocol.messages import (
     TaskFinished,
     TasksDropped,
 )
+from parallelz.serialize import payload
+from parallelz.serialize.inputs import TaskInput
 
 pytestmark = [pytest.mark.process, pytest.mark.usefixtures("supervisor")]
 
-EXECUTE = "parallelz.engine.verbs:execute"
+EXECUTE = "parallelz.engine.tasks.builtin_tasks:execute"
 
 
 @pytest.fixture
@@ -201,7 +201,9 @@ def test_clear_passes_the_queue_and_leaves_cells_working(
 ) -> None:
     controller.tell("bulk", *call("a-1", EXECUTE, "x = 1\nx", kind=BOUND), *gate.task("b-1"))
     gate.wait_until_it_runs(controller)
-    controller.tell("bulk", *call("c-1", "parallelz.engine.verbs:pull", "x", kind=BOUND))
+    controller.tell(
+        "bulk", *call("c-1", "parallelz.engine.tasks.builtin_tasks:pull", "x", kind=BOUND)
+    )
     controller.tell("control", ClearNamespace("key"), DropTasks([], []))
     controller.heard(TasksDropped)  # so the engine knows of it, too
     gate.let_go()
@@ -245,7 +247,9 @@ def test_supervisor_tells_why_an_engine_died(controller: FakeController) -> None
 
 def test_an_engine_that_hears_no_more_orders_ends(controller: FakeController) -> None:
     # A bug ends the thread that would stop or interrupt its tasks.
-    code = "from parallelz.engine.output import output; output.take_live = None; print()"
+    code = (
+        "from parallelz.engine.runtime.output import output; output.take_live = None; print()"
+    )
     controller.tell("bulk", *call("a-1", EXECUTE, code, kind=BOUND))
     controller.value("a-1")
     assert controller.heard(EngineDied).cause == f"exit code {EXIT_BROKEN}"

@@ -16,7 +16,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from parallelz.engine.kept_errors import COUNT_MAX, KEPT_S, KeptErrors
+from parallelz.engine.debugger.post_mortem import COUNT_MAX, KEPT_S, KeptErrors
 from parallelz.ids import TaskId
 
 NBYTES_MAX = 1_000_000

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from parallelz.engine.namespace import Main
+from parallelz.engine.runtime.namespace import Main
 
 
 @pytest.fixture

@@ -7,11 +7,11 @@ import io
 import msgspec
 import pytest
 
-from parallelz.engine.output import DISPLAYS_BYTES_MAX, TaskOutput, TaskStream
-from parallelz.engine.workqueue import QueuedTask
+from parallelz.engine.runtime.output import DISPLAYS_BYTES_MAX, TaskOutput, TaskStream
+from parallelz.engine.tasks.workqueue import QueuedTask
 from parallelz.ids import SessionId
-from parallelz.protocol.executed import ExecuteReply
 from parallelz.protocol.outputs import STREAM_LENGTH_MAX
+from parallelz.serialize.execute_reply import ExecuteReply
 
 
 @pytest.fixture

@@ -2,12 +2,17 @@
 
 import pytest
 
-from parallelz.engine import pace
+from parallelz.engine.tasks import flush_interval
 
 
 @pytest.mark.parametrize(
     ("waiting_count", "period_s"),
-    [(0, pace.PERIOD_S), (50, pace.PERIOD_S), (140, 0.01), (5000, pace.LONG_PERIOD_S)],
+    [
+        (0, flush_interval.PERIOD_S),
+        (50, flush_interval.PERIOD_S),
+        (140, 0.01),
+        (5000, flush_interval.LONG_PERIOD_S),
+    ],
 )
 def test_results_leave_before_the_work_runs_out(waiting_count, period_s):
-    assert pace.period_s(waiting_count, 100e-6) == pytest.approx(period_s)
+    assert flush_interval.period_s(waiting_count, 100e-6) == pytest.approx(period_s)

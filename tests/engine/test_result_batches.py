@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 import pytest
 
-from parallelz.engine.plain_result import PlainResult
-from parallelz.engine.results import Results
-from parallelz.engine.workqueue import QueuedBatch, QueuedTask, WorkQueue
+from parallelz.engine.crash_log.plain_result import PlainResult
+from parallelz.engine.tasks.results import Results
+from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
 from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.envelope import Buffer, Item
 from parallelz.protocol.messages import BatchFinished, LinkName, Message, TaskFinished

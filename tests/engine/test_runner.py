@@ -10,11 +10,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from parallelz.engine import current_shell
-from parallelz.engine.namespace import Main
-from parallelz.engine.plain_result import PlainResult
-from parallelz.engine.runner import Runner
-from parallelz.engine.workqueue import QueuedTask
+from parallelz.engine.crash_log.plain_result import PlainResult
+from parallelz.engine.runtime import current_shell
+from parallelz.engine.runtime.namespace import Main
+from parallelz.engine.tasks.runner import Runner
+from parallelz.engine.tasks.workqueue import QueuedTask
 from parallelz.errors import (
     DependencyTimeout,
     ImpossibleDependency,
@@ -24,12 +24,16 @@ from parallelz.errors import (
     remote_error,
 )
 from parallelz.ids import SessionId
-from parallelz.protocol import payload
-from parallelz.protocol.functions import DefinitionCache, FunctionTable, named_definition
-from parallelz.protocol.inputs import TaskInput
 from parallelz.protocol.messages import TaskFinished
-from parallelz.protocol.payload import BOUND, CHUNK, PLAIN
-from parallelz.protocol.references import Reference
+from parallelz.serialize import payload
+from parallelz.serialize.functions.definitions import (
+    DefinitionCache,
+    FunctionTable,
+    named_definition,
+)
+from parallelz.serialize.inputs import TaskInput
+from parallelz.serialize.payload import BOUND, CHUNK, PLAIN
+from parallelz.serialize.references import Reference
 
 
 class Stage:
@@ -45,7 +49,7 @@ class Stage:
 
     def run(self, function: object, kind: int, *args: object, **kwargs: object) -> TaskFinished:
         if isinstance(function, str):
-            definition = named_definition("parallelz.engine.verbs", function)
+            definition = named_definition("parallelz.engine.tasks.builtin_tasks", function)
         else:
             definition = self.cache.definition_of(function)
         self.table.define(definition.digest, definition.name, *definition.payload)

@@ -7,9 +7,9 @@ import threading
 
 import pytest
 
-from parallelz.engine.spawning import MainName, fill
-from parallelz.protocol.sent_modules import importable
-from parallelz.protocol.supplies import current_supplies, use_supplies
+from parallelz.engine.isolation.spawning import MainName, fill
+from parallelz.serialize.modules.importer import importable
+from parallelz.serialize.namespace.injected import current_supplies, use_supplies
 
 CODE = """
 scale = 2

@@ -6,9 +6,9 @@ import threading
 
 import pytest
 
-from parallelz.engine import runner
 from parallelz.engine.stack_dump import parse_dump
 from parallelz.engine.stacks import TRANSFER, StackTable, calls_in_task, look, watch
+from parallelz.engine.tasks import runner
 
 TIMEOUT_S = 30
 

@@ -11,18 +11,18 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from parallelz.engine.plain_result import PlainResult
-from parallelz.engine.result_room import CHUNK_BYTES, CHUNKS_COUNT
-from parallelz.engine.started import (
+from parallelz.engine.crash_log.chunks import CHUNK_BYTES, CHUNKS_COUNT
+from parallelz.engine.crash_log.log import (
     KEPT_COUNT,
     RESULT_BYTES_MAX,
     SLOTS_COUNT,
     Phase,
     StartedTasks,
 )
+from parallelz.engine.crash_log.plain_result import PlainResult
 from parallelz.ids import SessionId, TaskId
+from parallelz.protocol.buffers import SharedBuffer, SharedRef, view_of
 from parallelz.protocol.messages import TaskFinished
-from parallelz.protocol.shared import SharedBuffer, SharedRef, view_of
 
 MEBIBYTE = 1024 * 1024
 

@@ -15,13 +15,13 @@ import psutil
 import pytest
 from helpers_engine import TIMEOUT_S, FakeController, Gate, call, start_engines
 
-from parallelz.engine.children import Child
-from parallelz.engine.started import StartedTasks
-from parallelz.engine.startup import EXIT_STARTUP
-from parallelz.engine.supervisor import PAUSE_MIN_S
-from parallelz.engine_options import EngineOptions
+from parallelz.engine.crash_log.log import StartedTasks
+from parallelz.engine.options import EngineOptions
+from parallelz.engine.runtime.startup import EXIT_STARTUP
+from parallelz.engine.supervisor.children import Child
+from parallelz.engine.supervisor.supervisor import PAUSE_MIN_S
 from parallelz.ids import SessionId, TaskId
-from parallelz.option import as_arguments, to_json
+from parallelz.options.option import as_arguments, to_json
 from parallelz.protocol.messages import (
     EndEngine,
     EngineDied,

@@ -7,7 +7,7 @@ import threading
 import hypothesis.strategies as st
 from hypothesis import example, given
 
-from parallelz.engine.workqueue import QueuedBatch, WorkQueue
+from parallelz.engine.tasks.workqueue import QueuedBatch, WorkQueue
 from parallelz.ids import SessionId, TaskId, number_of, session_of
 
 A, B = TaskId("me-1"), TaskId("you-1")

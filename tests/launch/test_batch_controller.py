@@ -12,17 +12,17 @@ import msgspec
 import pytest
 
 from parallelz import Cluster
-from parallelz.controller_options import ControllerOptions
+from parallelz.controller.options import ControllerOptions
 from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file
-from parallelz.launch.batch_controller import (
+from parallelz.launch.batch.controller import (
     OWNER_SILENCE_S,
     can_be_reached,
 )
-from parallelz.launch.controller_job import OwnerFile
+from parallelz.launch.batch.controller_job import OwnerFile
+from parallelz.launch.batch.slurm import SlurmController
 from parallelz.launch.launcher import Place
-from parallelz.launch.slurm import SlurmController
-from parallelz.option import from_json
+from parallelz.options.option import from_json
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.store.choice import HistoryOptions
 from parallelz.transport.network import NetworkOptions
@@ -52,7 +52,7 @@ def test_a_job_has_all_that_a_controller_is_told(tmp_path: Path) -> None:
     assert "#SBATCH --mem=2000M" in script
     assert "#SBATCH --cpus-per-task=2" in script
     words = shlex.split(script.splitlines()[-1])
-    assert words[:5] == ["exec", "py", "-P", "-m", "parallelz.launch.controller_job"]
+    assert words[:5] == ["exec", "py", "-P", "-m", "parallelz.launch.batch.controller_job"]
     assert from_json(words[words.index("--options") + 1], ControllerOptions) == options
     assert "--owner-file" not in words
 

@@ -12,14 +12,14 @@ import msgspec
 import pytest
 
 from parallelz.errors import ClusterError
-from parallelz.launch import batch_queue
-from parallelz.launch.batch import BatchEngines
-from parallelz.launch.batch_queue import FAILURES_MAX, BatchQueue, QueueError
-from parallelz.launch.batch_system import Job
-from parallelz.launch.htcondor import HTCondorEngines
+from parallelz.launch.batch import queue as batch_queue
+from parallelz.launch.batch.engines import BatchEngines
+from parallelz.launch.batch.htcondor import HTCondorEngines
+from parallelz.launch.batch.pbs import PBS, PBSEngines
+from parallelz.launch.batch.queue import FAILURES_MAX, BatchQueue, QueueError
+from parallelz.launch.batch.slurm import Slurm
+from parallelz.launch.batch.system import Job
 from parallelz.launch.launcher import Place
-from parallelz.launch.pbs import PBS, PBSEngines
-from parallelz.launch.slurm import Slurm
 
 TIMEOUT_S = 20
 
@@ -156,7 +156,7 @@ def test_a_system_that_takes_long_to_cancel_is_asked_less_and_less(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("parallelz.launch.batch.CANCEL_TIMEOUT_S", 3.0)
+    monkeypatch.setattr("parallelz.launch.batch.engines.CANCEL_TIMEOUT_S", 3.0)
     monkeypatch.setattr(batch_queue, "PERIOD_MAX_S", 15.0)
     engines.start()
     asked = tmp_path / "asked"
@@ -189,7 +189,7 @@ def test_a_job_that_is_not_listed_for_a_moment_has_not_ended(
 def test_a_cancellation_that_is_refused_is_told(
     programs: Programs, engines: BatchEngines, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("parallelz.launch.batch.REFUSAL_WAIT_S", 0.3)
+    monkeypatch.setattr("parallelz.launch.batch.engines.REFUSAL_WAIT_S", 0.3)
     engines.start()
     programs.write(qdel="echo 'qdel: Unauthorized Request' >&2; exit 159")
     with pytest.raises(ClusterError, match="Unauthorized Request"):

@@ -9,16 +9,16 @@ from typing import Any
 
 import pytest
 
-from parallelz.engine_options import EngineOptions
+from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.launch.batch_job import BatchOptions, JobPlan, job_script, spread
-from parallelz.launch.batch_system import BatchSystem, Job, Request, clock, to_walltime_s
-from parallelz.launch.htcondor import HTCondor, HTCondorEngines
+from parallelz.launch.batch.htcondor import HTCondor, HTCondorEngines
+from parallelz.launch.batch.job import BatchOptions, JobPlan, job_script, spread
+from parallelz.launch.batch.lsf import LSF
+from parallelz.launch.batch.pbs import PBS
+from parallelz.launch.batch.sge import SGE, SGEOptions
+from parallelz.launch.batch.slurm import Slurm, SlurmEngines
+from parallelz.launch.batch.system import BatchSystem, Job, Request, clock, to_walltime_s
 from parallelz.launch.launcher import Place
-from parallelz.launch.lsf import LSF
-from parallelz.launch.pbs import PBS
-from parallelz.launch.sge import SGE, SGEOptions
-from parallelz.launch.slurm import Slurm, SlurmEngines
 
 ALL: tuple[BatchSystem, ...] = (Slurm(), PBS(), SGE(), LSF(), HTCondor())
 FULL = Request("work", "/log", 8, 5400, 4000, "long", "physics", "smp")

@@ -17,7 +17,7 @@ import pytest
 from helpers_profiles import changing, ids, kill, temporary_profile
 
 from parallelz import settings
-from parallelz.controller_options import ControllerOptions
+from parallelz.controller.options import ControllerOptions
 from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file, clusters
 from parallelz.launch.cluster_file import ClusterRunning, NoCluster

@@ -13,17 +13,23 @@ import pytest
 from parallelz.client.client import Client
 from parallelz.cluster import Cluster
 from parallelz.core.placement import SchedulerOptions
-from parallelz.engine_options import EngineOptions
+from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.launch import former_settings
-from parallelz.launch.configuration import read_configuration, split_settings
-from parallelz.launch.configuration_classes import (
+from parallelz.launch.config import former_settings
+from parallelz.launch.config.classes import (
     classes_of,
     commented_file,
     help_text,
     write_commented_file,
 )
-from parallelz.launch.configuration_sections import (
+from parallelz.launch.config.files import read_configuration, split_settings
+from parallelz.launch.config.options import (
+    controller_options,
+    engine_options,
+    launcher_options_for,
+    with_arguments,
+)
+from parallelz.launch.config.sections import (
     COMMANDS,
     Command,
     ConfigurationError,
@@ -31,14 +37,8 @@ from parallelz.launch.configuration_sections import (
     Setting,
     sections_of,
 )
-from parallelz.launch.configured import (
-    controller_options,
-    engine_options,
-    launcher_options_for,
-    with_arguments,
-)
 from parallelz.launch.registry import launcher_sections
-from parallelz.option import options_of
+from parallelz.options.option import options_of
 from parallelz.store.choice import HistoryOptions
 from parallelz.transport.network import NetworkOptions
 
@@ -60,7 +60,7 @@ def test_a_file_sets_what_it_says(tmp_path: Path) -> None:
 def test_without_files_nothing_is_set_and_traitlets_not_imported(tmp_path: Path) -> None:
     code = (
         "import sys, parallelz.cluster, pathlib;"
-        "from parallelz.launch.configuration import read_configuration;"
+        "from parallelz.launch.config.files import read_configuration;"
         f"print(read_configuration(pathlib.Path({str(tmp_path)!r})),"
         "'traitlets' in sys.modules)"
     )

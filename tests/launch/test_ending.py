@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from parallelz.launch.ending import Ending
+from parallelz.launch.exit_event import Ending
 
 
 def test_a_callback_that_fails_keeps_no_other_from_being_called(

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from parallelz.engine_options import EngineOptions
+from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch import engine_sets
 from parallelz.launch.engine_sets import EngineSets

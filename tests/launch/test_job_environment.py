@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from parallelz.launch.job_environment import (
+from parallelz.launch.batch.environment import (
     chosen_variables,
     private_file,
     public_variables,

@@ -9,15 +9,15 @@ from typing import Any
 
 import pytest
 
-from parallelz.engine_options import EngineOptions
-from parallelz.launch.batch_system import Job
-from parallelz.launch.kubernetes_job import (
+from parallelz.engine.options import EngineOptions
+from parallelz.launch.batch.system import Job
+from parallelz.launch.kubernetes.kubectl import Kubernetes
+from parallelz.launch.kubernetes.manifests import (
     KubernetesOptions,
     Pods,
     engines_manifest,
     job_name,
 )
-from parallelz.launch.kubernetes_system import Kubernetes
 
 KUBERNETES = Kubernetes("here", "mine")
 

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from parallelz.launch import kubernetes_controller
-from parallelz.launch.batch_queue import BatchQueue
-from parallelz.launch.batch_system import Job
-from parallelz.launch.kubernetes import KubernetesEngines
-from parallelz.launch.kubernetes_controller import Forwarding
+from parallelz.launch.batch.queue import BatchQueue
+from parallelz.launch.batch.system import Job
+from parallelz.launch.kubernetes import controller
+from parallelz.launch.kubernetes.controller import Forwarding
+from parallelz.launch.kubernetes.engines import KubernetesEngines
 from parallelz.launch.launcher import Place
 
 
@@ -29,7 +29,7 @@ def test_the_end_of_pods_is_noted_even_if_their_words_cannot_be_stored(
 def test_a_port_is_not_forwarded_again_and_again_while_that_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(kubernetes_controller, "FORWARDING_PAUSE_S", 0.01)
+    monkeypatch.setattr(controller, "FORWARDING_PAUSE_S", 0.01)
     log = tmp_path / "log"
     forwarding = Forwarding(["sh", "-c", "echo no route to host >&2"], log)
     time.sleep(1.0)

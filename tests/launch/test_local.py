@@ -13,15 +13,15 @@ from pathlib import Path
 
 import pytest
 
-from parallelz import system_calls
-from parallelz.controller_options import ControllerOptions
-from parallelz.engine_options import EngineOptions
+from parallelz.controller.options import ControllerOptions
+from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.launcher import Launcher, Place
-from parallelz.launch.local import LocalEngines, LocalProcess, engines_command
-from parallelz.launch.local_controller import LocalController, controller_command
+from parallelz.launch.local.controller import LocalController, controller_command
+from parallelz.launch.local.engines import LocalEngines, LocalProcess, engines_command
 from parallelz.launch.pids import is_alive, process_started
 from parallelz.store.choice import HistoryOptions
+from parallelz.system import calls
 from parallelz.transport.network import NetworkOptions
 
 PLACE = Place(Path("/p"), "big", 17, "/tmp/parallelz-x")
@@ -179,9 +179,7 @@ def system(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> N
     if request.param != "usual":
         monkeypatch.delattr(os, "pidfd_open", raising=False)
     if request.param == "old":
-        monkeypatch.setattr(
-            system_calls, "_PIDFD_OPEN", 10_000
-        )  # a system call that does not exist
+        monkeypatch.setattr(calls, "_PIDFD_OPEN", 10_000)  # a system call that does not exist
 
 
 @pytest.mark.process

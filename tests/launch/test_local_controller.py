@@ -18,11 +18,12 @@ from typing import Any
 import pytest
 
 from parallelz import settings
-from parallelz.controller_options import ControllerOptions
-from parallelz.launch import cluster_file, local
+from parallelz.controller.options import ControllerOptions
+from parallelz.launch import cluster_file
 from parallelz.launch.cluster_file import ClusterFacts
 from parallelz.launch.launcher import Place
-from parallelz.launch.local_controller import (
+from parallelz.launch.local import engines
+from parallelz.launch.local.controller import (
     KILLED_LIFE_S,
     SHORT_LIFE_S,
     SHORT_LIVES_MAX,
@@ -303,7 +304,7 @@ def test_a_controller_is_started_again_as_soon_as_there_is_room(
             raise OSError(errno.ENOSPC, "No space left on device")
         return start(*args, **kwargs)
 
-    monkeypatch.setattr(local, "RETRY_PAUSE_MIN_S", 0.0)  # nor does it grow
+    monkeypatch.setattr(engines, "RETRY_PAUSE_MIN_S", 0.0)  # nor does it grow
     monkeypatch.setattr(subprocess, "Popen", start_if_there_is_room)
     controller.kill()
     for _ in range(SHORT_LIVES_MAX + 1):

@@ -15,10 +15,11 @@ from pathlib import Path
 import pytest
 
 from parallelz import settings
-from parallelz.launch import cluster_file, local
+from parallelz.launch import cluster_file
 from parallelz.launch.cluster_file import ClusterFacts
 from parallelz.launch.launcher import Place
-from parallelz.launch.local import LocalEngines
+from parallelz.launch.local import engines as local
+from parallelz.launch.local.engines import LocalEngines
 
 TIMEOUT_S = 10
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from parallelz import Cluster
-from parallelz.engine_options import EngineOptions
+from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.launcher import Place
 from parallelz.launch.mpi import MPIEngines, MPIOptions, mpi_command

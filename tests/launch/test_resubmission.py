@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from parallelz.engine_options import EngineOptions
-from parallelz.launch.attempts import Attempts
-from parallelz.launch.batch_queue import QueueError
-from parallelz.launch.batch_system import Job
+from parallelz.engine.options import EngineOptions
+from parallelz.launch.batch.queue import QueueError
+from parallelz.launch.batch.slurm import SlurmEngines
+from parallelz.launch.batch.system import Job
 from parallelz.launch.launcher import Place
-from parallelz.launch.slurm import SlurmEngines
+from parallelz.launch.retry_limit import Attempts
 
 TIMEOUT = Job("ended", "TIMEOUT", -15)
 FAILED = Job("ended", "FAILED", 127)

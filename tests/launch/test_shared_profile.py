@@ -20,18 +20,19 @@ import pytest
 from helpers_profiles import changing, ids, kill, temporary_profile
 
 from parallelz import settings
-from parallelz.controller_options import ControllerOptions
+from parallelz.controller.options import ControllerOptions
 from parallelz.errors import ClusterError
-from parallelz.launch import cluster_file, clusters, file_locks, local
+from parallelz.launch import cluster_file, clusters, file_locks
 from parallelz.launch.cluster_file import ClusterRunning
 from parallelz.launch.launcher import LaunchedFacts
-from parallelz.mounts import Mount
+from parallelz.launch.local import engines
+from parallelz.system.mounts import Mount
 from parallelz.transport.sockets import host_id, is_this_host
 
 ON_ANOTHER_HOST = """
 import pathlib, socket, sys
 from parallelz.launch import cluster_file, file_locks
-from parallelz.mounts import Mount
+from parallelz.system.mounts import Mount
 socket.gethostname = lambda: sys.argv[2]
 cluster_file.host_id = lambda: "another kernel"
 if sys.argv[3]:
@@ -166,10 +167,10 @@ def test_files_of_earlier_releases_identify_the_host_by_its_name(profile_dir):
 
 
 def test_a_process_keeps_its_identity_when_the_clock_is_set(monkeypatch):
-    before = local._process_started_elsewhere(os.getpid())
+    before = engines._process_started_elsewhere(os.getpid())
     create_time = psutil.Process.create_time
     monkeypatch.setattr(psutil.Process, "create_time", lambda self: create_time(self) + 2)
-    assert local._process_started_elsewhere(os.getpid()) == before != ""
+    assert engines._process_started_elsewhere(os.getpid()) == before != ""
 
 
 @pytest.mark.parametrize(

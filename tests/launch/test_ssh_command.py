@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from parallelz.engine_options import EngineOptions
+from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.launcher import Place
-from parallelz.launch.ssh import (
+from parallelz.launch.ssh.engines import (
     LOGGED_IN,
     HostEngines,
     SSHEngines,
@@ -21,7 +21,7 @@ from parallelz.launch.ssh import (
     server_of,
     to_ssh_options,
 )
-from parallelz.option import PRIVATE_VARIABLE
+from parallelz.options.option import PRIVATE_VARIABLE
 
 HOSTS = {"a": 2, "me@b:2222": [3, ["--labels=gpu"]]}
 

@@ -9,15 +9,15 @@ from typing import Any
 import pytest
 
 from parallelz import Cluster
-from parallelz.controller_options import ControllerOptions
+from parallelz.controller.options import ControllerOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.launcher import Place
-from parallelz.launch.ssh_controller import (
+from parallelz.launch.ssh.controller import (
     SSHController,
     profile_dir_there,
     to_ssh_controller_options,
 )
-from parallelz.launch.ssh_controller_keeper import guard_command, seen_from_here
+from parallelz.launch.ssh.controller_login import guard_command, seen_from_here
 from parallelz.transport.network import NetworkOptions
 from parallelz.transport.security import new_secrets
 from parallelz.transport.sockets import host_id

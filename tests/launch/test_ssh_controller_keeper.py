@@ -9,8 +9,8 @@ from pathlib import Path
 KEEPER = """
 import logging, sys
 from pathlib import Path
-from parallelz.launch.ssh_controller import to_ssh_controller_options
-from parallelz.launch.ssh_controller_keeper import ControllerKeeper
+from parallelz.launch.ssh.controller import to_ssh_controller_options
+from parallelz.launch.ssh.controller_login import ControllerKeeper
 from parallelz.transport.remote_controller import StartOrder
 logging.basicConfig(format="%(message)s")
 directory = sys.argv[1]

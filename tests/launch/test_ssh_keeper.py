@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from parallelz.launch.ssh import LAUNCHER_VARIABLE, LOGGED_IN
+from parallelz.launch.ssh.engines import LAUNCHER_VARIABLE, LOGGED_IN
 from parallelz.transport.security import new_secrets, write_secrets
 
 TIMEOUT_S = 30
@@ -37,7 +37,13 @@ def start(tmp_path: Path) -> Iterator[Start]:
                 f"#!/bin/sh\n[ $1 = -V ] && exit\ncd {tmp_path}\necho '{LOGGED_IN}'\n{script}\n"
             )
             ssh.chmod(0o700)
-            command = [sys.executable, "-m", "parallelz.launch.ssh_keeper", "--file", str(file)]
+            command = [
+                sys.executable,
+                "-m",
+                "parallelz.launch.ssh.engines_login",
+                "--file",
+                str(file),
+            ]
             keeper = subprocess.Popen(
                 [*command, "-n", "1", "--log-dir", str(tmp_path)],
                 env={

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from parallelz.errors import ClusterError
-from parallelz.launch.template import fill
+from parallelz.launch.batch.template import fill
 
 FIELDS = {"n": 10, "queue": "long", "profile_dir": "/p"}
 

@@ -12,7 +12,7 @@ import pytest
 from helpers_sshd import SSHD, obstacle, running_sshd
 
 from parallelz import Client, Cluster, DirectView, LoadBalancedView
-from parallelz.protocol import reducers
+from parallelz.serialize.reducers import table
 
 
 @pytest.fixture(autouse=True)
@@ -20,7 +20,7 @@ def own_registrations() -> Iterator[None]:
     """Forget after each test what it has registered for the whole process."""
     import joblib.parallel
 
-    with patch.dict(joblib.parallel.BACKENDS), patch.dict(reducers.serializers):
+    with patch.dict(joblib.parallel.BACKENDS), patch.dict(table.serializers):
         yield
 
 

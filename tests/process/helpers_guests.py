@@ -9,7 +9,7 @@ import time
 
 import psutil
 
-SIGNS = ("parallelz.guests", "idle_guest", "sleep 1000", "raylet", "gcs_server", "ray::")
+SIGNS = ("parallelz.sidecars", "idle_guest", "sleep 1000", "raylet", "gcs_server", "ray::")
 END_TIMEOUT_S = 10.0
 
 

@@ -9,7 +9,7 @@ import sys
 import time
 from pathlib import Path
 
-from parallelz.guests.program import answer, read_given
+from parallelz.sidecars.program import answer, read_given
 
 if __name__ == "__main__":
     given = read_given()

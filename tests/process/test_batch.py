@@ -16,8 +16,9 @@ from helpers_controllers import ControllerSuite, wait_for
 from helpers_launchers import TIMEOUT_S, LauncherSuite, N, wait_until
 
 from parallelz import Cluster, ClusterError, EngineError, settings
-from parallelz.launch import batch, batch_queue
-from parallelz.launch.batch_queue import FAILURES_MAX, BatchQueue
+from parallelz.launch.batch import engines as batch
+from parallelz.launch.batch import queue as batch_queue
+from parallelz.launch.batch.queue import FAILURES_MAX, BatchQueue
 from parallelz.launch.launcher import Place
 from parallelz.launch.registry import controller_launcher, engine_launcher
 
@@ -114,7 +115,7 @@ class TestPBSController(ControllerSuite):
     section = "PBSController"
     options: ClassVar[dict[str, Any]] = {"controller": "pbs", "engines": "pbs"}
     prelude = (
-        "import parallelz.launch.batch_controller as b;"
+        "import parallelz.launch.batch.controller as b;"
         " b.OWNER_SIGN_PERIOD_S, b.OWNER_SILENCE_S = 0.1, 2;"
     )
 
@@ -288,9 +289,9 @@ def test_tasks_end_with_the_cause_if_jobs_keep_failing(
     fake: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, n_max: int | None
 ) -> None:
     fresh_queue(monkeypatch, "pbs", fake)
-    monkeypatch.setattr("parallelz.job_watch.LOOK_PERIOD_S", 0.1)
-    monkeypatch.setattr("parallelz.job_watch.GRACE_S", 0.0)
-    monkeypatch.setattr("parallelz.scaling.LOOK_PERIOD_S", 0.1)
+    monkeypatch.setattr("parallelz.scaling.job_replacement.LOOK_PERIOD_S", 0.1)
+    monkeypatch.setattr("parallelz.scaling.job_replacement.GRACE_S", 0.0)
+    monkeypatch.setattr("parallelz.scaling.autoscaler.LOOK_PERIOD_S", 0.1)
     options = {"setup": "echo no such module; exit 3", "resubmit_limit": 1}
     cluster = Cluster(
         n=1, n_max=n_max, profile_dir=tmp_path / "p", engines="pbs", launcher_options=options
@@ -309,8 +310,8 @@ def test_tasks_end_with_the_cause_if_jobs_keep_failing(
 @pytest.mark.filterwarnings("ignore:no engine has")
 def test_tasks_that_need_a_lost_set_end_while_other_engines_run(fake, tmp_path, monkeypatch):
     fresh_queue(monkeypatch, "pbs", fake)
-    monkeypatch.setattr("parallelz.job_watch.LOOK_PERIOD_S", 0.1)
-    monkeypatch.setattr("parallelz.job_watch.GRACE_S", 0.0)
+    monkeypatch.setattr("parallelz.scaling.job_replacement.LOOK_PERIOD_S", 0.1)
+    monkeypatch.setattr("parallelz.scaling.job_replacement.GRACE_S", 0.0)
     options = {"setup": "echo no such module; exit 3", "resubmit_limit": 0}
     cluster = Cluster(n=1, profile_dir=tmp_path / "p", store="none", controller_ip="127.0.0.1")
     with cluster as rc:
@@ -327,8 +328,8 @@ def test_adaptive_scaling_gives_up_if_jobs_are_refused(fake, tmp_path, monkeypat
         raise batch_queue.QueueError("the budget is used up")
 
     fresh_queue(monkeypatch, "pbs", fake)
-    monkeypatch.setattr("parallelz.scaling.LOOK_PERIOD_S", 0.1)
-    monkeypatch.setattr("parallelz.pauses.PAUSE_MIN_S", 0.1)
+    monkeypatch.setattr("parallelz.scaling.autoscaler.LOOK_PERIOD_S", 0.1)
+    monkeypatch.setattr("parallelz.system.backoff.PAUSE_MIN_S", 0.1)
     options = {"setup": "exit 3", "resubmit_limit": 1}
     cluster = Cluster(
         n=1, n_max=2, profile_dir=tmp_path / "p", engines="pbs", launcher_options=options

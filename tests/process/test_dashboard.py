@@ -21,7 +21,7 @@ from helpers_postgres import PostgresServer, needs_psycopg, new_database
 from helpers_warnings import wait_until_warned
 
 from parallelz import Client, Cluster
-from parallelz.client.onlooker import Onlooker
+from parallelz.client.overview_poller import Onlooker
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import Usage
 

@@ -16,8 +16,8 @@ import psutil
 import pytest
 
 from parallelz import Client, Cluster, Reference, settings
-from parallelz.protocol import payload
-from parallelz.protocol.shared import size_of
+from parallelz.protocol.buffers import size_of
+from parallelz.serialize import payload
 
 np = pytest.importorskip("numpy")
 

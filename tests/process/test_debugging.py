@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 
 from parallelz import AsyncResult, Client, Cluster, NothingToDebug, RemoteError, TaskAborted
-from parallelz.client.results import debugger_prompt
+from parallelz.client.results import debugger
 
 pytestmark = pytest.mark.process
 
@@ -354,15 +354,15 @@ def test_vs_code_attaches_as_the_guide_says(tmp_path: Path) -> None:
 def test_tab_completes_commands_and_variables(
     rc: Client, type_lines: Type, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    answer, found = debugger_prompt._answer, {}
+    answer, found = debugger._answer, {}
 
     def press_tab_first(connection: Any, debugged: Any, prompt: str) -> None:
         for line, begin in (("whe", 0), ("divis", 0), ("p divis", 2)):
-            found[line] = debugger_prompt._completions(connection, debugged, line, begin)
+            found[line] = debugger._completions(connection, debugged, line, begin)
         answer(connection, debugged, prompt)
 
-    monkeypatch.setattr(debugger_prompt, "_answer", press_tab_first)
-    monkeypatch.setattr(debugger_prompt, "COMPLETION_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(debugger, "_answer", press_tab_first)
+    monkeypatch.setattr(debugger, "COMPLETION_TIMEOUT_S", TIMEOUT_S)
     type_lines("q")
     rc[0].apply_async(lambda divisor: 1 / divisor, 0).debug()
     assert found == {"whe": ["where"], "divis": ["divisor"], "p divis": ["divisor"]}

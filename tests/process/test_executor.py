@@ -29,7 +29,7 @@ import pytest
 
 import parallelz
 from parallelz import Client, Cluster, LoadBalancedView, TaskFuture, ViewExecutor
-from parallelz.client.results.echo import LINES_MAX
+from parallelz.client.results.output.echo import LINES_MAX
 
 pytestmark = pytest.mark.process
 

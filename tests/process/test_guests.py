@@ -19,9 +19,9 @@ from helpers_gate import wait_at
 from helpers_guests import check_all_have_ended, guests
 
 from parallelz import AsyncResult, Client, Cluster
-from parallelz.client.guests import Guests, chosen_engines
+from parallelz.client.sidecars.group import Guests, chosen_engines
 from parallelz.errors import ClusterError
-from parallelz.guests.keeper import FOLLOWER, greet
+from parallelz.sidecars.nanny import FOLLOWER, greet
 
 pytestmark = pytest.mark.process
 
@@ -29,7 +29,7 @@ GUEST = "idle_guest"
 PROGRAM = """
 import os, sys
 from parallelz import Client
-from parallelz.client.guests import Guests, chosen_engines
+from parallelz.client.sidecars.group import Guests, chosen_engines
 def start():
     rc = Client(profile_dir=sys.argv[1])
     chosen = chosen_engines(rc.connection, "all")

@@ -15,7 +15,7 @@ from helpers_launchers import TIMEOUT_S, LauncherSuite, wait_until
 
 from parallelz import Cluster, ClusterError, EngineError
 from parallelz.launch.abandoned_jobs import cancel_jobs
-from parallelz.launch.htcondor import HTCondorEngines
+from parallelz.launch.batch.htcondor import HTCondorEngines
 from parallelz.launch.launcher import Place
 
 pytestmark = pytest.mark.service

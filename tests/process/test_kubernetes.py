@@ -21,7 +21,7 @@ from helpers_processes import words_of
 from msgspec.structs import replace
 
 from parallelz import Cluster, ClusterError, EngineError
-from parallelz.launch.kubernetes_job import TEMPLATE
+from parallelz.launch.kubernetes.manifests import TEMPLATE
 from parallelz.transport.security import read_connection_file
 
 pytestmark = pytest.mark.service
@@ -234,7 +234,7 @@ def test_a_pod_that_is_deleted_is_replaced(kubernetes: Kubernetes, tmp_path: Pat
 def test_a_job_that_has_reached_its_walltime_is_replaced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("parallelz.launch.batch_queue.PERIOD_MAX_S", 0.5)
+    monkeypatch.setattr("parallelz.launch.batch.queue.PERIOD_MAX_S", 0.5)
     cluster = kubernetes_cluster(tmp_path, 1, walltime=600, drain_s=599)
     try:
         with cluster.start_cluster_sync().connect_client_sync() as rc:
@@ -251,7 +251,7 @@ def test_a_job_that_has_reached_its_walltime_is_replaced(
 def test_a_job_that_is_deleted_behind_our_back_is_told(
     kubernetes: Kubernetes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("parallelz.launch.batch_queue.UNSEEN_GRACE_S", 0.1)
+    monkeypatch.setattr("parallelz.launch.batch.queue.UNSEEN_GRACE_S", 0.1)
     cluster = kubernetes_cluster(tmp_path, 1)
     with cluster as rc:
         result = rc[0].apply_async(time.sleep, TIMEOUT_S)
@@ -270,7 +270,7 @@ class TestKubernetesController(ControllerSuite):
     }
     section = "KubernetesController"
     prelude = (
-        "import parallelz.launch.batch_controller as b;"
+        "import parallelz.launch.batch.controller as b;"
         " b.OWNER_SIGN_PERIOD_S, b.OWNER_SILENCE_S = 0.1, 5;"
     )
 

@@ -16,7 +16,7 @@ from helpers_proxy import Proxy, Way
 from helpers_warnings import wait_until_warned
 
 from parallelz import Client, Cluster, Reference, settings
-from parallelz.client.wire import crowding
+from parallelz.client.wire import backpressure
 from parallelz.protocol.connection import ConnectionInfo
 
 np = pytest.importorskip("numpy")
@@ -117,7 +117,7 @@ def test_a_client_sends_no_more_than_the_controller_wants(
         return float(array.sum())
 
     monkeypatch.setenv(settings.SHARED_MEMORY_VARIABLE, "0")
-    monkeypatch.setattr(crowding, "NOTICE_S", 0.5)
+    monkeypatch.setattr(backpressure, "NOTICE_S", 0.5)
     go = tmp_path / "go"
     with limited(tmp_path, 8 * MIB) as rc:
         lv = rc.load_balanced_view()

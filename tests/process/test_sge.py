@@ -130,7 +130,7 @@ def test_other_users_see_no_secret_in_a_job(
 
 def test_jobs_that_a_dead_cluster_has_left_are_cancelled(tmp_path: Path, monkeypatch) -> None:
     # Grid Engine keeps no record of a job that never started.
-    monkeypatch.setattr("parallelz.launch.batch_queue.UNSEEN_GRACE_S", 0.0)
+    monkeypatch.setattr("parallelz.launch.batch.queue.UNSEEN_GRACE_S", 0.0)
     cluster = sge_cluster(tmp_path, 1, directives=["#$ -h"])
     try:
         cluster.start_cluster_sync()

@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 
 from parallelz import depend
-from parallelz.protocol.carried import members_of
-from parallelz.protocol.members import overlap
+from parallelz.serialize.by_value.captured import members_of
+from parallelz.serialize.mutable_members import overlap
 
 pytestmark = pytest.mark.process
 
@@ -205,7 +205,7 @@ def test_the_closure_of_a_helper_counts(rc):
 
 @pytest.mark.usefixtures("long_maps")
 def test_a_map_that_copies_much_for_each_task_says_so(lv, monkeypatch):
-    monkeypatch.setattr("parallelz.client.wire.repeated.COPIED_BYTES_MAX", 100)
+    monkeypatch.setattr("parallelz.client.wire.outgoing.call_pickler.COPIED_BYTES_MAX", 100)
     names = program(
         "rows = [[n] for n in range(20)]\ndef place(row): row.append(0); return rows.index(row)"
     )
@@ -232,7 +232,7 @@ places = {{n: row for n, row in enumerate(rows)}}
 @pytest.fixture
 def long_maps(monkeypatch):
     """Treat short maps over global items like long ones."""
-    monkeypatch.setattr("parallelz.client.wire.repeated.VALUE_BYTES_MAX", 1000)
+    monkeypatch.setattr("parallelz.client.wire.outgoing.call_pickler.VALUE_BYTES_MAX", 1000)
 
 
 @pytest.mark.usefixtures("long_maps")

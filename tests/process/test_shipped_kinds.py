@@ -63,7 +63,7 @@ def test_tasks_write_to_a_mapped_file_of_any_size(lv, tmp_path, dtype, length):
 
 def test_a_compiled_function_is_not_unpickled_for_each_task():
     numba = pytest.importorskip("numba")
-    from parallelz.protocol.carried import may_change
+    from parallelz.serialize.by_value.captured import may_change
 
     square = numba.vectorize(lambda x: x * x)
     assert not may_change(square)

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from parallelz import Cluster, ClusterError, EngineError
-from parallelz.cores import THREAD_VARIABLES, usable_core_count
+from parallelz.system.cores import THREAD_VARIABLES, usable_core_count
 
 pytestmark = pytest.mark.process
 

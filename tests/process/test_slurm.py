@@ -22,9 +22,9 @@ from parallelz import Cluster, ClusterError, EngineError
 from parallelz.cli.common import DONE, FAILED
 from parallelz.cli.ipclusterz import main
 from parallelz.cluster import ClusterRunning
-from parallelz.launch import batch_queue
 from parallelz.launch.abandoned_jobs import cancel_jobs
-from parallelz.launch.slurm import SlurmEngines
+from parallelz.launch.batch import queue
+from parallelz.launch.batch.slurm import SlurmEngines
 
 pytestmark = pytest.mark.service
 
@@ -123,7 +123,7 @@ def test_what_sbatch_says_is_in_the_error(tmp_path: Path) -> None:
 
 @pytest.fixture
 def _quick_queries(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(batch_queue, "PERIOD_MAX_S", 0.5)
+    monkeypatch.setattr(queue, "PERIOD_MAX_S", 0.5)
 
 
 def jobs_of(cluster: Cluster) -> str:
@@ -271,7 +271,7 @@ with parallelz.Cluster(profile_dir={str(tmp_path)!r}, **options) as rc:
 
 
 IMPATIENT = (
-    "import parallelz.launch.batch_controller as b;"
+    "import parallelz.launch.batch.controller as b;"
     " b.OWNER_SIGN_PERIOD_S, b.OWNER_SILENCE_S = 0.1, 2;"
 )
 

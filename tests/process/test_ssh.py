@@ -15,7 +15,7 @@ from helpers_processes import words_of
 from helpers_sshd import SSHD
 
 from parallelz import Cluster, ClusterError, EngineError
-from parallelz.system_calls import open_pidfd
+from parallelz.system.calls import open_pidfd
 
 pytestmark = [pytest.mark.service, pytest.mark.usefixtures("ssh_on_path")]
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from parallelz import Client, Cluster, DirectView, LoadBalancedView
-from parallelz.protocol import own_modules, uploads
+from parallelz.serialize.modules import uploads, user_modules
 
 pytestmark = pytest.mark.process
 
@@ -28,7 +28,7 @@ def read():
 def _forget_uploads() -> Iterator[None]:
     """Functions of later tests must not bring the packages that are uploaded here."""
     yield
-    watch = own_modules._watch
+    watch = user_modules._watch
     watch._uploads, watch._uploaded = {}, {}
     watch._look()
 

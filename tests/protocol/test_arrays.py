@@ -7,8 +7,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from parallelz.protocol.arrays import is_left_alone
-from parallelz.protocol.payload import Payload, dump, load
+from parallelz.serialize.payload import Payload, dump, load
+from parallelz.serialize.reducers.arrays import is_left_alone
 
 SIZES = [3, 100_000]  # inside the envelope; as a frame
 

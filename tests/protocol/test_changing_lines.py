@@ -7,7 +7,7 @@ import io
 import pytest
 from tqdm import tqdm
 
-from parallelz.protocol.changing_lines import LENGTH_MAX, ChangingLines
+from parallelz.system.terminal_lines import LENGTH_MAX, ChangingLines
 
 
 class Stream(io.StringIO):

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from parallelz.protocol import class_states
-from parallelz.protocol.functions import DefinitionCache, FunctionTable
-from parallelz.protocol.payload import dump, load
-from parallelz.protocol.supplies import Supplies, use_supplies
+from parallelz.serialize.by_value import class_states
+from parallelz.serialize.functions.definitions import DefinitionCache, FunctionTable
+from parallelz.serialize.namespace.injected import Supplies, use_supplies
+from parallelz.serialize.payload import dump, load
 
 CODE = """
 class Run:

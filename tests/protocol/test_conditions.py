@@ -10,8 +10,8 @@ from collections.abc import Callable
 import pytest
 
 from parallelz import UnmetDependency, depend, dependent, interactive, require
-from parallelz.protocol.functions import Definition, DefinitionCache, FunctionTable
-from parallelz.protocol.supplies import current_supplies, use_supplies
+from parallelz.serialize.functions.definitions import Definition, DefinitionCache, FunctionTable
+from parallelz.serialize.namespace.injected import current_supplies, use_supplies
 
 
 class Engine:

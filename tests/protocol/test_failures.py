@@ -10,16 +10,16 @@ import pytest
 
 from parallelz.errors import CompositeError, EngineError, RemoteError, TaskAborted
 from parallelz.ids import EngineId
-from parallelz.protocol import payload
-from parallelz.protocol.failures import (
+from parallelz.protocol.messages import ErrorInfo
+from parallelz.protocol.safe_strings import TEXT_LENGTH_MAX
+from parallelz.serialize import payload
+from parallelz.serialize.exceptions import (
     CHAIN_LENGTH_MAX,
     FailedItem,
     add_read_only_hint,
     describe,
     rebuild,
 )
-from parallelz.protocol.messages import ErrorInfo
-from parallelz.protocol.texts import TEXT_LENGTH_MAX
 
 HERE = __file__
 

@@ -26,15 +26,21 @@ from hypothesis import strategies as st
 from parallelz import LoadBalancedView
 from parallelz.errors import SerializationError, UnknownFunction, UnmetDependency
 from parallelz.ids import Digest
-from parallelz.protocol import class_states, payload
-from parallelz.protocol.code import PYTHON
-from parallelz.protocol.conditions import depend
-from parallelz.protocol.failures import describe
-from parallelz.protocol.functions import DefinitionCache, FunctionTable, Named, named_definition
 from parallelz.protocol.known_definitions import KnownDefinitions, SentDefinitions
-from parallelz.protocol.own_modules import is_own
-from parallelz.protocol.references import Reference, resolve_references
-from parallelz.protocol.supplies import Supplies, current_supplies, use_supplies
+from parallelz.serialize import payload
+from parallelz.serialize.by_value import class_states
+from parallelz.serialize.conditions import depend
+from parallelz.serialize.exceptions import describe
+from parallelz.serialize.functions.definitions import (
+    DefinitionCache,
+    FunctionTable,
+    Named,
+    named_definition,
+)
+from parallelz.serialize.modules.user_modules import is_own
+from parallelz.serialize.namespace.injected import Supplies, current_supplies, use_supplies
+from parallelz.serialize.reducers.code import PYTHON
+from parallelz.serialize.references import Reference, resolve_references
 
 
 class Client:
@@ -841,7 +847,7 @@ def test_a_script_in_another_process_sends_what_works_here(
     script = tmp_path / "client.py"
     script.write_text(
         "import sys, math\n"
-        "from parallelz.protocol.functions import DefinitionCache\n"
+        "from parallelz.serialize.functions.definitions import DefinitionCache\n"
         "class Box:\n"
         "    def __init__(self, x): self.x = x\n"
         "def helper(x): return Box(math.floor(x))\n"

@@ -10,8 +10,8 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from parallelz.protocol.glimpse import LENGTH_MAX, describe_call, describe_value
-from parallelz.protocol.payload import CHUNK, PLAIN, dump
+from parallelz.serialize.payload import CHUNK, PLAIN, dump
+from parallelz.serialize.preview import LENGTH_MAX, describe_call, describe_value
 
 
 def described(value: object) -> str:

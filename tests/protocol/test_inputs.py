@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 from parallelz.errors import SerializationError
-from parallelz.protocol import payload
-from parallelz.protocol.inputs import TaskInput, providing
+from parallelz.serialize import payload
+from parallelz.serialize.inputs import TaskInput, providing
 
 
 def unpickled(obj: object, *inputs: object) -> object:

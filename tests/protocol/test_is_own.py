@@ -10,8 +10,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from parallelz.protocol import own_modules
-from parallelz.protocol.own_modules import is_own
+from parallelz.serialize.modules import user_modules
+from parallelz.serialize.modules.user_modules import is_own
 
 
 @pytest.mark.parametrize(
@@ -44,6 +44,6 @@ def test_parallelz_is_not_own_even_if_a_function_imports_a_part_of_it_late(
     (tmp_path / "imports_late.py").write_text(f"def f():\n    import {late}")
     monkeypatch.syspath_prepend(tmp_path)
     importlib.import_module("imports_late")
-    sources = own_modules.current().sources
+    sources = user_modules.current().sources
     assert "imports_late" in sources
     assert not [name for name in sources if name.startswith("parallelz")]

@@ -11,11 +11,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from parallelz.protocol import payload
-from parallelz.protocol.item_pickler import ItemPickler, are_plain, load_items
-from parallelz.protocol.pickled_classes import load_head
-from parallelz.protocol.shared import INLINE_BYTES_MAX
+from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.protocol.slices import ITEM_BYTES_MAX, payload_of
+from parallelz.serialize import payload
+from parallelz.serialize.by_value.class_cache import load_head
+from parallelz.serialize.item_pickler import ItemPickler, are_plain, load_items
 
 np = pytest.importorskip("numpy")
 

@@ -9,8 +9,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from parallelz.protocol.mapped_files import copied
-from parallelz.protocol.payload import dump, load
+from parallelz.serialize.payload import dump, load
+from parallelz.serialize.reducers.memmap import copied
 
 HEADER_BYTES = 24
 COUNT = 5000  # items, which take several pages of memory

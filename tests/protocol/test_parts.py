@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from parallelz.ids import Digest
-from parallelz.protocol.parts import REMEMBERED_COUNT_MAX, LargeValues
-from parallelz.protocol.payload import Payload, dump
+from parallelz.serialize.functions.large_values import REMEMBERED_COUNT_MAX, LargeValues
+from parallelz.serialize.payload import Payload, dump
 
 
 def test_a_value_may_be_forgotten_while_it_is_compared_with_its_copy() -> None:

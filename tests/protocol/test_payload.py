@@ -9,14 +9,15 @@ import numpy as np
 import pytest
 
 from parallelz.errors import SerializationError
-from parallelz.protocol import payload, reducers
-from parallelz.protocol.payload import (
+from parallelz.protocol.buffers import INLINE_BYTES_MAX
+from parallelz.serialize import payload
+from parallelz.serialize.payload import (
     dump,
     dump_simple_call,
     load,
     register_serializer,
 )
-from parallelz.protocol.shared import INLINE_BYTES_MAX
+from parallelz.serialize.reducers import table
 
 
 def travel(obj: object) -> object:
@@ -251,7 +252,7 @@ def take_pixels(picture: Picture) -> object:
 def registered() -> Iterator[None]:
     register_serializer(Picture, take_pixels, lambda pixels: Picture(pixels))
     yield
-    del reducers.serializers[Picture]
+    del table.serializers[Picture]
 
 
 @pytest.mark.usefixtures("registered")

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from parallelz.protocol import payload
+from parallelz.serialize import payload
 
 PROGRAM = """
 FACTOR = 2

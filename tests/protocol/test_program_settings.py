@@ -12,7 +12,11 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from parallelz.protocol.program_settings import ARGUMENTS, EngineSettings, ProgramSettings
+from parallelz.serialize.modules.program_settings import (
+    ARGUMENTS,
+    EngineSettings,
+    ProgramSettings,
+)
 
 
 def test_only_what_is_not_usual_is_sent_and_each_change_is_noticed() -> None:
@@ -113,7 +117,7 @@ def test_a_program_without_managers_can_follow_one_that_has_some(
 
 def test_a_library_that_a_task_imports_later_has_them_too() -> None:
     program = (
-        "from parallelz.protocol.program_settings import EngineSettings\n"
+        "from parallelz.serialize.modules.program_settings import EngineSettings\n"
         "EngineSettings().use({'numpy': dict.fromkeys(['divide', 'invalid'], 'raise')})\n"
         "import sys; assert 'numpy' not in sys.modules\n"
         "import numpy; print(numpy.geterr()['divide'])\n"

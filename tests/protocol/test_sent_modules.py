@@ -8,9 +8,9 @@ from collections.abc import Iterator
 import pytest
 
 from parallelz.ids import digest_of
-from parallelz.protocol.bundles import NO_MODULES, Bundle, Modules, Source
-from parallelz.protocol.module_files import source_of
-from parallelz.protocol.sent_modules import STATES_COUNT_MAX, importable
+from parallelz.serialize.modules.bundles import NO_MODULES, Bundle, Modules, Source
+from parallelz.serialize.modules.files import source_of
+from parallelz.serialize.modules.importer import STATES_COUNT_MAX, importable
 
 
 def modules(text: str | None, name: str = "sent_here") -> Modules:

@@ -5,8 +5,9 @@ from typing import Any
 
 import pytest
 
-from parallelz.protocol import payload, sentinels
-from parallelz.protocol.functions import DefinitionCache, FunctionTable
+from parallelz.serialize import payload
+from parallelz.serialize.functions.definitions import DefinitionCache, FunctionTable
+from parallelz.serialize.reducers import sentinels
 
 PROGRAM = """
 MISSING = object()

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from parallelz.protocol.supplies import Supplies
+from parallelz.serialize.namespace.injected import Supplies
 
 
 class Table:

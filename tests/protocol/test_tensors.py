@@ -4,7 +4,7 @@ import pytest
 
 from parallelz.client.results.joining import join
 from parallelz.client.results.tables import cut
-from parallelz.protocol import payload
+from parallelz.serialize import payload
 
 torch = pytest.importorskip("torch")
 

@@ -24,8 +24,8 @@ from parallelz.launch import cluster_file
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import Run
 from parallelz.store.query import KEYS
-from parallelz.store.sqlite import SqliteStore
-from parallelz.store.sqlite_reader import EndedTasks, SqliteReader
+from parallelz.store.sqlite.reader import EndedTasks, SqliteReader
+from parallelz.store.sqlite.store import SqliteStore
 from parallelz.transport.security import read_secrets
 
 pytestmark = for_each_release

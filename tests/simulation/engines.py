@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from parallelz.engine.plain_result import PlainResult
-from parallelz.engine.results import ResultList, Results
-from parallelz.engine.workqueue import QueuedBatch, QueuedTask, WorkQueue
+from parallelz.engine.crash_log.plain_result import PlainResult
+from parallelz.engine.tasks.results import ResultList, Results
+from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
 from parallelz.errors import UnknownFunction
 from parallelz.ids import Digest, EngineId, TaskId, task_id_of
 from parallelz.protocol.envelope import Buffer, Item

@@ -7,6 +7,7 @@ from itertools import groupby
 from typing import Any
 
 from parallelz.ids import SessionId, TaskId, number_of, task_id_of
+from parallelz.protocol.buffers import Buffer, view_of
 from parallelz.protocol.messages import (
     BatchEnded,
     SubmitMap,
@@ -14,7 +15,6 @@ from parallelz.protocol.messages import (
     SubmitTask,
     TaskEnded,
 )
-from parallelz.protocol.shared import Buffer, view_of
 from parallelz.protocol.slices import with_frames
 from parallelz.store.interface import Run, StoreError
 from parallelz.store.memory import MemoryStore

@@ -22,13 +22,13 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from parallelz.errors import ParallelzError
+from parallelz.protocol.buffers import Pieces, size_of, view_of
 from parallelz.protocol.envelope import Buffer, WireFrame
 from parallelz.protocol.messages import Hello, Message
-from parallelz.protocol.shared import Pieces, size_of, view_of
 from parallelz.transport.link import LinkEnd
-from parallelz.transport.router import Arrival
-from parallelz.transport.router import Line as LineInfo
 from parallelz.transport.sockets import Waker
+from parallelz.transport.zmq_server import Arrival
+from parallelz.transport.zmq_server import Line as LineInfo
 from simulation.timeline import Timeline
 
 HEARTBEAT_TIMEOUT_S = 2.0

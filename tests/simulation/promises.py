@@ -7,9 +7,9 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from parallelz.ids import NOWHERE, EngineId, SessionId, TaskId, number_of
+from parallelz.protocol.buffers import view_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import Dependency, TaskEnded, TaskOptions
-from parallelz.protocol.shared import view_of
 from simulation.clients import SimClient
 from simulation.history import RecordLog
 from simulation.rules import unix_s

@@ -13,8 +13,8 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from parallelz.ids import EngineId, SessionId, TaskId
+from parallelz.protocol.buffers import Buffer, view_of
 from parallelz.protocol.messages import TaskOptions
-from parallelz.protocol.shared import Buffer, view_of
 
 Outcome = Literal["ok", "error", "flaky", "unmet", "busy"]
 Kind = Literal["balanced", "direct"]

@@ -16,7 +16,7 @@ from helpers_store import RUN, SIGNER
 
 from parallelz.store.interface import Store
 from parallelz.store.memory import MemoryStore
-from parallelz.store.sqlite import SqliteStore
+from parallelz.store.sqlite.store import SqliteStore
 
 Opener = Callable[[], Store]
 Begin = Callable[[], Opener]
@@ -50,7 +50,7 @@ def _postgresql(request: pytest.FixtureRequest) -> Iterator[Begin]:
     server: PostgresServer = request.getfixturevalue("postgres_server")
     import psycopg
 
-    from parallelz.store.postgres import PostgresStore
+    from parallelz.store.postgres.store import PostgresStore
 
     with new_database(server) as url:
 

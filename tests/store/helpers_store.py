@@ -16,7 +16,7 @@ from parallelz.protocol.messages import (
 from parallelz.protocol.outputs import Outputs
 from parallelz.store import record
 from parallelz.store.interface import Run
-from parallelz.store.postgres_signing import Signer
+from parallelz.store.postgres.signing import Signer
 from parallelz.store.record import Record
 
 ME = SessionId("client")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from parallelz.protocol.shared import Gone, Pieces, SharedBuffer, SharedRef
+from parallelz.protocol.buffers import Gone, Pieces, SharedBuffer, SharedRef
 from parallelz.store.argument_files import ArgumentFiles
 
 

@@ -22,7 +22,7 @@ from parallelz.store.interface import Journaled, RecordError, Run
 from parallelz.store.memory import MemoryStore
 from parallelz.store.record import EndRecord, Record, encode
 from parallelz.store.recorder import Recorder
-from parallelz.store.sqlite import SqliteStore
+from parallelz.store.sqlite.store import SqliteStore
 
 LATER = Run("second", "cluster")
 UNREADABLE = msgspec.Raw(msgspec.msgpack.encode("no record"))

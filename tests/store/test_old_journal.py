@@ -14,7 +14,7 @@ from parallelz.moved_modules import PICKLE_VERSION
 from parallelz.store import record
 from parallelz.store.interface import StoreError
 from parallelz.store.recorder import Recorder
-from parallelz.store.sqlite import SqliteStore
+from parallelz.store.sqlite.store import SqliteStore
 
 
 def submitted(number: int) -> list[object]:

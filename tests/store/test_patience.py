@@ -16,11 +16,11 @@ from helpers_store import RUN, end, submission, tid
 
 from parallelz.protocol.messages import AskHistory, Reply, StoreRecords
 from parallelz.protocol.outputs import Outputs
-from parallelz.store import patience, recorder
+from parallelz.store import recorder, time_limit
 from parallelz.store.interface import Store
-from parallelz.store.patience import Patience
 from parallelz.store.record import encode
 from parallelz.store.recorder import Recorder
+from parallelz.store.time_limit import Patience
 
 FOR_EVER = {"stdout": {"$regex": "(a+)+$"}}
 COUNTING = (
@@ -30,7 +30,7 @@ COUNTING = (
 
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(patience, "CHECK_PERIOD_S", 0.01)
+    monkeypatch.setattr(time_limit, "CHECK_PERIOD_S", 0.01)
 
 
 def count_for_ever() -> None:

@@ -52,8 +52,9 @@ if not os.environ.get("PARALLELZ_REQUIRE_SERVICES"):
     pytest.importorskip("psycopg", exc_type=ImportError)
 import psycopg  # noqa: E402 - not everywhere installed
 
-from parallelz.store import postgres, postgres_schema  # noqa: E402 - they need it
-from parallelz.store.postgres import PostgresStore  # noqa: E402
+from parallelz.store.postgres import schema  # noqa: E402
+from parallelz.store.postgres import store as postgres  # noqa: E402
+from parallelz.store.postgres.store import PostgresStore  # noqa: E402
 
 
 @pytest.fixture
@@ -242,7 +243,7 @@ def test_other_things_in_the_database_do_not_matter(url: str) -> None:
 
 
 def test_what_version_1_remembered_is_still_there_and_has_no_tags(url: str) -> None:
-    first = "CREATE SCHEMA parallelz; SET search_path = parallelz;" + postgres_schema._FIRST
+    first = "CREATE SCHEMA parallelz; SET search_path = parallelz;" + schema._FIRST
     administer(
         url,
         f"{first}; CREATE TABLE version (version integer NOT NULL);"

@@ -25,9 +25,9 @@ if not os.environ.get("PARALLELZ_REQUIRE_SERVICES"):
     pytest.importorskip("psycopg", exc_type=ImportError)
 import psycopg  # noqa: E402 - not everywhere installed
 
-from parallelz.store.postgres import PostgresStore  # noqa: E402 - they need it
-from parallelz.store.postgres_adoption import adopt, unsigned_counts  # noqa: E402
-from parallelz.store.postgres_signing import Signer  # noqa: E402
+from parallelz.store.postgres.adoption import adopt, unsigned_counts  # noqa: E402
+from parallelz.store.postgres.signing import Signer  # noqa: E402
+from parallelz.store.postgres.store import PostgresStore  # noqa: E402 - they need it
 
 ADA, BOB = b"a" * 32, b"b" * 32
 PICKLES = ("digest", "options", "payload", "payload_frames", "data", "frames", "outputs")

@@ -40,7 +40,7 @@ from parallelz.store.restored import (
     RestoredFunction,
     RestoreTasks,
 )
-from parallelz.store.sqlite import SqliteStore
+from parallelz.store.sqlite.store import SqliteStore
 
 T = TypeVar("T")
 Question = Literal[

@@ -13,7 +13,7 @@ from parallelz.store import choice
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import Store
 from parallelz.store.recorder import Recorder
-from parallelz.store.sqlite import SqliteStore
+from parallelz.store.sqlite.store import SqliteStore
 
 GB = 10**9
 

@@ -12,7 +12,7 @@ from helpers_store import RUN, end, map_submission, submission, tid
 from parallelz.protocol.messages import Dependency, TaskOptions
 from parallelz.store.interface import Store
 from parallelz.store.memory import MemoryStore
-from parallelz.store.sqlite import SqliteStore
+from parallelz.store.sqlite.store import SqliteStore
 
 EARLIER = [tid(number) for number in range(1000)]
 OPTIONS = TaskOptions(

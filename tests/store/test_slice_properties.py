@@ -22,8 +22,8 @@ from parallelz.store.interface import Run
 from parallelz.store.memory import MemoryStore
 from parallelz.store.query import KEYS
 from parallelz.store.record import Record
-from parallelz.store.sqlite import SqliteStore
-from parallelz.store.sqlite_reader import EndedTasks, SqliteReader
+from parallelz.store.sqlite.reader import EndedTasks, SqliteReader
+from parallelz.store.sqlite.store import SqliteStore
 
 FIRSTS = [0, 7, 95, 1020, 1032]  # ids get longer, and numbers leave a block of the index
 LENGTHS = dict(zip(FIRSTS, [6, 12, 9, 12, 3], strict=True))

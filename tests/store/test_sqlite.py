@@ -8,12 +8,12 @@ import pytest
 from helpers_store import F, end, submission, tid
 
 from parallelz.ids import Digest
-from parallelz.store import sqlite_limits, sqlite_put
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import StoreError
 from parallelz.store.query import KEYS
 from parallelz.store.record import FunctionRecord
-from parallelz.store.sqlite import SqliteStore
+from parallelz.store.sqlite import limits, statements
+from parallelz.store.sqlite.store import SqliteStore
 
 
 def test_what_was_applied_is_there_after_a_restart(tmp_path: Path) -> None:
@@ -46,7 +46,7 @@ def test_a_batch_is_kept_as_a_whole_or_not_at_all(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with closing(SqliteStore(tmp_path / "db")) as store:
-        monkeypatch.setattr(sqlite_put.PUT_END, "_short", "UPDATE nothing")
+        monkeypatch.setattr(statements.PUT_END, "_short", "UPDATE nothing")
         with pytest.raises(StoreError, match="syntax error"):
             store.apply([submission(1), end(2)])
         assert store.history() == []
@@ -142,8 +142,8 @@ def test_a_file_shrinks_when_much_is_forgotten(tmp_path: Path) -> None:
 def test_functions_that_no_task_uses_make_room_before_tasks_do(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sqlite_limits, "DEFINITIONS_BYTES_MAX", 1_000_000)
-    monkeypatch.setattr(sqlite_limits, "FUNCTIONS_BYTES_MIN", 500_000)
+    monkeypatch.setattr(limits, "DEFINITIONS_BYTES_MAX", 1_000_000)
+    monkeypatch.setattr(limits, "FUNCTIONS_BYTES_MIN", 500_000)
 
     digests = [F, *(Digest(bytes([number])) for number in range(100))]
     functions = [FunctionRecord(digest, "f", b"f" * 100_000) for digest in digests]

@@ -7,17 +7,17 @@ from contextlib import closing
 import pytest
 from helpers_store import end, submission, tid
 
-from parallelz.mounts import Mount
-from parallelz.store import sqlite_file
 from parallelz.store.interface import StoreError
-from parallelz.store.sqlite import SqliteStore
-from parallelz.store.sqlite_reader import SqliteReader
+from parallelz.store.sqlite import file
+from parallelz.store.sqlite.reader import SqliteReader
+from parallelz.store.sqlite.store import SqliteStore
+from parallelz.system.mounts import Mount
 
 
 @pytest.fixture(autouse=True)
 def on_nfs(monkeypatch):
-    monkeypatch.setattr(sqlite_file, "mount_of", lambda path: Mount("nfs4"))
-    monkeypatch.setattr(sqlite_file, "BUSY_TIMEOUT_S", 0)
+    monkeypatch.setattr(file, "mount_of", lambda path: Mount("nfs4"))
+    monkeypatch.setattr(file, "BUSY_TIMEOUT_S", 0)
 
 
 def names(directory):

@@ -10,12 +10,12 @@ import pytest
 from helpers_store import E0, RUN, F, end, engine_record, submission, tid
 
 from parallelz.protocol.messages import TaskOptions
-from parallelz.store import sqlite_schema
 from parallelz.store.interface import StoreError
 from parallelz.store.query import KEYS
 from parallelz.store.record import encode
-from parallelz.store.sqlite import SqliteStore
-from parallelz.store.sqlite_schema import VERSION
+from parallelz.store.sqlite import schema
+from parallelz.store.sqlite.schema import VERSION
+from parallelz.store.sqlite.store import SqliteStore
 
 # What version 1 did, word for word.
 VERSION_1 = """
@@ -140,7 +140,7 @@ def test_a_migration_that_fails_leaves_the_old_file_as_it_was(tmp_path: Path) ->
 def test_what_version_2_remembered_is_still_there(tmp_path: Path) -> None:
     version_1(tmp_path / "db")
     with closing(sqlite3.connect(tmp_path / "db")) as db:
-        db.executescript(f"{sqlite_schema._SECOND} PRAGMA user_version = 2;")
+        db.executescript(f"{schema._SECOND} PRAGMA user_version = 2;")
     with closing(SqliteStore(tmp_path / "db")) as store:
         assert store.status([tid(1), tid(2)]) == {tid(1): "ok", tid(2): "pending"}
         store.append([encode(end(2))])
@@ -154,7 +154,7 @@ def test_what_version_2_remembered_is_still_there(tmp_path: Path) -> None:
 def test_what_version_3_remembered_is_still_there_and_has_no_tags(tmp_path: Path) -> None:
     version_1(tmp_path / "db")
     with closing(sqlite3.connect(tmp_path / "db")) as db:
-        later = sqlite_schema._SECOND + sqlite_schema._THIRD
+        later = schema._SECOND + schema._THIRD
         db.executescript(f"{later} PRAGMA user_version = 3;")
     with closing(SqliteStore(tmp_path / "db")) as store:
         assert store.status([tid(1), tid(2)]) == {tid(1): "ok", tid(2): "pending"}

@@ -10,8 +10,8 @@ import pytest
 from helpers_store import RUN, end, submission, tid
 
 from parallelz.store.interface import Run, StoreError
-from parallelz.store.sqlite import SqliteStore
-from parallelz.store.sqlite_reader import EndedTasks, SqliteReader
+from parallelz.store.sqlite.reader import EndedTasks, SqliteReader
+from parallelz.store.sqlite.store import SqliteStore
 
 COLUMNS = ("msg_id", "status")
 

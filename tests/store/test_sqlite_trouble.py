@@ -14,12 +14,12 @@ import pytest
 from helpers_store import RUN, end, submission, tid
 
 from parallelz.protocol.messages import StoreRecords, StoreTrouble
-from parallelz.store import sqlite_file
 from parallelz.store.interface import DamageError, StoreError
 from parallelz.store.record import Record, encode
 from parallelz.store.recorder import RETRY_PERIOD_S, Recorder
-from parallelz.store.sqlite import SqliteStore
-from parallelz.store.sqlite_schema import PAGE_BYTES
+from parallelz.store.sqlite import file as sqlite_file
+from parallelz.store.sqlite.schema import PAGE_BYTES
+from parallelz.store.sqlite.store import SqliteStore
 
 
 @pytest.fixture

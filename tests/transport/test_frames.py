@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 import zmq
 
-from parallelz.protocol.shared import Pieces, WireFrame, view_of
+from parallelz.protocol.buffers import Pieces, WireFrame, view_of
 from parallelz.transport.frames import (
     MESSAGE_BYTES_MAX,
     PIECE_BYTES_MAX,

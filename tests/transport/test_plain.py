@@ -19,18 +19,18 @@ import msgspec
 import pytest
 import zmq
 
+from parallelz.protocol.buffers import view_of
 from parallelz.protocol.connection import Heartbeat
-from parallelz.protocol.shared import view_of
-from parallelz.transport import plain_lines, security
+from parallelz.transport import security, unix_server
 from parallelz.transport.host_router import HostRouter, open_router
 from parallelz.transport.peer import endpoint_for
-from parallelz.transport.plain import is_supported, plain_path
-from parallelz.transport.plain_line import PlainLine
 from parallelz.transport.reader import header_of
-from parallelz.transport.router import Arrival, Router
 from parallelz.transport.security import ClusterSecrets, new_secrets
 from parallelz.transport.sockets import context, term_context
 from parallelz.transport.stream import Stream, new_buffer
+from parallelz.transport.unix import is_supported, plain_path
+from parallelz.transport.unix_client import PlainLine
+from parallelz.transport.zmq_server import Arrival, Router
 
 pytestmark = pytest.mark.skipif(not is_supported(), reason="this system uses ZeroMQ only")
 
@@ -287,7 +287,7 @@ def test_peers_by_zeromq_are_heard_at_once_beside_the_others(
 def test_another_user_is_not_let_in(
     path: str, router: HostRouter, monkeypatch: pytest.MonkeyPatch, owner: Owner
 ) -> None:
-    monkeypatch.setattr(plain_lines.os, "geteuid", lambda: os.getuid() + 1)
+    monkeypatch.setattr(unix_server.os, "geteuid", lambda: os.getuid() + 1)
     line = connected(path)
     line.send([b"hello"])
 

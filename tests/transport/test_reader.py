@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from parallelz.protocol.payload import load
-from parallelz.protocol.shared import WireFrame, view_of
+from parallelz.protocol.buffers import WireFrame, view_of
+from parallelz.serialize.payload import load
 from parallelz.transport.frames import PIECE_BYTES_MAX
 from parallelz.transport.reader import HEADER, READ_BYTES, MessageReader, WireMessage, header_of
 

@@ -12,7 +12,6 @@ from parallelz.protocol.connection import ConnectionInfo, Heartbeat
 from parallelz.settings import connection_file, make_profile_dir
 from parallelz.transport.network import NetworkOptions
 from parallelz.transport.peer import endpoint_for
-from parallelz.transport.router import Router
 from parallelz.transport.security import (
     ClusterSecrets,
     new_secrets,
@@ -21,6 +20,7 @@ from parallelz.transport.security import (
     write_secrets,
 )
 from parallelz.transport.sockets import term_context
+from parallelz.transport.zmq_server import Router
 
 
 @pytest.fixture

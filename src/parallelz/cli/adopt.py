@@ -10,7 +10,7 @@ from parallelz.cli import common
 from parallelz.client.showing import counted
 from parallelz.controller.history_keys import history_keys
 from parallelz.errors import ClusterError
-from parallelz.launch.configuration import read_configuration
+from parallelz.launch.config.files import read_configuration
 from parallelz.store.choice import conninfo_of, is_postgresql
 
 LISTED_COUNT_MAX = 20
@@ -25,11 +25,11 @@ def adopt(args: argparse.Namespace) -> int:
             "only a history in PostgreSQL has signatures; name its database with --store=URL"
         )
     # Not at the top: psycopg may be missing, which the check of the store has reported.
-    from parallelz.store import postgres_adoption
-    from parallelz.store.postgres_signing import Signer
+    from parallelz.store.postgres import adoption
+    from parallelz.store.postgres.signing import Signer
 
     conninfo = conninfo_of(store)
-    counts = postgres_adoption.unsigned_counts(conninfo)
+    counts = adoption.unsigned_counts(conninfo)
     for cluster in args.recorded_by or [
         f"{socket.gethostname()}:{directory}:{args.cluster_id}"
     ]:
@@ -38,7 +38,7 @@ def adopt(args: argparse.Namespace) -> int:
             continue
         settings.make_profile_dir(directory)
         print(f"Signing the tasks of the cluster {cluster!r}", flush=True)
-        count = postgres_adoption.adopt(conninfo, Signer(history_keys(directory)), cluster)
+        count = adoption.adopt(conninfo, Signer(history_keys(directory)), cluster)
         print(f"Signed {counted(count, 'task')}")
     if counts:
         print("Other clusters have unsigned tasks; name yours with --recorded-by:")

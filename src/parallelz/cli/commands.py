@@ -26,7 +26,7 @@ from parallelz.cluster import Cluster
 from parallelz.errors import ClusterError, ParallelzError
 from parallelz.launch import cluster_file, clusters
 from parallelz.launch.cluster_file import ClusterFacts, ClusterRunning, NoCluster
-from parallelz.launch.configuration_sections import COMMANDS
+from parallelz.launch.config.sections import COMMANDS
 from parallelz.launch.launcher import EngineSet, LaunchedFacts, Launcher
 
 FOLLOW_PERIOD_S = 0.2  # polling, because some file systems do not announce changes
@@ -235,7 +235,7 @@ def _state_of(facts: ClusterFacts, launched: LaunchedFacts | None) -> str:
     if launched is None or "jobs" not in launched.details:
         return facts.state_of(launched)
     # Imported here, because other launchers do not need it.
-    from parallelz.launch.batch import state_of_jobs
+    from parallelz.launch.batch.engines import state_of_jobs
 
     return state_of_jobs(launched)
 

@@ -10,15 +10,16 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, NoReturn, TextIO
 
-from parallelz import controller_options, settings
+from parallelz import settings
 from parallelz.cli import streams
-from parallelz.engine_options import EngineOptions
+from parallelz.controller import options as controller_options
+from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError, ParallelzError
 from parallelz.former_names import advice_on
-from parallelz.launch.configuration_sections import MisusedOption, keywords
-from parallelz.option_flags import add_flags, refusing
-from parallelz.option_values import nearest
-from parallelz.protocol.texts import printable
+from parallelz.launch.config.sections import MisusedOption, keywords
+from parallelz.options.flags import add_flags, refusing
+from parallelz.options.values import nearest
+from parallelz.protocol.safe_strings import printable
 from parallelz.store.choice import POSTGRESQL, is_postgresql, to_store
 
 DONE, FAILED, MISUSED, ALREADY_STARTED, ALREADY_STOPPED = 0, 1, 2, 10, 11

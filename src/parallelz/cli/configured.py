@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from parallelz.cli import common
-from parallelz.launch.configuration import read_configuration, split_settings
-from parallelz.launch.configuration_sections import (
+from parallelz.launch.config.files import read_configuration, split_settings
+from parallelz.launch.config.sections import (
     COMMANDS,
     Command,
     Configuration,
@@ -110,7 +110,7 @@ def write_files(
     profile_dir: Path, commands: Sequence[Command], *, overwrite: bool = False
 ) -> bool:
     """Write commented files and print their names; return whether all were written."""
-    from parallelz.launch.configuration_classes import write_commented_file
+    from parallelz.launch.config.classes import write_commented_file
 
     is_complete = True
     for command in commands:
@@ -123,7 +123,7 @@ def write_files(
 
 class _ShowAllHelp(argparse.Action):
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
-        from parallelz.launch.configuration_classes import help_text
+        from parallelz.launch.config.classes import help_text
 
         print(parser.format_help())
         print(

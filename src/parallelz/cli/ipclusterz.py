@@ -8,8 +8,8 @@ from collections.abc import Sequence
 
 from parallelz.cli import common, configured
 from parallelz.launch.names import ClusterOptions
-from parallelz.option_flags import add_flags, refusing
-from parallelz.option_values import to_count, to_port, to_seconds
+from parallelz.options.flags import add_flags, refusing
+from parallelz.options.values import to_count, to_port, to_seconds
 from parallelz.store.choice import to_store
 
 DESCRIPTION = """\

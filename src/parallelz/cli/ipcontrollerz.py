@@ -14,7 +14,7 @@ from pathlib import Path
 
 from parallelz import settings
 from parallelz.cli import common, configured, streams
-from parallelz.option import to_json
+from parallelz.options.option import to_json
 
 DESCRIPTION = """\
 Run only a controller, the process that engines and clients connect to. It runs until Ctrl-C.
@@ -60,9 +60,9 @@ def build_parser() -> common.Parser:
 def run(args: argparse.Namespace) -> int:
     """Run a controller until it is told to end."""
     from parallelz.launch import cluster_file
-    from parallelz.launch.configured import controller_options, with_arguments
+    from parallelz.launch.config.options import controller_options, with_arguments
     from parallelz.launch.launcher import LaunchedFacts
-    from parallelz.launch.local import keep_previous
+    from parallelz.launch.local.engines import keep_previous
 
     profile_dir = common.chosen_profile_dir(args)
     if args.generate_config:

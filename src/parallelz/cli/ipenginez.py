@@ -13,9 +13,9 @@ from pathlib import Path
 
 from parallelz import settings
 from parallelz.cli import common, configured, streams
-from parallelz.engine_options import IpenginezOptions
-from parallelz.option import changed, to_json
-from parallelz.option_flags import add_flags
+from parallelz.engine.options import IpenginezOptions
+from parallelz.options.flags import add_flags
+from parallelz.options.option import changed, to_json
 
 LOG_AGE_MAX_S = 30 * 24 * 3600
 
@@ -117,7 +117,7 @@ def run(args: argparse.Namespace) -> int:
             ["--file", str(file), "--wait-s", f"{options.file_wait_s:g}", *argv]
         )
 
-    from parallelz.engine import tunnelled
+    from parallelz.engine.supervisor import tunnelled
     from parallelz.transport.tunnel import SSHServer
 
     server = SSHServer.of(args.ssh, args.sshkey)

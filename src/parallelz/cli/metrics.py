@@ -14,9 +14,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from parallelz.cli import common
 from parallelz.cli.watching import watching_client
 from parallelz.client.client import Client
-from parallelz.client.onlooker import Onlooker
+from parallelz.client.overview_poller import Onlooker
 from parallelz.client.performance.metrics import CONTENT_TYPE, metrics_text
-from parallelz.client.sampling import Meter, memory_by_role
+from parallelz.client.performance.sampling import Meter, memory_by_role
 from parallelz.errors import ClusterError
 
 ANSWER_TIMEOUT_S = 5.0  # half of what Prometheus waits

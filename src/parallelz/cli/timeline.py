@@ -10,16 +10,16 @@ from pathlib import Path
 from parallelz import settings
 from parallelz.cli import common
 from parallelz.cli.watching import CONNECT_TIMEOUT_S
-from parallelz.client.asked_history import AskedHistory
 from parallelz.client.client import Client
 from parallelz.client.performance.past_run import KEYS, PastRun, run_of
+from parallelz.client.performance.remote_history import AskedHistory
 from parallelz.client.performance.report import write_report
 from parallelz.client.performance.trace import write_trace
 from parallelz.client.showing import counted
 from parallelz.errors import ParallelzError
 from parallelz.launch import cluster_file
-from parallelz.store.sqlite_reader import SqliteReader
-from parallelz.store.sqlite_snapshot import up_to_date
+from parallelz.store.sqlite.reader import SqliteReader
+from parallelz.store.sqlite.snapshot import up_to_date
 
 
 def timeline(args: argparse.Namespace) -> int:

@@ -26,11 +26,11 @@ from parallelz.cli import common
 from parallelz.cli.top_screen import ENGINE_TITLE, lines_of
 from parallelz.cli.watching import watching_client
 from parallelz.client.client import Client
-from parallelz.client.onlooker import Onlooker
-from parallelz.client.sampling import NO_USAGE, Meter, Moment, rates_of
+from parallelz.client.overview_poller import Onlooker
+from parallelz.client.performance.sampling import NO_USAGE, Meter, Moment, rates_of
 from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file
-from parallelz.protocol.texts import span_text
+from parallelz.protocol.safe_strings import span_text
 
 ANSWER_TIMEOUT_S = 0.5  # short, so that keys work while the controller is away
 FIRST_PERIOD_S = 0.5  # short, because rates need two samples

@@ -18,23 +18,23 @@ from types import TracebackType
 from typing import Literal, ParamSpec, Self, SupportsIndex, TypeVar, overload
 
 from parallelz import settings
-from parallelz.client import debugging, engines, history, resubmission, state, tasks
+from parallelz.client import debugger, engines, history, resubmission, state, tasks
 from parallelz.client.dashboard import Dashboard, open_dashboard
-from parallelz.client.dask_cluster import DaskCluster
 from parallelz.client.engines import SomeTargets, Targets, is_all
-from parallelz.client.guesses import OF_CLIENTS, explaining
 from parallelz.client.hints import give_hints
 from parallelz.client.initializers import add_initializer
 from parallelz.client.magics.activation import activate, activate_for_first
 from parallelz.client.performance.past_run import Chosen, read_run
 from parallelz.client.performance.profile import Profile, profile_now
 from parallelz.client.performance.stacks import StacksNow, stacks_now
-from parallelz.client.ray_cluster import RayCluster
 from parallelz.client.results.async_result import AsyncResult, Value
-from parallelz.client.results.held import HeldResults
 from parallelz.client.results.outcomes import is_told_by_its_text
+from parallelz.client.results.registry import HeldResults
 from parallelz.client.results.task_group import CANCEL_GRACE_S, limit_of
 from parallelz.client.showing import client_html, client_text, show_link
+from parallelz.client.sidecars.dask_cluster import DaskCluster
+from parallelz.client.sidecars.ray_cluster import RayCluster
+from parallelz.client.suggestions import OF_CLIENTS, explaining
 from parallelz.client.tasks import Awaited, Jobs
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.views.broadcast import BroadcastView
@@ -44,23 +44,23 @@ from parallelz.client.views.imap import LazyMapIterator
 from parallelz.client.views.remote import ParallelFunction, RemoteFunction
 from parallelz.client.views.view import View
 from parallelz.client.wire.connect import connect
-from parallelz.client.wire.definitions import UserFunction
 from parallelz.client.wire.limits import (
     OUTSTANDING_MAX,
     WhenFull,
     check_limit,
     check_when_full,
 )
+from parallelz.client.wire.outgoing.definitions import UserFunction
 from parallelz.former_names import advising
 from parallelz.ids import TaskId, task_id_of
-from parallelz.option_values import suggesting
-from parallelz.protocol import own_modules
+from parallelz.options.values import suggesting
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.protocol.left_behind import stays
-from parallelz.protocol.payload import PLAIN
-from parallelz.protocol.uploads import Upload, upload_of
-from parallelz.protocol.warn_user import warn_user
+from parallelz.serialize.modules import user_modules
+from parallelz.serialize.modules.uploads import Upload, upload_of
+from parallelz.serialize.payload import PLAIN
+from parallelz.serialize.reducers.unsendable import stays
 from parallelz.store.tags import TagValue
+from parallelz.system.warn_user import warn_user
 
 __tracebackhide__ = is_told_by_its_text
 
@@ -742,7 +742,7 @@ class Client:
         """
         self.connection.check_open()
         upload = upload_of(path)
-        own_modules.bring(upload)
+        user_modules.bring(upload)
         return upload
 
     # -- tasks -----------------------------------------------------------------------------
@@ -931,7 +931,7 @@ class Client:
         NothingToDebug
             If no task has failed, or the engine no longer has its frames. The text says why.
         """
-        debugging.debug(self.connection, task, targets)
+        debugger.debug(self.connection, task, targets)
 
     def widget(self) -> Value:
         """Return a table for notebooks that shows live what the engines do.

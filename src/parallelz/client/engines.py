@@ -12,13 +12,13 @@ from typing import Any, SupportsIndex, cast
 import msgspec
 
 from parallelz.client.last_tasks import CLUSTER_STOPPED, warn_of_unfinished
-from parallelz.client.results.progress import progress_bar
+from parallelz.client.results.progress.bars import progress_bar
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.notebook import is_notebook
-from parallelz.client.wire.questions import NO_STORE, find_records
+from parallelz.client.wire.history_queries import NO_STORE, find_records
+from parallelz.client.wire.widgets.views import is_notebook
 from parallelz.errors import ClusterError, EngineError, NoEnginesRegistered, RemoteError
 from parallelz.ids import EngineId, SessionId
-from parallelz.option_values import integer_of, signal_name
+from parallelz.options.values import integer_of, signal_name
 from parallelz.protocol.answers import QueueStatus
 from parallelz.protocol.messages import (
     AskQueues,

@@ -11,8 +11,8 @@ from types import TracebackType
 from typing import Any
 
 from parallelz.ipython_shell import running_shell
-from parallelz.protocol import own_modules
-from parallelz.protocol.failures import READ_ONLY_HINT, add_read_only_hint
+from parallelz.serialize.exceptions import READ_ONLY_HINT, add_read_only_hint
+from parallelz.serialize.modules import user_modules
 
 _hinted_shells: list[object] = []
 
@@ -41,7 +41,7 @@ class _ExceptHook:
 
 
 def _end_cell(result: Any) -> None:  # noqa: ANN401 - of IPython
-    own_modules.end_cell()
+    user_modules.end_cell()
     error = result.error_in_exec
     if error is not None and add_read_only_hint(error):
         sys.stderr.write(READ_ONLY_HINT + "\n")  # the traceback has been printed

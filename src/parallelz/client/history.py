@@ -20,11 +20,15 @@ from parallelz.client.results.recorded import (
 from parallelz.client.results.task_group import Place
 from parallelz.client.tasks import Jobs, ids_of, ids_to_end, is_one
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.questions import Record, ask_recorder, find_records, statuses_of
+from parallelz.client.wire.history_queries import (
+    Record,
+    ask_recorder,
+    find_records,
+    statuses_of,
+)
 from parallelz.ids import TaskId, session_of
+from parallelz.protocol.safe_strings import plain
 from parallelz.protocol.states import QUEUED, RUNNING, STATES, WAITING
-from parallelz.protocol.texts import plain
-from parallelz.protocol.warn_user import warn_user
 from parallelz.store.query import (
     COMPARISONS_COUNT_MAX,
     DEPTH_MAX,
@@ -35,6 +39,7 @@ from parallelz.store.query import (
     parse,
     statuses_named,
 )
+from parallelz.system.warn_user import warn_user
 
 ALL = "all"
 # No valid query has more. One that repeats a part on each level has billions.

@@ -7,16 +7,16 @@ from collections.abc import Collection, Sequence
 import msgspec
 
 from parallelz.client.results.async_result import AsyncResult
-from parallelz.client.wire.arguments import dump_waiting
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.definitions import Fixed, UserFunction
-from parallelz.client.wire.repeated import CallPickler
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.outgoing.arguments import dump_waiting
+from parallelz.client.wire.outgoing.call_pickler import CallPickler
+from parallelz.client.wire.outgoing.definitions import Fixed, UserFunction
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import EngineId
-from parallelz.protocol.functions import Definition, named_definition
 from parallelz.protocol.messages import TaskOptions
-from parallelz.protocol.payload import PLAIN, Call
-from parallelz.protocol.warn_user import warn_user
+from parallelz.serialize.functions.definitions import Definition, named_definition
+from parallelz.serialize.payload import PLAIN, Call
+from parallelz.system.warn_user import warn_user
 
 
 def add_initializer(connection: Connection, function: UserFunction, call: Call) -> None:

@@ -11,13 +11,13 @@ from operator import not_
 
 import msgspec
 
-from parallelz.client.onlooker import Onlooker
+from parallelz.client.overview_poller import Onlooker
 from parallelz.client.showing import counted
 from parallelz.client.wire.connection import Connection
 from parallelz.errors import ClientClosed, ClusterError
 from parallelz.protocol.answers import content_of
 from parallelz.protocol.messages import AskHistory, AskState
-from parallelz.protocol.warn_user import warn_user
+from parallelz.system.warn_user import warn_user
 
 CLUSTER_STOPPED = "the cluster of this client was stopped"
 NOTICE_S = 2.0

@@ -12,12 +12,12 @@ import anywidget
 import traitlets
 
 from parallelz.client import engines
-from parallelz.client.onlooker import Onlooker
+from parallelz.client.overview_poller import Onlooker
 from parallelz.client.showing import counted
 from parallelz.client.wire.connection import Connection
 from parallelz.errors import ClientClosed, ClusterError, ParallelzError
 from parallelz.protocol.answers import EngineLoad, Overview
-from parallelz.protocol.texts import span_text
+from parallelz.protocol.safe_strings import span_text
 
 PERIOD_S = 1.0
 ANSWER_TIMEOUT_S = 3.0

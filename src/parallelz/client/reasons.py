@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Sequence
 
 from parallelz.ids import TaskId
-from parallelz.protocol.texts import without_numbers
+from parallelz.protocol.safe_strings import without_numbers
 
 _PLACE = re.compile(r"# (?:ms|s|min|h)\b|it is next|# others? (?:is|are) before it")
 

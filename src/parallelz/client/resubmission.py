@@ -16,20 +16,20 @@ from parallelz.client.engines import check_present
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.recorded import look_up, options_from, recorded_tasks
 from parallelz.client.tasks import Jobs, ids_of, is_one
-from parallelz.client.wire.again import Again
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.questions import (
+from parallelz.client.wire.history_queries import (
     IDS_COUNT_MAX,
     Record,
     ask_recorder_for,
     chunks,
     records_of,
 )
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.outgoing.resubmitted import Again
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import NotRecorded
 from parallelz.ids import Digest, EngineId, TaskId
-from parallelz.protocol.functions import Definition
-from parallelz.protocol.payload import Payload
+from parallelz.serialize.functions.definitions import Definition
+from parallelz.serialize.payload import Payload
 from parallelz.store.restored import (
     PAGE_BYTES_MAX,
     REFUSAL,

@@ -14,14 +14,14 @@ from pathlib import Path
 from urllib.parse import quote
 
 from parallelz import settings
-from parallelz.client.results.display import show_bundle
 from parallelz.client.results.html_table import html_table
+from parallelz.client.results.output.display import show_bundle
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.ledger import Ledger
-from parallelz.client.wire.notebook import is_notebook
+from parallelz.client.wire.pending.ledger import Ledger
+from parallelz.client.wire.widgets.views import is_notebook
 from parallelz.ids import EngineId
-from parallelz.option_values import size_text
-from parallelz.protocol.texts import brief_repr
+from parallelz.options.values import size_text
+from parallelz.protocol.safe_strings import brief_repr
 
 FUNCTIONS_COUNT_MAX = 3
 

@@ -15,7 +15,7 @@ import msgspec
 from parallelz.client.reasons import Reasons
 from parallelz.client.tasks import Jobs, ids_of, is_one
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.questions import NO_STORE, Record, known_records
+from parallelz.client.wire.history_queries import NO_STORE, Record, known_records
 from parallelz.errors import RemoteError
 from parallelz.ids import EngineId, TaskId, number_of
 from parallelz.protocol.answers import NO_ENGINES, StoryLine, content_of

@@ -13,9 +13,9 @@ from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.recorded import PAUSE_PER_LOOK, POLL_PERIOD_S
 from parallelz.client.results.task_group import limit_of
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.questions import statuses_of
+from parallelz.client.wire.history_queries import statuses_of
 from parallelz.ids import TaskId, parse_task_id, task_id_of
-from parallelz.option_values import integer_of
+from parallelz.options.values import integer_of
 from parallelz.protocol.messages import AbortTasks, CancelTasks
 
 NEW_TASKS_S = 1.0

@@ -15,23 +15,24 @@ from pathlib import Path
 
 import msgspec
 
-from parallelz.controller.attendance import Attendance
-from parallelz.controller.complaints import Complaints
+from parallelz.controller.deadlock import Standstill
+from parallelz.controller.expected_engines import Outlook
+from parallelz.controller.limits import USUAL_LIMITS, ControllerLimits
 from parallelz.controller.liveness import Verdict, judge
+from parallelz.controller.membership import Attendance
 from parallelz.controller.memory import MemoryReturn
-from parallelz.controller.outlook import Outlook
 from parallelz.controller.recording import Recording
+from parallelz.controller.rejoining import Returning
 from parallelz.controller.requests import Requests
 from parallelz.controller.restoring import Restoring
-from parallelz.controller.returning import Returning
 from parallelz.controller.sessions import Link, Session, Sessions
 from parallelz.controller.shared_memory import SharedMemory
-from parallelz.controller.standstill import Standstill
 from parallelz.controller.tasks import Tasks
-from parallelz.controller_limits import USUAL_LIMITS, ControllerLimits
+from parallelz.controller.throttled_log import Complaints
 from parallelz.core.events import Tick
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import SessionId
+from parallelz.protocol.buffers import size_of
 from parallelz.protocol.envelope import (
     DECODE_ERRORS,
     Buffer,
@@ -76,12 +77,11 @@ from parallelz.protocol.messages import (
     WidgetsChanged,
 )
 from parallelz.protocol.roles import FromClient, FromEngine, FromRecorder, FromSupervisor
-from parallelz.protocol.shared import size_of
 from parallelz.transport.host_router import open_router
 from parallelz.transport.link import TELL_PERIOD_S, UNTOLD_COUNT_MAX
-from parallelz.transport.router import Arrival, MessageRouter
 from parallelz.transport.security import ClusterSecrets
 from parallelz.transport.sockets import Waker
+from parallelz.transport.zmq_server import Arrival, MessageRouter
 
 logger = logging.getLogger(__name__)
 

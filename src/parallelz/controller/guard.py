@@ -1,7 +1,7 @@
 """Watches over a controller that was started from another host through SSH.
 
 The guard stands between the login and the controller. Its standard input comes from a keeper on
-the other host (`launch.ssh_controller_keeper`). If the keeper is silent or gone, the controller
+the other host (`launch.ssh.controller_login`). If the keeper is silent or gone, the controller
 continues for a while, because the keeper may return with a new login: then a new guard replaces
 this one, and its controller restores everything that is recorded. If the keeper does not
 return, the guard stops the controller in the normal way and leaves nothing behind.
@@ -24,9 +24,9 @@ from pathlib import Path
 import msgspec
 
 from parallelz import settings
-from parallelz.controller_options import ControllerOptions
+from parallelz.controller.options import ControllerOptions
 from parallelz.errors import ClusterError, ParallelzError
-from parallelz.option import from_json
+from parallelz.options.option import from_json
 from parallelz.transport import remote_controller as remote
 from parallelz.transport.remote_controller import Lines, StartOrder
 from parallelz.transport.security import (

@@ -21,16 +21,16 @@ import msgspec
 
 from parallelz import settings
 from parallelz.controller.controller import Controller
+from parallelz.controller.options import ControllerOptions
 from parallelz.controller.recording import Recording
-from parallelz.controller_options import ControllerOptions
 from parallelz.core.placement import Room, UnknownScheme, scheme_named
 from parallelz.core.scheduler import Scheduler
 from parallelz.errors import ClusterError
-from parallelz.log_copy import LOG_FORMAT, copy_log
-from parallelz.option import as_arguments, from_json
+from parallelz.options.option import as_arguments, from_json
 from parallelz.store.argument_files import ArgumentFiles
 from parallelz.store.choice import HistoryOptions, to_store
-from parallelz.system_calls import allow_many_connections
+from parallelz.system.calls import allow_many_connections
+from parallelz.system.log_tee import LOG_FORMAT, copy_log
 from parallelz.transport.security import (
     ClusterSecrets,
     read_secrets,

@@ -22,17 +22,17 @@ from pathlib import Path
 
 from parallelz import settings
 from parallelz.controller.history_keys import history_keys, home_host
-from parallelz.log_copy import LOG_FORMAT, copy_log
-from parallelz.option import from_json
+from parallelz.options.option import from_json
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.messages import AskHistory, Goodbye, Message, Refused, StoreRecords
 from parallelz.protocol.roles import ToRecorder
-from parallelz.protocol.shared import Buffer
 from parallelz.store.choice import HistoryOptions, conninfo_of, is_postgresql
 from parallelz.store.interface import Run, Store
 from parallelz.store.memory import MemoryStore
 from parallelz.store.recorder import Recorder
-from parallelz.store.sqlite import SqliteStore
+from parallelz.store.sqlite.store import SqliteStore
+from parallelz.system.log_tee import LOG_FORMAT, copy_log
 from parallelz.transport.peer import PeerLink, PeerPoller, endpoint_for, new_session_id
 from parallelz.transport.shared_memory import Leases, directory_for
 from parallelz.transport.sockets import term_context
@@ -148,8 +148,8 @@ def _receive(link: PeerLink[Message]) -> tuple[list[Message], list[Buffer]]:
 def _store_opener(kind: str, path: Path) -> Callable[[], Store]:
     if is_postgresql(kind):
         # Not at the top: psycopg is slow to import, seldom needed and may be missing.
-        from parallelz.store.postgres import PostgresStore
-        from parallelz.store.postgres_signing import Signer
+        from parallelz.store.postgres.signing import Signer
+        from parallelz.store.postgres.store import PostgresStore
 
         flags = [f"--store={kind}", f"--profile-dir={path.parent}"]
         return lambda: PostgresStore(

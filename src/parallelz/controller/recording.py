@@ -24,15 +24,16 @@ from typing import Protocol
 
 import msgspec
 
-from parallelz.controller.history_room import HistoryRoom
-from parallelz.controller.holding import Holding
-from parallelz.controller.left_arguments import LeftArguments
+from parallelz.controller.limits import USUAL_LIMITS, ControllerLimits
+from parallelz.controller.pending_acks import Holding
 from parallelz.controller.record_items import RecordItem, Unencoded, message_for
+from parallelz.controller.retention_warning import HistoryRoom
 from parallelz.controller.sessions import Link, Session
+from parallelz.controller.spill import LeftArguments
 from parallelz.controller.unclaimed import Unclaimed
-from parallelz.controller_limits import USUAL_LIMITS, ControllerLimits
 from parallelz.ids import Digest, SessionId, TaskId, session_of, task_id_of
-from parallelz.option_values import size_text
+from parallelz.options.values import size_text
+from parallelz.protocol.buffers import size_of
 from parallelz.protocol.envelope import Buffer, Sender
 from parallelz.protocol.messages import (
     AskHistory,
@@ -48,7 +49,6 @@ from parallelz.protocol.messages import (
     SubmitMessage,
     TaskEnded,
 )
-from parallelz.protocol.shared import size_of
 from parallelz.settings import PAYLOAD_BYTES_MAX, UNCLAIMED_BYTES_MAX
 from parallelz.store import record
 from parallelz.store.argument_files import ArgumentFiles

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 
 import msgspec
 
-from parallelz.controller.attendance import Attendance
+from parallelz.controller.membership import Attendance
 from parallelz.controller.recording import Recording
-from parallelz.controller.returning import Returning
+from parallelz.controller.rejoining import Returning
 from parallelz.controller.sessions import Definition, Sessions
 from parallelz.controller.tasks import Tasks
 from parallelz.core.events import RecoveryBegan, RecoveryLoaded, RecoveryMayEnd

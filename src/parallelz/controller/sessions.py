@@ -17,6 +17,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from parallelz.ids import Digest, EngineId, SessionId
+from parallelz.protocol.buffers import size_of
 from parallelz.protocol.envelope import Buffer, Receiver, Sender
 from parallelz.protocol.known_definitions import KnownDefinitions, SentDefinitions
 from parallelz.protocol.messages import (
@@ -29,10 +30,9 @@ from parallelz.protocol.messages import (
     Role,
     Supervises,
 )
-from parallelz.protocol.shared import size_of
 from parallelz.store.record import keeps
-from parallelz.transport.router import Line
 from parallelz.transport.security import ClusterSecrets
+from parallelz.transport.zmq_server import Line
 
 PAST_COUNT_MAX = 10_000
 DEPARTED = "it has ended ({}); start afresh"

@@ -12,9 +12,9 @@ from pathlib import Path
 import msgspec
 
 from parallelz.ids import SessionId
+from parallelz.protocol.buffers import Gone, SharedBuffer, SharedRef
 from parallelz.protocol.envelope import Buffer, Envelope, WireFrame, with_shared
 from parallelz.protocol.messages import Message
-from parallelz.protocol.shared import Gone, SharedBuffer, SharedRef
 from parallelz.transport.shared_memory import Leases, Sweeper
 
 SWEEP_PERIOD_S = 1.0

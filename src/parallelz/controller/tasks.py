@@ -11,11 +11,11 @@ from typing import assert_never
 
 import msgspec
 
-from parallelz.controller.complaints import Complaints
 from parallelz.controller.lookups import LookUps
 from parallelz.controller.recording import Recording
 from parallelz.controller.run_messages import Runs
 from parallelz.controller.sessions import Definition, Link, Session, Sessions
+from parallelz.controller.throttled_log import Complaints
 from parallelz.controller.work import KeptResult, Work
 from parallelz.core.batch import Batch
 from parallelz.core.events import (

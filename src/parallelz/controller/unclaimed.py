@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from parallelz.controller.holding import Hold, Holding
+from parallelz.controller.pending_acks import Hold, Holding
 from parallelz.controller.record_items import RecordItem
 from parallelz.ids import TaskId
 

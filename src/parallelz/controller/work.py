@@ -10,8 +10,8 @@ import msgspec
 from parallelz.controller.sessions import Definition
 from parallelz.core.progress import Tally
 from parallelz.ids import Digest, TaskId
+from parallelz.protocol.buffers import size_of
 from parallelz.protocol.envelope import Buffer
-from parallelz.protocol.shared import size_of
 from parallelz.protocol.slices import RangeCalls
 from parallelz.store.record import keeps
 

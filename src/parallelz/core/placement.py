@@ -16,8 +16,8 @@ import msgspec
 
 from parallelz.errors import ClusterError
 from parallelz.ids import EngineId
-from parallelz.option import Option
-from parallelz.option_values import nearest, to_count_or_0
+from parallelz.options.option import Option
+from parallelz.options.values import nearest, to_count_or_0
 
 Draw = Callable[[int], int]
 """Returns a number below its argument: ``random.randrange``, or a reproducible substitute."""

@@ -30,7 +30,7 @@ from parallelz.core.placement import Draw, LeastLoad, Room
 from parallelz.errors import InitializerFailed
 from parallelz.ids import Digest, EngineId, SessionId, TaskId
 from parallelz.protocol.messages import EngineInfo, ErrorInfo, Offer
-from parallelz.protocol.texts import clip, printable
+from parallelz.protocol.safe_strings import clip, printable
 
 PREFETCH_S = 0.005
 CREDIT_MAX_S = 0.025

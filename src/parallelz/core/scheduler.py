@@ -65,7 +65,7 @@ from parallelz.protocol.messages import (
     TaskFinished,
     TasksDropped,
 )
-from parallelz.protocol.texts import clip
+from parallelz.protocol.safe_strings import clip
 
 RecoveryEvent = (
     EngineReturned

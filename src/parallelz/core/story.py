@@ -15,8 +15,8 @@ from parallelz.core.scheduler import Scheduler
 from parallelz.core.task import Stop, TaskState
 from parallelz.ids import Digest, EngineId, SessionId, TaskId, number_of, task_id_of
 from parallelz.protocol.answers import NO_ENGINES, EngineQueue, QueueStatus, StoryLine
+from parallelz.protocol.safe_strings import span_text
 from parallelz.protocol.states import DONE, FAILED, QUEUED, RUNNING, WAITING, step_text
-from parallelz.protocol.texts import span_text
 
 START_MIN_S = 0.05  # a shorter wait is not worth predicting
 

@@ -5,6 +5,7 @@ while somebody looks at a page, reads the history from its file, and yields the 
 everything else.
 
 `server` runs it, `app` answers the requests of the pages, and `access` decides whose. The
-answers come from `watch` (the present), `records` and `stream` (the past), and `failures`. The
-pages are in `pages/`: plain JavaScript modules that need neither a build step nor a network.
+answers come from `live_state` (the present), `records` and `stream` (the past), and `failures`.
+The pages are in `pages/`: plain JavaScript modules that need neither a build step nor a
+network.
 """

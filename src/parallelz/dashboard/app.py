@@ -17,15 +17,15 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from parallelz.client.performance.flame_graph import ZOOM
+from parallelz.client.performance.heatmap import COLORS, FAILED_COLOR, OTHERS
 from parallelz.client.performance.metrics import CONTENT_TYPE
 from parallelz.client.performance.past_run import PastRun, as_json
-from parallelz.client.performance.picture import COLORS, FAILED_COLOR, OTHERS
 from parallelz.client.performance.report import report_about
 from parallelz.client.performance.trace import trace_of
 from parallelz.dashboard import logs
 from parallelz.dashboard.access import Access
+from parallelz.dashboard.live_state import Watch
 from parallelz.dashboard.records import FOUND_COUNT, Records
-from parallelz.dashboard.watch import Watch
 from parallelz.dashboard.watched import WatchedCluster
 from parallelz.errors import ParallelzError, RemoteError
 from parallelz.protocol.states import STATES

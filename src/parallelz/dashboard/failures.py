@@ -9,8 +9,8 @@ from typing import cast
 
 import msgspec
 
-from parallelz.client.wire.questions import Record
-from parallelz.dashboard import map_places
+from parallelz.client.wire.history_queries import Record
+from parallelz.dashboard import map_indices
 from parallelz.protocol.failure_groups import (
     MESSAGE_LENGTH_MAX,
     Cause,
@@ -18,7 +18,7 @@ from parallelz.protocol.failure_groups import (
     group_failures,
 )
 
-KEYS = (*map_places.KEYS, "status", "ename", "evalue", "engine_id", "host", "completed")
+KEYS = (*map_indices.KEYS, "status", "ename", "evalue", "engine_id", "host", "completed")
 EXAMPLES_COUNT_MAX = 5
 PLACES_COUNT_MAX = 5
 

@@ -16,29 +16,29 @@ from typing import cast
 import msgspec
 
 from parallelz import settings
-from parallelz.client.asked_history import AskedEndedTasks, AskedHistory
 from parallelz.client.performance.past_run import KEYS as PAST_KEYS
 from parallelz.client.performance.past_run import PastRun, run_of
+from parallelz.client.performance.remote_history import AskedEndedTasks, AskedHistory
 from parallelz.client.state import Story, story, why
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.questions import Record, ask_recorder, known_records
+from parallelz.client.wire.history_queries import Record, ask_recorder, known_records
 from parallelz.dashboard.failures import KEYS, Failure, group, members
-from parallelz.dashboard.map_places import Place, places_in_maps
+from parallelz.dashboard.live_state import Watch
+from parallelz.dashboard.map_indices import Place, places_in_maps
 from parallelz.dashboard.stream import COLUMNS, TASKS_KEPT_MAX, TaskStream
-from parallelz.dashboard.watch import Watch
 from parallelz.dashboard.watched import WatchedCluster
 from parallelz.errors import ParallelzError, RemoteError
 from parallelz.ids import TaskId
 from parallelz.launch import cluster_file
 from parallelz.protocol.answers import StoryLine
-from parallelz.protocol.changing_lines import as_shown
-from parallelz.protocol.glimpse import describe_call, describe_value
 from parallelz.protocol.states import FAILED, step_text
+from parallelz.serialize.preview import describe_call, describe_value
 from parallelz.store.interface import StoreError
 from parallelz.store.query import LARGE_KEYS, USUAL_KEYS
 from parallelz.store.recorded_run import RecordedRun
 from parallelz.store.rows import PENDING
-from parallelz.store.sqlite_reader import EndedTasks, SqliteReader
+from parallelz.store.sqlite.reader import EndedTasks, SqliteReader
+from parallelz.system.terminal_lines import as_shown
 
 FOUND_COUNT = 200
 ENDED = "ended"  # the last state in the story of a task

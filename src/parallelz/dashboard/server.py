@@ -61,7 +61,7 @@ class DashboardServer:
                 f"the dashboard needs the package {error.name}; install it with"
                 " `pip install 'parallelz[dashboard]'`"
             ) from error
-        from parallelz.dashboard.watch import Watch
+        from parallelz.dashboard.live_state import Watch
 
         self._socket = _listen(ip, port)
         self.port: int = self._socket.getsockname()[1]

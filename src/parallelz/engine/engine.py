@@ -3,7 +3,7 @@
 The *main* thread owns `bulk`. It waits there for envelopes of tasks, runs the tasks in order
 and sends the results itself, so that a round trip needs no switch between threads. Results of
 short tasks travel together: they are sent when the queue is empty, or a little after the first
-of them (`pace`).
+of them (`tasks.flush_interval`).
 
 The *I/O* thread owns `control` and obeys at once, whatever the main thread is doing: it revokes
 tasks, interrupts and stops. If the main thread starts a long task while it still holds results
@@ -29,37 +29,35 @@ from functools import partial
 from types import FrameType
 from typing import Any
 
-from parallelz import uploaded_files
-from parallelz.engine import current_shell, pace
-from parallelz.engine.batch_runner import BatchRunner
-from parallelz.engine.comm_relay import relay
-from parallelz.engine.debugging import debugging
-from parallelz.engine.forked import call_in_children
-from parallelz.engine.hand_over import hand_over
-from parallelz.engine.imports import watch_imports
-from parallelz.engine.left_handlers import LeftHandlers
-from parallelz.engine.left_timers import stop_alarm, without_alarm
-from parallelz.engine.memory import FreedMemory
-from parallelz.engine.namespace import Main
-from parallelz.engine.output import output
-from parallelz.engine.plain_result import PlainResult
-from parallelz.engine.randomness import draw_other_numbers
-from parallelz.engine.results import Results
-from parallelz.engine.runner import Outcome, Runner
+from parallelz.engine.crash_log.log import SLOTS_COUNT, Phase, StartedTasks
+from parallelz.engine.crash_log.plain_result import PlainResult
+from parallelz.engine.debugger.breakpoints import debugging
+from parallelz.engine.isolation.alarms import stop_alarm, without_alarm
+from parallelz.engine.isolation.forked import call_in_children
+from parallelz.engine.isolation.memory import FreedMemory
+from parallelz.engine.isolation.randomness import draw_other_numbers
+from parallelz.engine.isolation.signal_handlers import LeftHandlers
+from parallelz.engine.options import NO_OPTIONS, EngineOptions
+from parallelz.engine.runtime import current_shell
+from parallelz.engine.runtime.namespace import Main
+from parallelz.engine.runtime.output import output
+from parallelz.engine.runtime.startup import run_startup
 from parallelz.engine.stack_dump import serve_dumps
 from parallelz.engine.stacks import StackTaker
-from parallelz.engine.started import SLOTS_COUNT, Phase, StartedTasks
-from parallelz.engine.startup import run_startup
-from parallelz.engine.visit import Visit
-from parallelz.engine.workqueue import QueuedBatch, QueuedTask, WorkQueue
-from parallelz.engine_options import NO_OPTIONS, EngineOptions
+from parallelz.engine.tasks import flush_interval
+from parallelz.engine.tasks.batch_runner import BatchRunner
+from parallelz.engine.tasks.hand_over import hand_over
+from parallelz.engine.tasks.import_hooks import watch_imports
+from parallelz.engine.tasks.main_thread_call import Visit
+from parallelz.engine.tasks.results import Results
+from parallelz.engine.tasks.runner import Outcome, Runner
+from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
+from parallelz.engine.widgets.relay import relay
 from parallelz.errors import UnknownFunction
 from parallelz.ids import Digest, SessionId, TaskId
-from parallelz.option_values import signal_number
-from parallelz.protocol.arrays import is_left_alone
+from parallelz.options.values import signal_number
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.envelope import Buffer, Item
-from parallelz.protocol.functions import DefinedFunction, FunctionTable
 from parallelz.protocol.messages import (
     ClearNamespace,
     DebuggerSaid,
@@ -86,12 +84,15 @@ from parallelz.protocol.messages import (
     WidgetsUsed,
 )
 from parallelz.protocol.roles import ToEngine
-from parallelz.protocol.sent_modules import importable
-from parallelz.protocol.texts import text_of
+from parallelz.protocol.safe_strings import text_of
+from parallelz.serialize.functions.definitions import DefinedFunction, FunctionTable
+from parallelz.serialize.modules import uploaded_files
+from parallelz.serialize.modules.importer import importable
+from parallelz.serialize.reducers.arrays import is_left_alone
+from parallelz.system.lending import lenders
 from parallelz.transport.peer import PeerLink, PeerPoller, WatchedFd, endpoint_for
 from parallelz.transport.pool import Sharing
 from parallelz.transport.sockets import Waker, term_context
-from parallelz.waiting import lenders
 
 logger = logging.getLogger(__name__)
 
@@ -405,7 +406,7 @@ class Engine:
             self._flush_results()  # first, because users may run anything in between
             self._run_between()
         if self._queue:
-            if self._results.held_s >= pace.PERIOD_S:
+            if self._results.held_s >= flush_interval.PERIOD_S:
                 self._flush_results()
                 self._take_in(self._bulk.receive())
                 self._freed.tick(time.monotonic())

@@ -12,19 +12,20 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from parallelz import settings, uploaded_files
-from parallelz.engine.children import Plan, run_engine
-from parallelz.engine.job_leader import lead_job
-from parallelz.engine.missing import note_replacement
-from parallelz.engine.orders import Orders, from_stdin
-from parallelz.engine.started import StartedTasks
-from parallelz.engine.supervisor import Supervisor
-from parallelz.engine_options import EngineOptions, check_engine_count
+from parallelz import settings
+from parallelz.engine.crash_log.log import StartedTasks
+from parallelz.engine.options import EngineOptions, check_engine_count
+from parallelz.engine.runtime.hints import note_replacement
+from parallelz.engine.supervisor.children import Plan, run_engine
+from parallelz.engine.supervisor.job_leader import lead_job
+from parallelz.engine.supervisor.stdin_orders import Orders, from_stdin
+from parallelz.engine.supervisor.supervisor import Supervisor
 from parallelz.errors import ConnectionFileError, ParallelzError
 from parallelz.ids import SessionId
-from parallelz.log_copy import LOG_FORMAT, copy_log
-from parallelz.option import from_arguments
+from parallelz.options.option import from_arguments
 from parallelz.protocol.connection import ConnectionInfo
+from parallelz.serialize.modules import uploaded_files
+from parallelz.system.log_tee import LOG_FORMAT, copy_log
 from parallelz.transport.security import read_connection_file
 from parallelz.transport.sockets import new_session_id
 from parallelz.transport.task_cluster import note_cluster

@@ -1,5 +1,5 @@
 """The main module of processes that a task spawns; see `spawning`."""
 
-from parallelz.engine.spawning import fill
+from parallelz.engine.isolation.spawning import fill
 
 fill(globals())

@@ -15,8 +15,8 @@ import os
 import re
 import signal
 
+from parallelz.engine.crash_log.log import SPARE_START, StartedTasks
 from parallelz.engine.stacks import StackTable, calls_in_task
-from parallelz.engine.started import SPARE_START, StartedTasks
 from parallelz.protocol.answers import Stacks
 
 DUMP_SIGNAL: int = getattr(signal, "SIGWINCH", 0)

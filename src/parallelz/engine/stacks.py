@@ -21,11 +21,11 @@ from types import FrameType
 
 import msgspec
 
-from parallelz.engine import runner
+from parallelz.engine.tasks import runner
 from parallelz.errors import PACKAGE_DIR
 from parallelz.protocol.answers import Frame, Stack, Stacks
 from parallelz.protocol.messages import StacksTaken, TakeStacks
-from parallelz.protocol.module_files import is_own_file
+from parallelz.serialize.modules.files import is_own_file
 
 SAMPLE_PERIOD_S = 0.01
 SAMPLES_COUNT_MAX = 3000  # a longer profile takes them less often

@@ -29,13 +29,13 @@ from typing import get_args
 import msgspec
 
 from parallelz import settings
-from parallelz.controller_options import ControllerOptions
+from parallelz.controller.options import ControllerOptions
 from parallelz.errors import ClusterError
 from parallelz.launch import file_locks
 from parallelz.launch.abandoned_jobs import cancel_jobs
 from parallelz.launch.launcher import LaunchedFacts
 from parallelz.launch.pids import is_alive, process_started
-from parallelz.mounts import mount_of
+from parallelz.system.mounts import mount_of
 from parallelz.transport.security import (
     ClusterSecrets,
     new_secrets,

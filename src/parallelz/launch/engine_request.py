@@ -10,13 +10,13 @@ from typing import Any
 
 import msgspec
 
-from parallelz.cores import usable_core_count
-from parallelz.engine_options import EngineOptions, check_engine_count
-from parallelz.gpus import usable_gpus
+from parallelz.engine.options import EngineOptions, check_engine_count
+from parallelz.engine.slots import Slots
 from parallelz.launch.launcher import Place
-from parallelz.launch.local import LocalEngines
+from parallelz.launch.local.engines import LocalEngines
 from parallelz.launch.registry import engine_launcher
-from parallelz.slots import Slots
+from parallelz.system.cores import usable_core_count
+from parallelz.system.gpus import usable_gpus
 
 
 def default_count(

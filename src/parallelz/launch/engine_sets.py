@@ -8,14 +8,14 @@ from itertools import count
 from typing import Any
 
 from parallelz import settings
-from parallelz.engine_options import EngineOptions
+from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.launch.attempts import Resubmitting
 from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts
 from parallelz.launch.engine_request import check_request
 from parallelz.launch.launcher import EngineSet, LaunchedFacts, Place
-from parallelz.launch.local import LocalEngines
+from parallelz.launch.local.engines import LocalEngines
 from parallelz.launch.registry import engine_launcher
+from parallelz.launch.retry_limit import Resubmitting
 from parallelz.transport.security import read_connection_file
 
 

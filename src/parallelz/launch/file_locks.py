@@ -18,7 +18,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from parallelz.mounts import mount_of
+from parallelz.system.mounts import mount_of
 
 if sys.platform != "win32":
     import fcntl

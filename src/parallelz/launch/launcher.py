@@ -19,7 +19,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 import msgspec
 
 from parallelz import settings
-from parallelz.engine_options import EngineOptions
+from parallelz.engine.options import EngineOptions
 
 LaunchState = Literal["before", "running", "after"]
 

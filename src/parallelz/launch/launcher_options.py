@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from parallelz.errors import ClusterError
-from parallelz.option_values import nearest
+from parallelz.options.values import nearest
 
 T = TypeVar("T", bound=msgspec.Struct)
 

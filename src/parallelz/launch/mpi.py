@@ -16,13 +16,13 @@ from typing import Annotated, Any
 import msgspec
 
 from parallelz import settings
-from parallelz.engine_options import NO_OPTIONS, EngineOptions
+from parallelz.engine.options import NO_OPTIONS, EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.launch.job_environment import private_file, with_variables, write_private
+from parallelz.launch.batch.environment import private_file, with_variables, write_private
 from parallelz.launch.launcher import Place
 from parallelz.launch.launcher_options import to_options
-from parallelz.launch.local import NO_LAUNCHER_OPTIONS, LocalEngines
-from parallelz.option import Option, as_arguments, as_variables
+from parallelz.launch.local.engines import NO_LAUNCHER_OPTIONS, LocalEngines
+from parallelz.options.option import Option, as_arguments, as_variables
 
 CRASHES = (
     signal.SIGILL,

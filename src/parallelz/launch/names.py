@@ -12,32 +12,32 @@ import msgspec
 
 from parallelz import settings
 from parallelz.errors import ClusterError
-from parallelz.option import Option
-from parallelz.option_values import nearest, to_count, to_seconds
+from parallelz.options.option import Option
+from parallelz.options.values import nearest, to_count, to_seconds
 
 BATCH_SYSTEMS = {
-    "slurm": "parallelz.launch.slurm:Slurm",
-    "pbs": "parallelz.launch.pbs:PBS",
-    "sge": "parallelz.launch.sge:SGE",
-    "lsf": "parallelz.launch.lsf:LSF",
-    "htcondor": "parallelz.launch.htcondor:HTCondor",
+    "slurm": "parallelz.launch.batch.slurm:Slurm",
+    "pbs": "parallelz.launch.batch.pbs:PBS",
+    "sge": "parallelz.launch.batch.sge:SGE",
+    "lsf": "parallelz.launch.batch.lsf:LSF",
+    "htcondor": "parallelz.launch.batch.htcondor:HTCondor",
 }
 """The module of each system, and the prefix of the names of its two launchers."""
 
 CONTROLLER_LAUNCHERS = {
-    "local": "parallelz.launch.local_controller:LocalController",
-    "ssh": "parallelz.launch.ssh_controller:SSHController",
+    "local": "parallelz.launch.local.controller:LocalController",
+    "ssh": "parallelz.launch.ssh.controller:SSHController",
     **{name: f"{path}Controller" for name, path in BATCH_SYSTEMS.items()},
-    "kubernetes": "parallelz.launch.kubernetes_controller:KubernetesController",
+    "kubernetes": "parallelz.launch.kubernetes.controller:KubernetesController",
 }
 
 ENGINE_LAUNCHERS = {
-    "local": "parallelz.launch.local:LocalEngines",
+    "local": "parallelz.launch.local.engines:LocalEngines",
     "mpi": "parallelz.launch.mpi:MPIEngines",
-    "ssh": "parallelz.launch.ssh:SSHEngines",
+    "ssh": "parallelz.launch.ssh.engines:SSHEngines",
     **{name: f"{path}Engines" for name, path in BATCH_SYSTEMS.items()},
     "srun": "parallelz.launch.srun:SrunEngines",
-    "kubernetes": "parallelz.launch.kubernetes:KubernetesEngines",
+    "kubernetes": "parallelz.launch.kubernetes.engines:KubernetesEngines",
 }
 
 

@@ -8,8 +8,8 @@ from typing import Any, Protocol
 
 import msgspec
 
-from parallelz.controller_options import ControllerOptions
-from parallelz.engine_options import EngineOptions
+from parallelz.controller.options import ControllerOptions
+from parallelz.engine.options import EngineOptions
 from parallelz.launch.cluster_file import ChangingFacts
 from parallelz.launch.launcher import (
     EngineSet,

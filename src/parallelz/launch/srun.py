@@ -19,15 +19,15 @@ from typing import Annotated, Any
 import msgspec
 
 from parallelz import settings
-from parallelz.engine_options import NO_OPTIONS, EngineOptions
+from parallelz.engine.options import NO_OPTIONS, EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.launch.batch_queue import QueueError
-from parallelz.launch.job_environment import chosen_variables, without_variables
+from parallelz.launch.batch.environment import chosen_variables, without_variables
+from parallelz.launch.batch.queue import QueueError
+from parallelz.launch.batch.slurm import SlurmEngines
 from parallelz.launch.launcher import Place, last_lines
 from parallelz.launch.launcher_options import to_options
-from parallelz.launch.local import ANOTHER_BEGINS, NO_LAUNCHER_OPTIONS, LocalEngines
-from parallelz.launch.slurm import SlurmEngines
-from parallelz.option import Option, as_arguments
+from parallelz.launch.local.engines import ANOTHER_BEGINS, NO_LAUNCHER_OPTIONS, LocalEngines
+from parallelz.options.option import Option, as_arguments
 
 STEP_MARK = "= engines run in the job step "
 # srun reads most other SLURM_* variables as options, which were meant for other steps.

@@ -8,8 +8,8 @@ from typing import Literal
 import msgspec
 
 from parallelz.ids import EngineId, SessionId, TaskId
+from parallelz.protocol.buffers import Buffer, view_of
 from parallelz.protocol.messages import Reply, Usage
-from parallelz.protocol.shared import Buffer, view_of
 
 NO_ENGINES = "there are no engines"
 """How the sentence about a task ends that waits for the first engine."""

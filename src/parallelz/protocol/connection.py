@@ -11,9 +11,9 @@ from typing import Annotated, Literal
 import msgspec
 
 from parallelz.errors import ConnectionFileError
-from parallelz.option import Option
-from parallelz.option_values import to_period
-from parallelz.text_files import NotText, decoded
+from parallelz.options.option import Option
+from parallelz.options.values import to_period
+from parallelz.system.text_files import NotText, decoded
 
 CONNECTION_FILE_VERSION = 1
 

@@ -23,8 +23,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from parallelz.errors import SerializationError
-from parallelz.protocol.messages import Message
-from parallelz.protocol.shared import (
+from parallelz.protocol.buffers import (
     Buffer,
     Frame,
     Pieces,
@@ -34,7 +33,8 @@ from parallelz.protocol.shared import (
     size_of,
     view_of,
 )
-from parallelz.protocol.texts import plain, sendable_text
+from parallelz.protocol.messages import Message
+from parallelz.protocol.safe_strings import plain, sendable_text
 
 __all__ = [
     "DECODE_ERRORS",

@@ -20,7 +20,7 @@ from parallelz.ids import Digest, EngineId, SessionId, TaskId, task_id_of
 from parallelz.protocol.outputs import Outputs, Published
 from parallelz.protocol.slices import RangeCalls, check_frame_count
 
-PROTOCOL_VERSION = 15
+PROTOCOL_VERSION = 16
 
 Role = Literal["client", "engine", "supervisor", "recorder"]
 LinkName = Literal["bulk", "control"]

@@ -15,7 +15,7 @@ from typing import cast, overload
 
 import msgspec
 
-from parallelz.protocol.shared import Buffer
+from parallelz.protocol.buffers import Buffer
 
 SLICE_COUNT_MAX = 1024
 ITEM_BYTES_MAX = 1024 * 1024  # the history keeps every payload up to this size

@@ -20,7 +20,7 @@ from queue import SimpleQueue
 from typing import BinaryIO, NamedTuple
 
 from parallelz.errors import SerializationError
-from parallelz.protocol.shared import Buffer, Frame, Pieces, SharedBuffer, size_of
+from parallelz.protocol.buffers import Buffer, Frame, Pieces, SharedBuffer, size_of
 from parallelz.settings import is_private, open_private
 
 logger = logging.getLogger(__name__)

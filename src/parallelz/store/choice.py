@@ -14,8 +14,8 @@ from urllib.parse import parse_qsl, urlsplit
 import msgspec
 
 from parallelz.errors import ClusterError
-from parallelz.option import Option
-from parallelz.option_values import to_count, to_seconds, to_size
+from parallelz.options.option import Option
+from parallelz.options.values import to_count, to_seconds, to_size
 
 STORES = ("sqlite", "memory", "none", "postgresql")
 POSTGRESQL = "postgresql"

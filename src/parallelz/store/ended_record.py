@@ -13,7 +13,7 @@ from typing import cast
 import msgspec
 
 from parallelz.ids import NOWHERE, EngineId, TaskId
-from parallelz.option_values import size_text
+from parallelz.options.values import size_text
 from parallelz.protocol.messages import ErrorInfo, Status, TaskEnded
 from parallelz.protocol.outputs import Outputs
 from parallelz.settings import PAYLOAD_BYTES_MAX

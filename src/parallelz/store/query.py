@@ -24,7 +24,7 @@ from enum import Enum
 from typing import Any, NamedTuple, TypeGuard, assert_never
 
 from parallelz.errors import ParallelzError
-from parallelz.option_values import nearest
+from parallelz.options.values import nearest
 from parallelz.protocol.states import statuses_in
 from parallelz.store.tags import is_name, is_plain, is_tag, is_value, name_of, value_of
 

@@ -20,6 +20,7 @@ import msgspec
 
 from parallelz.errors import SerializationError
 from parallelz.ids import Digest, SessionId
+from parallelz.protocol.buffers import Buffer, Frame, size_of, view_of
 from parallelz.protocol.messages import (
     BatchEnded,
     EngineInfo,
@@ -29,7 +30,6 @@ from parallelz.protocol.messages import (
     SubmitMessage,
     TaskEnded,
 )
-from parallelz.protocol.shared import Buffer, Frame, size_of, view_of
 from parallelz.protocol.slices import inline_bytes, with_frames
 from parallelz.settings import PAYLOAD_BYTES_MAX, UNCLAIMED_BYTES_MAX
 
@@ -37,7 +37,7 @@ VERSION = 2
 """The version of records in a journal, including the messages in them.
 
 When the first change after a release breaks that release's records, increase this, and describe
-those records in `sqlite_old_journal`. The stored files in tests/releases notice such a change.
+those records in `sqlite.old_journal`. The stored files in tests/releases notice such a change.
 """
 
 RECORD_BYTES_MAX = 16 * 1024 * 1024

@@ -55,6 +55,7 @@ import msgspec
 from parallelz.errors import SerializationError
 from parallelz.ids import Digest, SessionId, TaskId
 from parallelz.moved_modules import PICKLE_VERSION
+from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer
 from parallelz.protocol.envelope import DECODE_ERRORS
 from parallelz.protocol.messages import (
     AskHistory,
@@ -64,7 +65,6 @@ from parallelz.protocol.messages import (
     StoreTrouble,
     TaskOptions,
 )
-from parallelz.protocol.shared import INLINE_BYTES_MAX, Buffer
 from parallelz.store import record
 from parallelz.store.choice import NO_LIMITS, HistoryOptions
 from parallelz.store.folding import (
@@ -83,7 +83,6 @@ from parallelz.store.interface import (
     Store,
     StoreError,
 )
-from parallelz.store.patience import Patience
 from parallelz.store.query import QueryError
 from parallelz.store.record import Record
 from parallelz.store.restored import (
@@ -95,6 +94,7 @@ from parallelz.store.restored import (
     RestoreTasks,
 )
 from parallelz.store.rows import PENDING
+from parallelz.store.time_limit import Patience
 
 logger = logging.getLogger(__name__)
 

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from parallelz.protocol.connection import ConnectionInfo, Heartbeat
-from parallelz.transport.plain import is_ours, plain_path
 from parallelz.transport.sockets import is_this_host
+from parallelz.transport.unix import is_ours, plain_path
 
 
 class Endpoint(NamedTuple):

@@ -16,7 +16,7 @@ from collections.abc import Iterator, Sequence
 
 import zmq
 
-from parallelz.protocol.shared import Frame, Pieces, WireFrame, size_of
+from parallelz.protocol.buffers import Frame, Pieces, WireFrame, size_of
 from parallelz.transport.sockets import NO_WAIT
 
 PIECE_BYTES_MAX = 256 * 1024

@@ -8,11 +8,11 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 
 from parallelz.protocol.envelope import WireFrame, piece_count_of
-from parallelz.transport.plain import LOOKS_COUNT, plain_path
-from parallelz.transport.plain_lines import IN, PlainLines
-from parallelz.transport.router import Arrival, Line, MessageRouter, Router
 from parallelz.transport.security import ClusterSecrets
 from parallelz.transport.sockets import Waker
+from parallelz.transport.unix import LOOKS_COUNT, plain_path
+from parallelz.transport.unix_server import IN, PlainLines
+from parallelz.transport.zmq_server import Arrival, Line, MessageRouter, Router
 
 EVENTS_MAX = 256  # per poll
 

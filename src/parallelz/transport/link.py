@@ -17,6 +17,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from parallelz.ids import EngineId
+from parallelz.protocol.buffers import Gone, SharedBuffer, SharedRef
 from parallelz.protocol.envelope import (
     DECODE_ERRORS,
     Buffer,
@@ -30,7 +31,6 @@ from parallelz.protocol.envelope import (
     with_shared,
 )
 from parallelz.protocol.messages import Hello, Message, Refused, SayHello, Welcome
-from parallelz.protocol.shared import Gone, SharedBuffer, SharedRef
 
 logger = logging.getLogger(__name__)
 

@@ -6,8 +6,8 @@ from typing import Annotated
 
 import msgspec
 
-from parallelz.option import Option
-from parallelz.option_values import to_port
+from parallelz.options.option import Option
+from parallelz.options.values import to_port
 
 
 class NetworkOptions(msgspec.Struct, frozen=True, omit_defaults=True):

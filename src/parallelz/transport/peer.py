@@ -25,11 +25,9 @@ from parallelz.protocol.messages import (
     Refused,
     Role,
 )
-from parallelz.transport.dealer_line import DealerLine
 from parallelz.transport.endpoint import Endpoint, endpoint_for
 from parallelz.transport.link import LinkEnd
 from parallelz.transport.peer_line import PeerLine
-from parallelz.transport.plain_line import PlainLine
 from parallelz.transport.shared_memory import Leases
 from parallelz.transport.sockets import (
     Waker,
@@ -39,6 +37,8 @@ from parallelz.transport.sockets import (
     peer_info,
     process_secret,
 )
+from parallelz.transport.unix_client import PlainLine
+from parallelz.transport.zmq_client import DealerLine
 
 __all__ = [
     "Endpoint",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence, Sized
 from typing import Any, Protocol
 
-from parallelz.protocol.shared import Frame, WireFrame
+from parallelz.protocol.buffers import Frame, WireFrame
 
 
 class LineOwner(Protocol):
@@ -27,7 +27,7 @@ class LineOwner(Protocol):
 class PeerLine(Protocol):
     """A connection to the controller that is made again whenever it breaks.
 
-    `plain_line` connects by plain Unix sockets, and `dealer_line` by ZeroMQ. One thread at a
+    `unix_client` connects by plain Unix sockets, and `zmq_client` by ZeroMQ. One thread at a
     time owns a line.
     """
 

@@ -21,8 +21,8 @@ from pathlib import Path
 
 from parallelz import settings
 from parallelz.ids import SessionId
+from parallelz.protocol.buffers import Buffer, SharedBuffer, SharedRef, size_of, view_of
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.protocol.shared import Buffer, SharedBuffer, SharedRef, size_of, view_of
 from parallelz.transport.shared_memory import (
     DATA_START,
     HEADER,

@@ -10,8 +10,8 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 
-from parallelz.protocol.no_memory import missing
-from parallelz.protocol.shared import Frame, Pieces, WireFrame, new_block, size_of
+from parallelz.protocol.buffers import Frame, Pieces, WireFrame, new_block, size_of
+from parallelz.protocol.missing_buffer import missing
 from parallelz.transport.frames import PIECE_BYTES_MAX
 
 WireMessage = tuple[Frame, list[WireFrame]]

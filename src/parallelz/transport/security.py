@@ -27,8 +27,8 @@ from parallelz.protocol.connection import ConnectionInfo, Heartbeat
 from parallelz.protocol.envelope import DECODE_ERRORS
 from parallelz.transport.addresses import LOOPBACK, Listening, listening
 from parallelz.transport.network import THIS_HOST, NetworkOptions
-from parallelz.transport.plain import is_supported
 from parallelz.transport.sockets import host_id
+from parallelz.transport.unix import is_supported
 
 USUAL_HEARTBEAT = Heartbeat()
 HAS_IPC = sys.platform != "win32"

@@ -35,8 +35,7 @@ import weakref
 from collections.abc import Iterator
 from pathlib import Path
 
-from parallelz.protocol.connection import ConnectionInfo
-from parallelz.protocol.shared import (
+from parallelz.protocol.buffers import (
     MAPPINGS_COUNT_MAX,
     Buffer,
     Gone,
@@ -44,6 +43,7 @@ from parallelz.protocol.shared import (
     SharedBuffer,
     SharedRef,
 )
+from parallelz.protocol.connection import ConnectionInfo
 from parallelz.transport.sockets import host_id
 
 if sys.platform != "win32":

@@ -17,10 +17,10 @@ from pathlib import Path
 
 import zmq
 
-from parallelz.cores import usable_core_count
 from parallelz.ids import PROGRAM_LENGTH, SessionId, program_of
 from parallelz.protocol.connection import Heartbeat
 from parallelz.protocol.messages import PeerInfo
+from parallelz.system.cores import usable_core_count
 
 _contexts: dict[int, zmq.Context[zmq.Socket[bytes]]] = {}
 _secrets: dict[int, str] = {}

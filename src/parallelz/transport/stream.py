@@ -12,7 +12,7 @@ import time
 from collections import deque
 from collections.abc import Sequence
 
-from parallelz.protocol.shared import Frame, Pieces, WireFrame, size_of
+from parallelz.protocol.buffers import Frame, Pieces, WireFrame, size_of
 from parallelz.transport.reader import (
     HEADER,
     READ_BYTES,

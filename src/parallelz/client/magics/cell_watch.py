@@ -10,12 +10,12 @@ from parallelz.client.magics.held_text import HOLD_S, ranges_text
 from parallelz.client.magics.options import NO_SIGNAL, CellOptions
 from parallelz.client.magics.terminal_output import TerminalOutput
 from parallelz.client.results.async_result import AsyncResult
-from parallelz.client.results.debugger_prompt import debug_stopped
-from parallelz.client.results.output_reader import OutputReader
+from parallelz.client.results.debugger import debug_stopped
+from parallelz.client.results.output.reader import OutputReader
 from parallelz.client.views.direct import DirectView
-from parallelz.client.wire.notebook import is_notebook
+from parallelz.client.wire.widgets.views import is_notebook
 from parallelz.errors import AlreadyDisplayedError, CompositeError, RemoteError, failure_count
-from parallelz.option_values import signal_name
+from parallelz.options.values import signal_name
 
 POLL_PERIOD_S = 0.05
 

@@ -9,8 +9,8 @@ from typing import Any
 from IPython.display import display
 
 from parallelz.client.magics.held_text import grouped, ranges_text
-from parallelz.client.results.headings import KINDS, HeadedWriter
-from parallelz.client.results.output_reader import OutputReader
+from parallelz.client.results.output.headings import KINDS, HeadedWriter
+from parallelz.client.results.output.reader import OutputReader
 
 UPDATE_PERIOD_S = 0.2
 LIVE_LENGTH_MAX = 50_000

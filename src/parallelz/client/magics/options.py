@@ -11,8 +11,8 @@ from IPython.core.error import UsageError
 from IPython.core.magic_arguments import MagicArgumentParser
 
 from parallelz.client.engines import Targets
-from parallelz.client.results.display import GroupBy
-from parallelz.option_values import signal_name
+from parallelz.client.results.output.display import GroupBy
+from parallelz.options.values import signal_name
 
 NO_SIGNAL = "0"
 

@@ -21,8 +21,8 @@ from parallelz.client.views.direct import DirectView
 from parallelz.client.views.view import verb
 from parallelz.errors import AlreadyDisplayedError, RemoteError
 from parallelz.ids import parse_task_id
-from parallelz.option_values import integer_of
-from parallelz.protocol.assigned_names import assigned_by_cell
+from parallelz.options.values import integer_of
+from parallelz.serialize.by_value.assigned_names import assigned_by_cell
 
 SHOWN_TARGETS_MAX = 10
 

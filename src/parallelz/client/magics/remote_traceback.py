@@ -11,7 +11,7 @@ from typing import NamedTuple
 from parallelz.client.results.failure_table import items_in, numbers_text
 from parallelz.errors import CompositeError, RemoteError
 from parallelz.protocol.failure_groups import Cause, cause_of, group_failures
-from parallelz.protocol.module_files import is_own_file
+from parallelz.serialize.modules.files import is_own_file
 
 OTHER_MESSAGES_MAX = 3  # below the traceback of a cause
 

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from itertools import chain
 
 from parallelz.client.magics.held_text import HeldText, ranges_text
-from parallelz.client.results.headings import KINDS, HeadedWriter
-from parallelz.client.results.live_lines import live_lines
-from parallelz.client.results.output_reader import OutputReader
-from parallelz.client.results.progress import bar_text
+from parallelz.client.results.output.headings import KINDS, HeadedWriter
+from parallelz.client.results.output.live_lines import live_lines
+from parallelz.client.results.output.reader import OutputReader
+from parallelz.client.results.progress.bars import bar_text
 
 
 class TerminalOutput:

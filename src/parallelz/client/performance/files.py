@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from parallelz.protocol.warn_user import warn_user
+from parallelz.system.warn_user import warn_user
 
 _OTHER_FORMATS = (
     *(".html", ".htm", ".json", ".pdf", ".png", ".svg", ".jpg", ".jpeg"),

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from parallelz.client.performance.past_run import PastRun, PastTask
+from parallelz.protocol.safe_strings import runtime_text, span_text
 from parallelz.protocol.states import is_failure
-from parallelz.protocol.texts import runtime_text, span_text
 
 SHORT_S = 0.01  # tasks that are shorter on average cost more to send than to run
 BUSY_MIN = 0.7  # with less, the engines themselves are not what takes long

@@ -10,7 +10,7 @@ import html
 from collections.abc import Iterator, Sequence
 
 from parallelz.protocol.answers import Frame
-from parallelz.protocol.texts import span_text
+from parallelz.protocol.safe_strings import span_text
 
 SHARE_MIN = 0.001  # narrower boxes are left out
 ROW_PX = 19

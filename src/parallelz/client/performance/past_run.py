@@ -8,13 +8,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from parallelz.client.asked_history import AskedHistory
 from parallelz.client.history import ALL, plain_query
 from parallelz.client.performance.presence import Presence, presence_of
+from parallelz.client.performance.remote_history import AskedHistory
 from parallelz.client.results.recorded import options_from
 from parallelz.client.tasks import Jobs, ids_of
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.questions import Record, find_records, records_of
+from parallelz.client.wire.history_queries import Record, find_records, records_of
 from parallelz.ids import TaskId
 from parallelz.protocol.failure_groups import cause_in, group_failures
 from parallelz.protocol.states import is_failure, state_of

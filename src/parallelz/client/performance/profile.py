@@ -8,13 +8,13 @@ from pathlib import Path, PurePath
 
 from parallelz.client.engines import Targets, resolve_to_list
 from parallelz.client.performance.flame_graph import Node, flame_graph
-from parallelz.client.performance.looking import look_at
 from parallelz.client.performance.page import html_page
+from parallelz.client.performance.stack_requests import look_at
 from parallelz.client.showing import counted
 from parallelz.client.wire.connection import Connection
 from parallelz.ids import EngineId
 from parallelz.protocol.answers import Frame, Stacks
-from parallelz.protocol.texts import printable, span_text
+from parallelz.protocol.safe_strings import printable, span_text
 
 ROWS_COUNT_MAX = 12
 SHARE_MIN = 0.01  # of what is shown in the table

@@ -15,15 +15,15 @@ from pathlib import Path
 
 from parallelz.client.performance.files import file_for
 from parallelz.client.performance.findings import busy_share, findings
+from parallelz.client.performance.heatmap import FAILED_COLOR, OTHERS, colors_of, picture_of
 from parallelz.client.performance.page import html_page
 from parallelz.client.performance.past_run import PastRun, PastTask
-from parallelz.client.performance.picture import FAILED_COLOR, OTHERS, colors_of, picture_of
 from parallelz.client.showing import counted
-from parallelz.client.wire.questions import Record
-from parallelz.option_values import size_text
+from parallelz.client.wire.history_queries import Record
+from parallelz.options.values import size_text
 from parallelz.protocol.messages import EngineInfo
+from parallelz.protocol.safe_strings import clip, runtime_text, span_text
 from parallelz.protocol.states import ABORTED, DONE, FAILED, UNFINISHED, is_failure, state_of
-from parallelz.protocol.texts import clip, runtime_text, span_text
 
 ROWS_COUNT_MAX = 50
 SLOWEST_COUNT = 10

@@ -8,11 +8,11 @@ from typing import NamedTuple
 import msgspec
 
 from parallelz.client.engines import Targets, resolve_to_list
-from parallelz.client.performance.looking import look_at
+from parallelz.client.performance.stack_requests import look_at
 from parallelz.client.wire.connection import Connection
 from parallelz.protocol.answers import EngineLoad, Overview, Stack, Stacks, content_of
 from parallelz.protocol.messages import AskState
-from parallelz.protocol.texts import printable, span_text
+from parallelz.protocol.safe_strings import printable, span_text
 
 STATES = {"draining": "being drained", "away": "out of reach"}
 

@@ -18,12 +18,8 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, Self, cast, overload
 
-from parallelz.client.results.debugger_prompt import debug_first, wait_or_debug
+from parallelz.client.results.debugger import debug_first, wait_or_debug
 from parallelz.client.results.detached import DetachedResult, Shape
-from parallelz.client.results.display import GroupBy, show_outputs
-from parallelz.client.results.echo import echo_outputs
-from parallelz.client.results.estimate import Estimate
-from parallelz.client.results.live_bars import live_bars
 from parallelz.client.results.outcomes import (
     METADATA_KEYS,
     Failed,
@@ -32,16 +28,20 @@ from parallelz.client.results.outcomes import (
     metadata_of,
     outcome_of,
 )
-from parallelz.client.results.progress import progress_bar
-from parallelz.client.results.slice_values import SliceValues
-from parallelz.client.results.streaming import OutputStream
-from parallelz.client.results.summary import (
+from parallelz.client.results.output.display import GroupBy, show_outputs
+from parallelz.client.results.output.echo import echo_outputs
+from parallelz.client.results.output.live_bars import live_bars
+from parallelz.client.results.output.streaming import OutputStream
+from parallelz.client.results.progress.bars import progress_bar
+from parallelz.client.results.progress.estimate import Estimate
+from parallelz.client.results.progress.summary import (
     Summary,
     count_states,
     failed_tasks,
     follow,
     function_names,
 )
+from parallelz.client.results.slice_values import SliceValues
 from parallelz.client.results.task_group import (
     CANCEL_GRACE_S,
     CONTINUING_NOTE,
@@ -63,11 +63,11 @@ from parallelz.client.results.task_group import (
     was_aborted,
 )
 from parallelz.client.results.wait_conditions import ReturnWhen, all_ended, first_ended
-from parallelz.client.wire import arguments
-from parallelz.client.wire.answer import Answer
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.notebook import is_notebook
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.outgoing import arguments
+from parallelz.client.wire.pending.answer import Answer
+from parallelz.client.wire.pending.submission import Submission
+from parallelz.client.wire.widgets.views import is_notebook
 from parallelz.errors import (
     ClientClosed,
     ClusterError,
@@ -78,8 +78,8 @@ from parallelz.errors import (
 )
 from parallelz.former_names import advice_on
 from parallelz.ids import TaskId
-from parallelz.protocol.inputs import How
 from parallelz.protocol.messages import AbortTasks, CancelTasks
+from parallelz.serialize.inputs import How
 
 __tracebackhide__ = is_told_by_its_text
 

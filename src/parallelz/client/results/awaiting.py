@@ -10,7 +10,7 @@ from typing import Any
 
 from parallelz.client.results.task_group import Arrival
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.pending.submission import Submission
 
 
 class Alarm:

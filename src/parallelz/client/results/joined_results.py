@@ -10,8 +10,8 @@ from parallelz.client.results.joining import is_part, items_of, join
 from parallelz.client.results.outcomes import is_told_by_its_text
 from parallelz.client.results.task_group import Arrival, Place
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.submission import Submission
-from parallelz.protocol.inputs import How
+from parallelz.client.wire.pending.submission import Submission
+from parallelz.serialize.inputs import How
 
 __tracebackhide__ = is_told_by_its_text
 

@@ -19,9 +19,9 @@ from parallelz.client.results.task_group import (
 )
 from parallelz.client.results.wait_conditions import ReturnWhen
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import failure_count
-from parallelz.protocol.inputs import How
+from parallelz.serialize.inputs import How
 
 __tracebackhide__ = is_told_by_its_text
 

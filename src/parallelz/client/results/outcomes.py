@@ -13,24 +13,24 @@ import msgspec
 
 from parallelz import errors
 from parallelz.client.results.failed_argument import make_impossible
-from parallelz.client.wire.answer import Answer, SliceAnswer
-from parallelz.client.wire.collection_pause import collection_paused
-from parallelz.client.wire.ledger import Ledger
-from parallelz.client.wire.live import published
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.pending.answer import Answer, SliceAnswer
+from parallelz.client.wire.pending.ledger import Ledger
+from parallelz.client.wire.pending.live_output import published
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import SerializationError
 from parallelz.former_names import advice_on
 from parallelz.ids import EngineId, TaskId
-from parallelz.protocol.executed import ExecuteReply
-from parallelz.protocol.failures import FailedItem, rebuild
-from parallelz.protocol.item_pickler import are_plain, load_items
 from parallelz.protocol.messages import EngineInfo, ErrorInfo, TaskOptions
 from parallelz.protocol.outputs import Outputs
-from parallelz.protocol.payload import load
-from parallelz.protocol.pickled_classes import load_head
+from parallelz.protocol.safe_strings import text_of
 from parallelz.protocol.slices import payload_of, without_frames
-from parallelz.protocol.texts import text_of
-from parallelz.signal_errors import pass_on_signal_error
+from parallelz.serialize.by_value.class_cache import load_head
+from parallelz.serialize.exceptions import FailedItem, rebuild
+from parallelz.serialize.execute_reply import ExecuteReply
+from parallelz.serialize.item_pickler import are_plain, load_items
+from parallelz.serialize.payload import load
+from parallelz.system.gc_pause import collection_paused
+from parallelz.system.signal_errors import pass_on_signal_error
 
 is_told_by_its_text = operator.methodcaller("errisinstance", errors.ParallelzError)
 """The ``__tracebackhide__`` of modules whose frames pytest hides.

@@ -19,19 +19,19 @@ from parallelz.client.results.joined_results import AsyncJoinedResult
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.outcomes import Metadata
 from parallelz.client.results.task_group import Place
-from parallelz.client.wire.answer import Answer
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.questions import (
+from parallelz.client.wire.history_queries import (
     IDS_COUNT_MAX,
     ask_recorder_for,
     chunks,
     records_of,
 )
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.pending.answer import Answer
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import ClientClosed, ClusterError, RemoteError
 from parallelz.ids import EngineId, SessionId, TaskId
-from parallelz.protocol.inputs import How
 from parallelz.protocol.messages import ErrorInfo, TaskEnded, TaskOptions
+from parallelz.serialize.inputs import How
 from parallelz.store.ended_record import ended_from
 from parallelz.store.restored import Ends, FindEnds
 from parallelz.store.tags import TagValue

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from functools import partial
 
 from parallelz.client.results.outcomes import Failed, values_of
-from parallelz.client.wire.answer import SliceAnswer
-from parallelz.client.wire.collection_pause import collection_paused
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.pending.answer import SliceAnswer
+from parallelz.client.wire.pending.submission import Submission
+from parallelz.system.gc_pause import collection_paused
 
 
 class SliceValues:

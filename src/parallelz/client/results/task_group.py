@@ -16,9 +16,9 @@ from itertools import repeat
 from typing import Any
 
 from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.pump import Pump
 from parallelz.client.wire.registration import CANCELLED_NOTE
-from parallelz.client.wire.submission import Submission
 from parallelz.ids import TaskId
 from parallelz.protocol.messages import CancelTasks
 

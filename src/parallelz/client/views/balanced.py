@@ -11,11 +11,11 @@ from typing import Never, SupportsIndex, TypeVar
 
 from msgspec.structs import force_setattr
 
-from parallelz.client.guesses import OF_BALANCED_VIEWS, explaining
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.joined_results import AsyncJoinedResult
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.task_group import places_of
+from parallelz.client.suggestions import OF_BALANCED_VIEWS, explaining
 from parallelz.client.views.dependencies import depends_on
 from parallelz.client.views.graphs import Graph, as_call, order_of, predecessors_of
 from parallelz.client.views.keywords import refuse
@@ -38,19 +38,19 @@ from parallelz.client.views.partition import (
 from parallelz.client.views.task_option import TaskOption
 from parallelz.client.views.unsendable import items_named
 from parallelz.client.views.view import Owner, View
-from parallelz.client.wire.collection_pause import collection_paused
 from parallelz.client.wire.connection import PreparedTask
-from parallelz.client.wire.definitions import Function, UserFunction
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.outgoing.definitions import Function, UserFunction
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import SerializationError
 from parallelz.ids import EngineId, TaskId
-from parallelz.joblib_hook import JOBLIB_NAME, check_joblib
 from parallelz.protocol import messages
-from parallelz.protocol.functions import Definition
-from parallelz.protocol.left_behind import stays
 from parallelz.protocol.messages import TaskOptions
-from parallelz.protocol.payload import BOUND, BOUND_CHUNK, CHUNK, PLAIN, Call
+from parallelz.serialize.functions.definitions import Definition
+from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, PLAIN, Call
+from parallelz.serialize.reducers.unsendable import stays
 from parallelz.store.tags import TagValue
+from parallelz.system.gc_pause import collection_paused
+from parallelz.system.joblib_hook import JOBLIB_NAME, check_joblib
 
 N = TypeVar("N", bound=Hashable)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from parallelz.client.views.direct import DirectView
-from parallelz.protocol.left_behind import stays
+from parallelz.serialize.reducers.unsendable import stays
 
 
 @stays

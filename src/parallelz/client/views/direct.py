@@ -14,7 +14,6 @@ import msgspec
 
 from parallelz.client import engines
 from parallelz.client.engines import Targets
-from parallelz.client.guesses import OF_VIEWS, explaining
 from parallelz.client.initializers import add_step
 from parallelz.client.results.async_result import AsyncResult, Value
 from parallelz.client.results.joined_results import AsyncJoinedResult
@@ -22,6 +21,7 @@ from parallelz.client.results.joining import check_dist
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.outcomes import is_told_by_its_text
 from parallelz.client.results.tables import cut
+from parallelz.client.suggestions import OF_VIEWS, explaining
 from parallelz.client.views.imports import recorded_imports
 from parallelz.client.views.keywords import refuse
 from parallelz.client.views.partition import (
@@ -33,16 +33,16 @@ from parallelz.client.views.partition import (
 )
 from parallelz.client.views.unsendable import items_named
 from parallelz.client.views.view import Owner, View, verb
-from parallelz.client.wire.definitions import Fixed, Function, UserFunction
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import ParallelzError
 from parallelz.ids import EngineId
-from parallelz.protocol.assigned_names import assigned_by_cell
-from parallelz.protocol.functions import Definition, named_definition
-from parallelz.protocol.last_resort import use_cloudpickle, use_dill
-from parallelz.protocol.left_behind import stays
 from parallelz.protocol.messages import TaskOptions
-from parallelz.protocol.payload import BOUND, BOUND_CHUNK, CHUNK, PLAIN, Call
+from parallelz.serialize.by_value.assigned_names import assigned_by_cell
+from parallelz.serialize.functions.definitions import Definition, named_definition
+from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, PLAIN, Call
+from parallelz.serialize.reducers.dill_fallback import use_cloudpickle, use_dill
+from parallelz.serialize.reducers.unsendable import stays
 from parallelz.store.tags import TagValue
 
 __tracebackhide__ = is_told_by_its_text
@@ -483,7 +483,7 @@ class DirectView(View):
         self.use_cloudpickle()
 
     def _use(self, name: str) -> None:
-        definition = named_definition("parallelz.protocol.last_resort", name)
+        definition = named_definition("parallelz.serialize.reducers.dill_fallback", name)
         self._submit(definition, (), {}, bound=False, name=name).get_or_cancel()
 
     def _finish(self, result: AsyncResult, block: bool | None) -> Value:  # noqa: FBT001

@@ -13,23 +13,23 @@ from itertools import islice
 from types import TracebackType
 from typing import Any, Generic, SupportsIndex, TypeVar, cast
 
-from parallelz.client.results.echo import OutputEcho, echo_outputs
 from parallelz.client.results.outcomes import Failed, outcome_of
+from parallelz.client.results.output.echo import OutputEcho, echo_outputs
 from parallelz.client.results.task_group import cancel_soon
 from parallelz.client.state import are_running
 from parallelz.client.views.imap import Chunk, call_for, chunks_of, submitter_of
 from parallelz.client.views.partition import check_iterable
 from parallelz.client.views.unread_output import UnreadOutput
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.definitions import Function
-from parallelz.client.wire.signal_delay import signal_delay
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.outgoing.definitions import Function
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import ClientClosed, ClusterError
 from parallelz.ids import TaskId
-from parallelz.option_values import integer_of
-from parallelz.protocol.left_behind import stays
-from parallelz.protocol.payload import PLAIN, Call
-from parallelz.protocol.writable import wanting_writable, with_writable_arrays
+from parallelz.options.values import integer_of
+from parallelz.serialize.payload import PLAIN, Call
+from parallelz.serialize.reducers.unsendable import stays
+from parallelz.serialize.writable_arrays import wanting_writable, with_writable_arrays
+from parallelz.system.signal_delay import signal_delay
 
 T = TypeVar("T")
 V = TypeVar("V")  # the class of a view

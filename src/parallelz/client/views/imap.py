@@ -12,20 +12,20 @@ from types import TracebackType
 from typing import Literal, NamedTuple, Self, SupportsIndex, TypeVar
 
 from parallelz.client.results.async_result import Value
-from parallelz.client.results.echo import OutputEcho
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.outcomes import is_told_by_its_text
+from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.results.slice_values import SliceValues
 from parallelz.client.views.partition import check_chunksize
 from parallelz.client.views.unsendable import items_named
-from parallelz.client.wire.arguments import without_partial
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.definitions import Fixed, Function
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.outgoing.arguments import without_partial
+from parallelz.client.wire.outgoing.definitions import Fixed, Function
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import TaskId
-from parallelz.option_values import integer_of
-from parallelz.protocol.arrays import array_type
-from parallelz.protocol.payload import BOUND, BOUND_CHUNK, CHUNK, PLAIN, Call
+from parallelz.options.values import integer_of
+from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, PLAIN, Call
+from parallelz.serialize.reducers.arrays import array_type
 
 T = TypeVar("T")
 

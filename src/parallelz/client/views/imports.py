@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from importlib.util import resolve_name
 from types import FrameType, ModuleType
 
-from parallelz.client.wire import streams
+from parallelz.system import streams
 
 _PARTS_OF_IMPORT = frozenset(
     [

@@ -25,7 +25,7 @@ from joblib._parallel_backends import (
 )
 from joblib.parallel import BatchedCalls
 
-from parallelz.client.results.echo import OutputEcho
+from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.views.executor import TaskFuture
 from parallelz.client.views.view import View
 

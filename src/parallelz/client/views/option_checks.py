@@ -12,8 +12,8 @@ from types import MappingProxyType
 from typing import cast
 
 from parallelz.errors import ClusterError
-from parallelz.option_values import check_labels, integer_of
-from parallelz.protocol.texts import brief_repr, plain
+from parallelz.options.values import check_labels, integer_of
+from parallelz.protocol.safe_strings import brief_repr, plain
 from parallelz.store.tags import (
     COUNT_MAX,
     INT_MAX,

@@ -10,8 +10,8 @@ from typing import Protocol, SupportsIndex, TypeVar, cast
 
 from parallelz.client.results.joining import Item, check_dist
 from parallelz.client.results.tables import cut, kind_of
-from parallelz.option_values import integer_of
-from parallelz.protocol.texts import brief_repr
+from parallelz.options.values import integer_of
+from parallelz.protocol.safe_strings import brief_repr
 
 T = TypeVar("T")
 

@@ -25,8 +25,8 @@ from parallelz.client.views.partition import (
     as_sliceable,
     check_chunksize,
 )
-from parallelz.client.wire.definitions import UserFunction
-from parallelz.protocol.texts import printable
+from parallelz.client.wire.outgoing.definitions import UserFunction
+from parallelz.protocol.safe_strings import printable
 
 __tracebackhide__ = is_told_by_its_text
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from parallelz.client.results.echo import LINES_MAX, OutputEcho
-from parallelz.client.wire.submission import Submission
+from parallelz.client.results.output.echo import LINES_MAX, OutputEcho
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import EngineId, TaskId
 from parallelz.protocol.outputs import Outputs
 

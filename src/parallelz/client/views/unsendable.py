@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Callable, Iterator
 
 from parallelz.errors import SerializationError
-from parallelz.protocol.payload import say_what_is_wrong
+from parallelz.serialize.payload import say_what_is_wrong
 
 
 @contextlib.contextmanager

@@ -16,10 +16,10 @@ from typing import Literal, Never, Protocol, Self, SupportsIndex, overload
 from parallelz.client import engines, history, tasks
 from parallelz.client.engines import Targets, is_all
 from parallelz.client.results.async_result import AsyncResult, Value
-from parallelz.client.results.held import HeldResults
 from parallelz.client.results.joined_results import AsyncJoinedResult
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.outcomes import is_told_by_its_text
+from parallelz.client.results.registry import HeldResults
 from parallelz.client.results.task_group import CANCEL_GRACE_S
 from parallelz.client.showing import view_html
 from parallelz.client.tasks import Awaited, Jobs
@@ -55,16 +55,16 @@ from parallelz.client.views.task_option import (
     with_changing,
 )
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.definitions import Function, UserFunction
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.outgoing.definitions import Function, UserFunction
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import EngineId, TaskId, task_id_of
-from parallelz.option_values import nearest
-from parallelz.protocol import own_modules
-from parallelz.protocol.functions import Definition, named_definition
-from parallelz.protocol.imported_names import imports_in
+from parallelz.options.values import nearest
 from parallelz.protocol.messages import TaskOptions
+from parallelz.serialize.functions.definitions import Definition, named_definition
+from parallelz.serialize.modules import user_modules
+from parallelz.serialize.modules.imported_names import imports_in
 from parallelz.store.tags import TagValue
-from parallelz.text_files import read_text
+from parallelz.system.text_files import read_text
 
 __tracebackhide__ = is_told_by_its_text
 
@@ -74,7 +74,7 @@ _TO_CALL = ". To call a function, use apply_sync(f, *args)"
 @functools.cache
 def verb(name: str) -> Definition:
     """Return the definition of a function that engines have built in."""
-    return named_definition("parallelz.engine.verbs", name)
+    return named_definition("parallelz.engine.tasks.builtin_tasks", name)
 
 
 class Owner(Protocol):
@@ -394,7 +394,7 @@ class View(ABC):
         return view._execute(code, str(path), block=block)
 
     def _execute(self, code: str, *args: object, block: bool | None) -> AsyncResult:
-        own_modules.want(imports_in(code))
+        user_modules.want(imports_in(code))
         result = self._verb("execute", code, *args)
         if self._is_blocking(block):
             result.get_or_cancel(shows_output=False)  # the caller gets it

@@ -13,8 +13,8 @@ import msgspec
 from parallelz import settings
 from parallelz.client.wire.connection import Connection
 from parallelz.errors import ClusterError, ConnectionFileError
-from parallelz.greenlets import check_threads
 from parallelz.protocol.connection import ConnectionInfo
+from parallelz.system.greenlets import check_threads
 from parallelz.transport.security import check_role, read_connection_file
 from parallelz.transport.task_cluster import client_file_of_task
 from parallelz.transport.tunnel import SSHServer, Tunnel

@@ -17,43 +17,38 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import NamedTuple, NoReturn
 
-from parallelz.client.wire import arguments
-from parallelz.client.wire.again import Again
-from parallelz.client.wire.arguments import pickling, without_partial
 from parallelz.client.wire.callbacks import CallbackThread
-from parallelz.client.wire.collection_pause import collection_paused
-from parallelz.client.wire.copies import Copies
-from parallelz.client.wire.debuggers import Debuggers
-from parallelz.client.wire.definitions import Definitions, Fixed, Function
-from parallelz.client.wire.engine_names import EngineNames
-from parallelz.client.wire.forks import disowned_by_forks
-from parallelz.client.wire.generators import SentGenerators
+from parallelz.client.wire.debugger import Debuggers
+from parallelz.client.wire.exit_signals import ending
 from parallelz.client.wire.inbox import Inbox
-from parallelz.client.wire.ledger import Ledger
 from parallelz.client.wire.lending import wait_in_task
 from parallelz.client.wire.limits import OUTSTANDING_MAX, WhenFull
-from parallelz.client.wire.merging import FOLLOWING, Unsent, unsent_of
 from parallelz.client.wire.open_map import OpenMap, Part, slices_of
-from parallelz.client.wire.outgoing import (
+from parallelz.client.wire.outgoing import arguments
+from parallelz.client.wire.outgoing.arguments import pickling, without_partial
+from parallelz.client.wire.outgoing.call_pickler import CallPickler, Dumped, Seen
+from parallelz.client.wire.outgoing.copies import Copies
+from parallelz.client.wire.outgoing.definitions import Definitions, Fixed, Function
+from parallelz.client.wire.outgoing.messages import (
     direct_message,
     unix_now_s,
     with_inputs,
 )
+from parallelz.client.wire.outgoing.name_conflicts import EngineNames
+from parallelz.client.wire.outgoing.outbox import FOLLOWING, Unsent, unsent_of
+from parallelz.client.wire.outgoing.resubmitted import Again
+from parallelz.client.wire.outgoing.rng_warning import SentGenerators
+from parallelz.client.wire.outgoing.slicing import Slicer, range_slices
+from parallelz.client.wire.outgoing.tracing import API, with_trace
+from parallelz.client.wire.pending.ledger import Ledger
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.pump import Pump
 from parallelz.client.wire.receipts import Receipts
 from parallelz.client.wire.registration import CANCELLED_NOTE, Registration
-from parallelz.client.wire.repeated import CallPickler, Dumped, Seen
-from parallelz.client.wire.signals import ending
-from parallelz.client.wire.slicing import Slicer, range_slices
-from parallelz.client.wire.submission import Submission
-from parallelz.client.wire.tracing import API, with_trace
 from parallelz.errors import ClientClosed, ClusterError, QueueFull, SerializationError
 from parallelz.ids import EngineId, TaskId, task_id_of
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.envelope import Buffer
-from parallelz.protocol.failures import rebuild
-from parallelz.protocol.functions import Definition
-from parallelz.protocol.left_behind import NOT_SENT
 from parallelz.protocol.messages import (
     CancelTasks,
     LinkName,
@@ -61,14 +56,19 @@ from parallelz.protocol.messages import (
     Reply,
     TaskOptions,
 )
-from parallelz.protocol.payload import Call, Payload, dump_simple_call
-from parallelz.protocol.reducers import copied_generators
 from parallelz.protocol.roles import ToClient
-from parallelz.system_calls import fill_standard_streams
+from parallelz.serialize.exceptions import rebuild
+from parallelz.serialize.functions.definitions import Definition
+from parallelz.serialize.payload import Call, Payload, dump_simple_call
+from parallelz.serialize.reducers.table import copied_generators
+from parallelz.serialize.reducers.unsendable import NOT_SENT
+from parallelz.system.calls import fill_standard_streams
+from parallelz.system.forks import disowned_by_forks
+from parallelz.system.gc_pause import collection_paused
+from parallelz.system.lending import lenders
 from parallelz.transport.peer import PeerLink, endpoint_for, new_client_id
 from parallelz.transport.pool import Sharing
 from parallelz.transport.tunnel import Tunnel
-from parallelz.waiting import lenders
 
 WAITING_COUNT_MAX = 200_000  # unsent submissions; beyond this, submitting waits
 NO_BUFFERS: Sequence[Buffer] = ()

@@ -9,18 +9,18 @@ from itertools import chain
 
 import msgspec
 
-from parallelz.client.wire.answer import Answer
-from parallelz.client.wire.debuggers import Debuggers
-from parallelz.client.wire.definitions import Definitions
-from parallelz.client.wire.engine_names import EngineNames
-from parallelz.client.wire.ledger import Ledger
-from parallelz.client.wire.merging import FOLLOWING, SmallTask, Unsent, definitions_out
-from parallelz.client.wire.notebook import WidgetViews
+from parallelz.client.wire.debugger import Debuggers
+from parallelz.client.wire.outgoing.definitions import Definitions
+from parallelz.client.wire.outgoing.name_conflicts import EngineNames
+from parallelz.client.wire.outgoing.outbox import FOLLOWING, SmallTask, Unsent, definitions_out
+from parallelz.client.wire.pending.answer import Answer
+from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pump import Pump
 from parallelz.client.wire.receipts import Receipts
+from parallelz.client.wire.widgets.views import WidgetViews
 from parallelz.ids import Digest, TaskId, number_of
+from parallelz.protocol.buffers import SharedBuffer
 from parallelz.protocol.envelope import Buffer, Item
-from parallelz.protocol.functions import Definition
 from parallelz.protocol.messages import (
     BatchEnded,
     DebuggerSaid,
@@ -41,7 +41,7 @@ from parallelz.protocol.messages import (
     WidgetsChanged,
 )
 from parallelz.protocol.roles import FromClient, ToClient
-from parallelz.protocol.shared import SharedBuffer
+from parallelz.serialize.functions.definitions import Definition
 
 _decode = msgspec.msgpack.Decoder(list[FromClient]).decode
 

@@ -7,11 +7,11 @@ import time
 from collections.abc import Callable
 from itertools import islice
 
-from parallelz.client.wire.ledger import Ledger
+from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pump import Pump
 from parallelz.ids import EngineId, task_id_of
 from parallelz.protocol.messages import RunMeanwhile
-from parallelz.waiting import Lender
+from parallelz.system.lending import Lender
 
 LEND_AFTER_S = 0.02  # how long a task must wait before it lends its engine
 LEND_PERIOD_MAX_S = 0.1

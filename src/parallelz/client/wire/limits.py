@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal, SupportsIndex
 
-from parallelz.option_values import integer_of
+from parallelz.options.values import integer_of
 
 OUTSTANDING_MAX = 2_000_000
 """The default limit of unfinished tasks per client."""

@@ -6,17 +6,17 @@ import contextlib
 from collections import deque
 from collections.abc import Iterable, Iterator
 
-from parallelz.client.wire.ledger import Ledger
-from parallelz.client.wire.merging import Unsent
-from parallelz.client.wire.outgoing import submit_message
+from parallelz.client.wire.outgoing.messages import submit_message
+from parallelz.client.wire.outgoing.outbox import Unsent
+from parallelz.client.wire.pending.ledger import Ledger
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.registration import HAS_GIL
-from parallelz.client.wire.submission import Submission
 from parallelz.ids import task_id_of
 from parallelz.protocol.envelope import Buffer, Item
-from parallelz.protocol.functions import Definition
 from parallelz.protocol.messages import SubmitMap, TaskOptions
-from parallelz.protocol.payload import Payload
 from parallelz.protocol.slices import SLICE_COUNT_MAX, RangeCalls, without_frames
+from parallelz.serialize.functions.definitions import Definition
+from parallelz.serialize.payload import Payload
 
 Part = list[Buffer] | RangeCalls | Payload
 """What one message submits: the items of a slice, or one task with buffers."""

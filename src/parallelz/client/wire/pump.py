@@ -24,17 +24,17 @@ from collections.abc import Callable, Sequence, Sized
 from functools import partial
 from typing import Literal, Protocol
 
-from parallelz.client.wire.absence import Absence
-from parallelz.client.wire.crowding import Crowding
-from parallelz.client.wire.merging import Unsent, as_message, passing_out, taken_out
-from parallelz.client.wire.signal_delay import signal_delay
+from parallelz.client.wire.backpressure import Crowding
+from parallelz.client.wire.outage_notice import Absence
+from parallelz.client.wire.outgoing.outbox import Unsent, as_message, passing_out, taken_out
 from parallelz.errors import ClusterError
+from parallelz.protocol.buffers import size_of
 from parallelz.protocol.envelope import Buffer, Item
 from parallelz.protocol.messages import Goodbye, Message
 from parallelz.protocol.roles import ToClient
-from parallelz.protocol.shared import size_of
 from parallelz.protocol.slices import inline_bytes
-from parallelz.protocol.warn_user import warn_user
+from parallelz.system.signal_delay import signal_delay
+from parallelz.system.warn_user import warn_user
 from parallelz.transport.peer import PeerLink, PeerPoller, Waker
 
 logger = logging.getLogger(__name__)

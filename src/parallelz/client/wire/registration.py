@@ -10,13 +10,13 @@ from collections import deque
 from collections.abc import Callable
 from types import TracebackType
 
-from parallelz.client.wire.collection_pause import pauses
-from parallelz.client.wire.definitions import Definitions
-from parallelz.client.wire.ledger import Ledger
-from parallelz.client.wire.merging import SmallTask, Unsent
-from parallelz.client.wire.signal_delay import signal_delay
-from parallelz.client.wire.submission import Submission
+from parallelz.client.wire.outgoing.definitions import Definitions
+from parallelz.client.wire.outgoing.outbox import SmallTask, Unsent
+from parallelz.client.wire.pending.ledger import Ledger
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import Digest
+from parallelz.system.gc_pause import pauses
+from parallelz.system.signal_delay import signal_delay
 
 CANCELLED_NOTE = "The tasks of this call were cancelled."
 

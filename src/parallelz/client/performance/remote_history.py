@@ -1,0 +1,99 @@
+"""Reads a history through its recorder, where no file can be read instead.
+
+It has the methods of `store.sqlite.reader.SqliteReader`. While the recorder answers, it writes
+nothing, so ask for no more than necessary.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import cast
+
+from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.history_queries import Record, ask_recorder
+from parallelz.store.interface import USUAL_ORDER
+from parallelz.store.recorded_run import EngineChange, RecordedRun, recorded_runs
+from parallelz.store.rows import PENDING, Row
+
+
+class AskedHistory:
+    """Answers questions about the tasks of a cluster that is running.
+
+    Every method raises `RemoteError` if the cluster has no history, or its database fails.
+    """
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+    def runs(self) -> list[RecordedRun]:
+        """Return the runs of the cluster, the latest first."""
+        starts = ask_recorder(self._connection, "runs", {})
+        return recorded_runs(cast("list[tuple[int, float]]", starts))
+
+    def engine_changes(self, run: RecordedRun | None = None) -> list[EngineChange]:
+        """Return when the engines of a run joined or left; None: of all runs."""
+        number = None if run is None else run.number
+        rows = ask_recorder(self._connection, "engines", {"run": number})
+        return [EngineChange(*row) for row in cast("list[Row]", rows)]
+
+    def query(
+        self,
+        query: Mapping[str, object],
+        keys: Sequence[str],
+        *,
+        order: Sequence[str] = USUAL_ORDER,
+        limit: int | None = None,
+        run: RecordedRun | None = None,
+    ) -> list[Record]:
+        """Return the records of the tasks that match; see `Store.query`.
+
+        Parameters
+        ----------
+        run
+            Only tasks of this run. None: of all runs, also of clusters that share the database.
+        """
+        asked = {"query": query, "keys": keys, "order": order, "limit": limit}
+        number = None if run is None else run.number
+        answer = ask_recorder(self._connection, "query", {**asked, "run": number})
+        return cast("list[Record]", answer)
+
+
+class AskedEndedTasks:
+    """Reads each task of a run once, after it has ended.
+
+    Parameters
+    ----------
+    history, run, columns, count_max
+        See `store.sqlite.reader.EndedTasks`.
+    """
+
+    def __init__(
+        self, history: AskedHistory, run: RecordedRun, columns: Sequence[str], count_max: int
+    ) -> None:
+        self._history = history
+        self._run = run
+        self._columns = columns
+        self._count_max = count_max
+        self.has_skipped = False
+        self._last_s = 0.0  # when the result of the last one arrived; 0: none was read
+        self._seen: set[object] = set()  # the ids of those that arrived then
+
+    def read(self) -> list[Row]:
+        """Return the tasks that have ended since the last call, the first one first."""
+        found = self._history.query(
+            {"status": {"$ne": PENDING}, "received": {"$gte": self._last_s}},
+            [*self._columns, "received"],
+            order=["received" if self._last_s else "-received"],
+            limit=self._count_max if self._last_s else self._count_max + 1,
+            run=self._run,
+        )
+        if not self._last_s:
+            self.has_skipped = len(found) > self._count_max
+            found = found[: self._count_max][::-1]
+        new = [record for record in found if record["msg_id"] not in self._seen]
+        if new:
+            last_s = cast("float", new[-1]["received"])
+            if last_s > self._last_s:
+                self._last_s, self._seen = last_s, set()
+            self._seen |= {r["msg_id"] for r in new if r["received"] == last_s}
+        return [tuple(record[column] for column in self._columns) for record in new]

@@ -1,0 +1,322 @@
+"""The debuggers of tasks, at the prompt or in the notebook where the user sits."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+from parallelz.client.results.outcomes import Failed, is_told_by_its_text, outcome_of
+from parallelz.client.results.output.reader import OutputReader
+from parallelz.client.results.task_group import Place, cancel_soon, has_failed, places_of
+from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.debugger import Debugged
+from parallelz.client.wire.widgets.views import is_notebook
+from parallelz.errors import NothingToDebug
+from parallelz.ids import EngineId, number_of
+from parallelz.ipython_shell import running_shell
+from parallelz.serialize.functions.definitions import named_definition
+from parallelz.serialize.payload import BOUND, Call
+
+__tracebackhide__ = is_told_by_its_text
+
+BUSY_NOTICE_S = 1.0
+COMPLETION_TIMEOUT_S = 2.0
+LOOK_PERIOD_S = 0.1
+
+
+def wait_or_debug(connection: Connection, is_done: Callable[[], bool]) -> bool:
+    """Wait until `is_done`; if a task stops meanwhile, open its debugger here.
+
+    If nobody can answer here, tasks that have stopped wait for ``rc.debug()``.
+    """
+    stopped = connection.debuggers.stopped
+    while True:
+        connection.wait(lambda: bool(stopped) or is_done())
+        if is_done():
+            return True
+        if not debug_stopped(connection):
+            return connection.wait(is_done)
+
+
+def debug_stopped(
+    connection: Connection, show_output: Callable[[], object] | None = None
+) -> bool:
+    """Open the debugger of the task that stopped first, if the user can answer here.
+
+    Parameters
+    ----------
+    show_output
+        Shows what tasks have printed. None: show what this task prints from now on.
+
+    Returns
+    -------
+    bool
+        Whether a debugger was open.
+
+    Raises
+    ------
+    KeyboardInterrupt
+        The user pressed Ctrl-C. The debugger has closed then.
+    """
+    if not (connection.debuggers.stopped and _is_user_here()):
+        return False
+    debugged = open_stopped(connection, next(iter(connection.debuggers.stopped), ""))
+    if debugged is not None:
+        converse(connection, debugged, show_output)
+    return debugged is not None
+
+
+def _is_user_here() -> bool:
+    if threading.current_thread() is not threading.main_thread():
+        return False
+    return is_notebook() or (sys.stdin is not None and sys.stdin.isatty())
+
+
+def open_stopped(connection: Connection, task_id: str) -> Debugged | None:
+    """Open the debugger of a task that has stopped; return None if it has not."""
+    stopped = connection.debuggers.stopped.get(task_id)  # type: ignore[call-overload]
+    if stopped is None:
+        return None
+    if number_of(stopped.task_id) not in connection.ledger.awaited:  # its engine died
+        connection.debuggers.stopped.pop(stopped.task_id, None)
+        return None
+    return connection.debuggers.open(stopped.task_id, _theme())
+
+
+class _Left(KeyboardInterrupt):
+    """The user pressed Ctrl-C at the prompt."""
+
+
+def converse(
+    connection: Connection, debugged: Debugged, show_output: Callable[[], object] | None = None
+) -> None:
+    """Let the user answer a debugger until it closes; see `debug_stopped`.
+
+    Ctrl-C at the prompt closes it. While the engine works, Ctrl-C interrupts the command, and
+    the second one closes the debugger.
+    """
+    debuggers = connection.debuggers
+    show = show_output or _output_of(connection, debugged)
+    sys.stdout.write(f"[engine {debugged.engine_id}]\n")
+    is_interrupted, is_open = False, True
+    try:
+        with _completing(connection, debugged):
+            while is_open:
+                try:
+                    is_open = _take_turn(connection, debugged, show)
+                    is_interrupted = False
+                except _Left:
+                    raise
+                except KeyboardInterrupt:
+                    if is_interrupted:
+                        raise
+                    is_interrupted = True
+                    debuggers.tell(debugged, "interrupt")
+    except KeyboardInterrupt:
+        debuggers.tell(debugged, "quit")
+        raise
+    finally:
+        debuggers.forget(debugged)
+
+
+def _take_turn(
+    connection: Connection, debugged: Debugged, show_output: Callable[[], object]
+) -> bool:
+    """Wait for the engine, show what it says, and answer; return whether it goes on."""
+    awaited, number = connection.ledger.awaited, number_of(debugged.task_id)
+    connection.wait(lambda: bool(debugged.said) or number not in awaited)
+    if not debugged.said:
+        return False  # the engine has died
+    said = debugged.said.popleft()
+    show_output()
+    text, newline, prompt = said.text.rpartition("\n")
+    sys.stdout.write(text + newline)
+    sys.stdout.flush()
+    if said.what == "prompt":
+        _answer(connection, debugged, prompt)
+    return said.what != "closed"
+
+
+def _answer(connection: Connection, debugged: Debugged, prompt: str) -> None:
+    tell = connection.debuggers.tell
+    try:
+        line = input(prompt)
+    except EOFError:
+        sys.stdout.write("\n")
+        tell(debugged, "end of input")
+    except KeyboardInterrupt:
+        raise _Left from None
+    except NotImplementedError:  # a notebook that runs without its user
+        tell(debugged, "nobody")
+    else:
+        tell(debugged, "line", line)
+
+
+def _output_of(connection: Connection, debugged: Debugged) -> Callable[[], None]:
+    """Return a function that shows what the task has printed since its last call."""
+    place = connection.ledger.find(debugged.task_id)
+    reader = None if place is None else OutputReader(place)
+    if reader is not None:
+        reader.read()
+
+    def show() -> None:
+        new = None if reader is None else reader.read()
+        if new is not None:
+            sys.stdout.write(new.texts[0])
+            sys.stderr.write(new.texts[1])
+
+    return show
+
+
+# -- failed tasks -------------------------------------------------------------------------
+
+
+def debug_first(connection: Connection, places: Sequence[Place]) -> None:
+    """Open the debugger of the first of these tasks that has stopped or failed.
+
+    Wait for that if none has.
+
+    Raises
+    ------
+    NothingToDebug
+        All tasks have succeeded, or the engine no longer has the frames.
+    """
+    ids = {submission.task_id(index) for submission, index in places}
+    stopped = connection.debuggers.stopped
+    notice_s = time.monotonic() + BUSY_NOTICE_S
+    while True:
+        debugged = None
+        for task_id in [task_id for task_id in stopped if task_id in ids]:
+            debugged = debugged or open_stopped(connection, task_id)
+        if debugged is not None:
+            with contextlib.suppress(KeyboardInterrupt):  # a way to leave
+                converse(connection, debugged)
+            return
+        failed = next(filter(has_failed, places), None)
+        if failed is not None:
+            _debug_place(connection, failed)
+            return
+        if all(submission.answers[index] is not None for submission, index in places):
+            raise NothingToDebug("there is nothing to debug, because no task has failed")
+        if time.monotonic() > notice_s:
+            notice_s = math.inf
+            sys.stderr.write(
+                "No task has stopped or failed yet. The debugger opens when one does; press"
+                " Ctrl-C to give up.\n"
+            )
+        connection.wait(lambda: bool(ids & stopped.keys()), LOOK_PERIOD_S)
+
+
+def _debug_place(connection: Connection, place: Place) -> None:
+    submission, index = place
+    submission.see_failures()
+    answer = submission.answers[index]
+    assert answer is not None
+    if answer.status != "error":
+        failed = outcome_of(connection.ledger, submission, index)
+        reason = failed.error if isinstance(failed, Failed) else answer.status
+        raise NothingToDebug(f"the task did not fail in its function: {reason}")
+    debug_failed(connection, submission.task_id(index), answer.engine_id)
+
+
+def debug_failed(connection: Connection, task_id: str, engine_id: EngineId) -> None:
+    """Open the debugger where a task has failed on an engine.
+
+    Parameters
+    ----------
+    task_id
+        May belong to another client. "": the task that failed last on this engine.
+
+    Raises
+    ------
+    NothingToDebug
+        The engine no longer has the frames of the task.
+    """
+    if engine_id not in connection.ledger.engines:
+        cause = connection.ledger.causes.get(engine_id, "no engine has this id")
+        raise NothingToDebug(f"engine {engine_id}, where the task failed, is gone: {cause}")
+    function = named_definition("parallelz.engine.tasks.builtin_tasks", "debug")
+    call: Call = (BOUND, (task_id, _theme()), {})
+    submission = connection.submit_direct(function, call, [engine_id])
+    debugged = connection.debuggers.expect(submission.task_id(0), engine_id)
+
+    def has_come() -> bool:
+        return bool(debugged.said) or not submission.pending_count
+
+    try:
+        if not connection.wait(has_come, BUSY_NOTICE_S):
+            sys.stderr.write(
+                f"The debugger opens when engine {engine_id} is free. Ctrl-C gives up.\n"
+            )
+            connection.wait(has_come)
+    except KeyboardInterrupt:
+        cancel_soon(connection, places_of(submission))
+        raise
+    if debugged.said:
+        with contextlib.suppress(KeyboardInterrupt):  # a way to leave
+            converse(connection, debugged)
+        connection.wait(lambda: not submission.pending_count)
+        return
+    outcome = outcome_of(connection.ledger, submission, 0)
+    if isinstance(outcome, Failed):
+        raise outcome.error
+    if isinstance(outcome, str) and outcome:
+        raise NothingToDebug(
+            f"engine {engine_id} cannot show where the task failed: {outcome}. To stop tasks"
+            f" where they fail, call rc[{engine_id}].execute('%pdb on') and run it again"
+        )
+
+
+# -- the prompt ---------------------------------------------------------------------------
+
+
+def _theme() -> str:
+    """Return the name of the colours that IPython uses here."""
+    shell = running_shell()
+    return "nocolor" if shell is None else str(shell.colors)
+
+
+@contextlib.contextmanager
+def _completing(connection: Connection, debugged: Debugged) -> Iterator[None]:
+    """Let Tab complete the names that the engine has. In notebooks, `input` has no Tab."""
+    readline: Any = None
+    if not is_notebook() and sys.stdin is not None and sys.stdin.isatty():
+        with contextlib.suppress(ImportError):
+            import readline
+    if readline is None:
+        yield
+        return
+    matches: list[str] = []
+
+    def complete(text: str, state: int) -> str | None:
+        if state == 0:
+            line = readline.get_line_buffer()[: readline.get_endidx()]
+            matches[:] = _completions(connection, debugged, line, readline.get_begidx())
+        return matches[state] if state < len(matches) else None
+
+    before = readline.get_completer()
+    readline.set_completer(complete)
+    readline.parse_and_bind("tab: complete")
+    try:
+        yield
+    finally:
+        readline.set_completer(before)
+
+
+def _completions(
+    connection: Connection, debugged: Debugged, line: str, begin: int
+) -> list[str]:
+    """Return texts that may replace a line from the column `begin` on."""
+    connection.debuggers.tell(debugged, "complete", line)
+    if not connection.wait(lambda: bool(debugged.said), COMPLETION_TIMEOUT_S):
+        return []
+    if debugged.said[0].what != "completions":
+        return []
+    fragment, *texts = debugged.said.popleft().text.split("\n")
+    start = line.removesuffix(fragment)
+    return [(start + text)[begin:] for text in texts]

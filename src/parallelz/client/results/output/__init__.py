@@ -1,0 +1,1 @@
+"""Shows what tasks print and display, while they run and afterwards."""

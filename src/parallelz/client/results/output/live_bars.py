@@ -1,0 +1,145 @@
+"""Show the progress bars of running tasks while a call waits for their results."""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from itertools import chain, islice
+from operator import attrgetter
+from types import TracebackType
+from typing import Any
+
+import msgspec
+
+from parallelz.client.results.output.display import WIDGET_VIEW, show_bundle
+from parallelz.client.results.output.headings import HeadedWriter
+from parallelz.client.results.output.live_lines import LiveLines, NotebookLines, live_lines
+from parallelz.client.wire.pending.live_output import LiveTask
+from parallelz.client.wire.pending.submission import Submission
+from parallelz.system import streams
+
+PERIOD_S = 0.1
+WIDGETS_COUNT_MAX = 20
+"""How many widgets of tasks one call displays."""
+
+
+def live_bars(
+    submissions: Callable[[], Sequence[Submission]], *, has_headings: bool
+) -> AbstractContextManager[object]:
+    """Show the progress bars of tasks at a prompt or in a notebook, during a ``with`` block.
+
+    These are lines that tasks overwrite and, in notebooks, widgets. All other output appears
+    when the tasks have ended; see `OutputEcho`.
+    """
+    lines = live_lines()
+    if lines is None:
+        return nullcontext()
+    return _LiveBars(lines, submissions(), HeadedWriter(has_headings=has_headings))
+
+
+class _LiveBars:
+    """Draws the bars in a thread of its own, which starts with the first of them."""
+
+    def __init__(
+        self, lines: LiveLines, submissions: Sequence[Submission], writer: HeadedWriter
+    ) -> None:
+        self._lines = lines
+        self._submissions = submissions
+        self._writer = writer
+        self._widgets = _Widgets() if isinstance(lines, NotebookLines) else None
+        self._thread: threading.Thread | None = None
+        self._has_news = False
+        self._is_over = threading.Event()
+
+    def __enter__(self) -> None:
+        for submission in self._submissions:
+            submission.live_watchers = (*submission.live_watchers, self._note)
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        for submission in self._submissions:
+            kept = tuple(each for each in submission.live_watchers if each != self._note)
+            submission.live_watchers = kept
+        self._is_over.set()
+        if self._thread is not None:
+            self._thread.join()
+        self._lines.clear()
+        if self._widgets is not None:
+            self._widgets.show(self._submissions)
+            self._widgets.finish()
+
+    def _note(self, _: int) -> None:
+        """Have the lines drawn. The thread that drives the connection calls this."""
+        self._has_news = True
+        if self._thread is None and any(map(_shown_by, self._submissions)):
+            self._thread = threading.Thread(
+                target=self._draw, name="parallelz-bars", daemon=True
+            )
+            self._thread.start()
+
+    def _draw(self) -> None:
+        while not self._is_over.is_set():
+            if self._has_news:
+                self._has_news = False
+                if self._widgets is not None:
+                    self._widgets.show(self._submissions)
+                tasks = [task for each in self._submissions for task in _shown_by(each)]
+                tasks.sort(key=attrgetter("engine_id"))
+                lines = [
+                    self._writer.changing_lines(task.engine_id, task.changing) for task in tasks
+                ]
+                self._lines.show(list(chain(*lines)))
+            self._is_over.wait(PERIOD_S)
+
+
+class _Widgets:
+    """Displays the widgets of tasks once."""
+
+    def __init__(self) -> None:
+        self._looked: Counter[tuple[Submission, int]] = Counter()  # displays, by task
+        self._count = 0
+
+    def show(self, submissions: Sequence[Submission]) -> None:
+        """Display what is new."""
+        for submission in submissions:
+            for index, displays in _displays_of(submission):
+                new = islice(displays, self._looked[submission, index], None)
+                self._looked[submission, index] = len(displays)
+                for display in new:
+                    if WIDGET_VIEW in display["data"]:
+                        self._count += 1
+                        if self._count <= WIDGETS_COUNT_MAX:
+                            show_bundle(display["data"], "")
+
+    def finish(self) -> None:
+        """Say how many were left out."""
+        left_out = self._count - WIDGETS_COUNT_MAX
+        if left_out > 0:
+            streams.write(
+                "stderr",
+                f"({left_out} more widgets of these tasks are not shown. For progress bars in"
+                " many tasks, use tqdm.auto: they take less space.)\n",
+            )
+
+
+def _displays_of(submission: Submission) -> Iterator[tuple[int, list[dict[str, Any]]]]:
+    """Yield what tasks have displayed, with their indices."""
+    for index, task in list((submission.live or {}).items()):
+        yield index, task.displays
+    for index, answer in submission.notable_answers():
+        outputs = answer.outputs
+        if outputs is not None and outputs.displays:
+            yield index, msgspec.msgpack.decode(outputs.displays)
+
+
+def _shown_by(submission: Submission) -> list[LiveTask]:
+    """Return the running tasks that may have a progress bar."""
+    live = submission.live
+    tasks = list(live.values()) if live else ()
+    return [task for task in tasks if any(task.changing) or task.displays]

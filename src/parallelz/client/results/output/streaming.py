@@ -1,0 +1,101 @@
+"""Show what tasks print and display while they run."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import chain
+from types import TracebackType
+from typing import Self
+
+from parallelz.client.results.output.headings import KINDS, HeadedWriter
+from parallelz.client.results.output.live_lines import live_lines
+from parallelz.client.results.output.reader import NewOutput, OutputReader
+from parallelz.client.wire.callbacks import CallbackThread
+from parallelz.client.wire.pending.submission import Submission
+
+
+class OutputStream:
+    """Shows the output of tasks during a ``with`` block. Use it once.
+
+    The thread for callbacks writes what arrives to the current `sys.stdout` and `sys.stderr`.
+    The end of the block shows everything that has arrived.
+
+    Parameters
+    ----------
+    look
+        Called at the end. A result whose tasks are in the database looks for them then.
+    """
+
+    def __init__(
+        self,
+        places: Sequence[tuple[Submission, int]],
+        callbacks: CallbackThread,
+        look: Callable[[], object],
+        *,
+        has_headings: bool,
+    ) -> None:
+        self._places = places
+        self._callbacks = callbacks
+        self._look = look
+        self._writer = HeadedWriter(has_headings=has_headings)
+        self._readers = [OutputReader(place) for place in places]
+        self._changing: dict[int, list[str]] = {}  # progress bars, by number of the task
+        self._lines = live_lines()
+        self._watchers: list[tuple[Submission, Callable[[int], None]]] = []
+        self._lock = threading.Lock()
+
+    def __enter__(self) -> Self:
+        numbers = {place: number for number, place in enumerate(self._places)}
+        for submission in dict.fromkeys(submission for submission, _ in self._places):
+            watcher = partial(self._note, numbers, submission)
+            submission.live_watchers = (*submission.live_watchers, watcher)
+            self._watchers.append((submission, watcher))
+        for number in range(len(self._places)):
+            self._show(number)
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        for submission, watcher in self._watchers:
+            kept = tuple(each for each in submission.live_watchers if each is not watcher)
+            submission.live_watchers = kept
+        self._look()
+        for number in range(len(self._places)):
+            self._show(number)
+        if self._lines is not None:
+            self._lines.clear()
+
+    def _note(
+        self, numbers: dict[tuple[Submission, int], int], submission: Submission, index: int
+    ) -> None:
+        """Have new output of a task shown. The thread that drives the connection calls this."""
+        number = numbers.get((submission, index))
+        if number is not None:
+            self._callbacks.call(partial(self._show, number))
+
+    def _show(self, number: int) -> None:
+        with self._lock:
+            new = self._readers[number].read()
+            if new is None:
+                return
+            if self._lines is not None and (any(new.texts) or new.displays):
+                self._lines.clear()
+            for kind, text in zip(KINDS, new.texts, strict=True):
+                self._writer.write(kind, new.engine_id, text)
+            for place, display in new.displays:
+                self._writer.display(new.engine_id, (number, place), display)
+            self._show_changing(number, new)
+
+    def _show_changing(self, number: int, new: NewOutput) -> None:
+        if not any(new.changing):
+            self._changing.pop(number, None)
+        else:
+            self._changing[number] = self._writer.changing_lines(new.engine_id, new.changing)
+        if self._lines is not None and self._writer.is_at_line_start:
+            self._lines.show([*chain(*self._changing.values())])

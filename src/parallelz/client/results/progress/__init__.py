@@ -1,0 +1,1 @@
+"""Shows how far a result is, and estimates when it will be complete."""

@@ -1,0 +1,1 @@
+"""dask and Ray on the hosts of engines; the client's side of `parallelz.sidecars`."""

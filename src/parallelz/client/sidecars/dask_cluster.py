@@ -1,0 +1,138 @@
+"""dask on the hosts of engines, for `Client.become_dask`.
+
+Connections of dask are encrypted, with keys that exist only in the memory of its processes.
+Otherwise everybody in the network of the engines could run code there.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import Counter
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+
+from parallelz.client import engines
+from parallelz.client.engines import Targets, is_all
+from parallelz.client.sidecars.group import Guests, chosen_engines
+from parallelz.client.wire.connection import Connection
+
+GUEST = "parallelz.sidecars.dask_node"
+CONNECT_TIMEOUT_S = 30.0
+CONNECT_PERIOD_S = 3.0  # look then whether dask is still there
+
+DaskClient = Any
+"""A `distributed.Client`, whose package may be missing."""
+
+
+class DaskCluster:
+    """A scheduler and workers of dask beside engines, while the user wants them."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._guests: Guests | None = None
+        self._security: object = None
+        self._address = ""
+        self._client: DaskClient = None
+
+    def start(
+        self,
+        targets: Targets,
+        *,
+        port: int,
+        nanny: bool,
+        scheduler_args: Mapping[str, object],
+        worker_args: Mapping[str, object],
+    ) -> DaskClient:
+        """Start dask, unless it is running; see `Client.become_dask`."""
+        found = self._connected()
+        if found is not None:
+            return found
+        self._connection.check_open()
+        self.stop()
+        scheduler = {"port": port, "security": _security(scheduler_args), **scheduler_args}
+        self._security = scheduler["security"]
+        chosen = chosen_engines(self._connection, targets)
+        present = self._connection.ledger.engines.values()
+        counts = Counter(each.peer.host_id for each in present)
+        self._guests = guests = Guests(self._connection, "dask", ["distributed"])
+        try:
+            self._address = guests.lead(
+                GUEST, ("Scheduler", 1, scheduler), guests.reachable(chosen)
+            )
+            worker = {"scheduler_ip": self._address, "security": self._security, **worker_args}
+            kind = "Nanny" if nanny else "Worker"
+            wanted = []
+            for each in chosen:
+                options = {"name": int(each.engine_id), **worker}
+                wanted.append(((kind, counts[each.peer.host_id], options), [each]))
+            guests.start(GUEST, wanted)
+            return self._connected()
+        except BaseException:
+            self.stop()
+            raise
+
+    def _connected(self) -> DaskClient:
+        """Return a client of dask: the last one, unless the user has closed it.
+
+        It is None if dask is not running. The user's client can shut it down, too.
+        """
+        give_up_s = time.monotonic() + CONNECT_TIMEOUT_S
+        while self._guests is not None and self._guests.are_alive:
+            import distributed
+
+            if self._client is not None and self._client.status == "running":
+                return self._client
+            try:
+                self._client = distributed.Client(
+                    self._address, security=self._security, timeout=CONNECT_PERIOD_S
+                )
+                self._guests.at_end.append(partial(_close, self._client))
+            except OSError:
+                if time.monotonic() > give_up_s:
+                    raise
+        return None
+
+    def stop(self, targets: Targets = None) -> None:
+        """End the workers beside these engines; without workers, end all of dask."""
+        client = None if is_all(targets) else self._connected()
+        if client is not None:
+            names = [int(each) for each in engines.resolve_to_list(self._connection, targets)]
+            # dask lists only a few workers by default, in some versions. It also refuses to
+            # retire the last ones if they hold data.
+            workers = client.scheduler_info(n_workers=-1)["workers"].values()
+            if any(worker["name"] not in names for worker in workers):
+                client.retire_workers(names=names, close_workers=True)
+                return
+        if self._guests is not None:
+            self._guests.close()
+            self._guests = self._client = None
+
+
+def _close(client: DaskClient) -> None:
+    """Close a client of dask, without the error that it logs if dask has ended before."""
+    logger = logging.getLogger("distributed.client")
+    was_disabled, logger.disabled = logger.disabled, True
+    try:
+        client.close()
+    finally:
+        logger.disabled = was_disabled
+
+
+def _security(scheduler_args: Mapping[str, object]) -> object:
+    """Return new keys, unless the user has chosen others or none."""
+    try:
+        from distributed import Security
+    except ImportError as error:
+        raise ImportError("dask is missing: pip install 'parallelz[dask]'") from error
+    if {"security", "protocol"} & {*scheduler_args}:
+        return scheduler_args.get("security")
+    try:
+        return Security.temporary()
+    except ImportError as error:
+        raise ImportError(
+            "dask needs cryptography for encrypted connections: pip install 'parallelz[dask]'."
+            " Without it, everybody in the network of the engines could run code as you. If"
+            " that is no danger: rc.become_dask(scheduler_args={'protocol': 'tcp'})"
+        ) from error

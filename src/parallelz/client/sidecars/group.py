@@ -1,0 +1,257 @@
+"""Guests of a client: processes of dask or Ray that it has started beside engines.
+
+`parallelz.sidecars` explains how they live and end.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import secrets
+import socket
+import threading
+from collections.abc import Callable, Iterable, Sequence
+
+import cloudpickle
+
+from parallelz.client import engines
+from parallelz.client.results.async_result import AsyncResult
+from parallelz.client.wire.connection import Connection
+from parallelz.errors import ClusterError, ParallelzError
+from parallelz.protocol.messages import EngineInfo, TaskOptions
+from parallelz.serialize.functions.definitions import named_definition
+from parallelz.serialize.payload import PLAIN
+from parallelz.sidecars.nanny import OWNER, greet
+from parallelz.sidecars.start import Answer, Order, address_towards, keep, versions_of
+from parallelz.system.forks import disowned_by_forks
+from parallelz.system.warn_user import warn_user
+from parallelz.transport.addresses import LOOPBACK, Listening
+from parallelz.transport.sockets import host_id
+
+END_TIMEOUT_S = 15.0
+
+_open: set[Guests] = set()
+"""Guests stay if the client is dropped: ``Client().become_dask()`` is a usual line."""
+
+
+class Guests:
+    """Guests that end together: when told to, or with this process.
+
+    Parameters
+    ----------
+    library
+        The name of the library, for people.
+    packages
+        What must have the same version here and on the engines.
+    """
+
+    def __init__(self, connection: Connection, library: str, packages: Iterable[str]) -> None:
+        self.library = library
+        self.versions = versions_of(packages)
+        self._secret = secrets.token_hex(32).encode()
+        self.head: tuple[str, int] | None = None
+        self.at_end: list[Callable[[], object]] = []  # to leave them, or when they are gone
+        self._connection = connection
+        self._link: socket.socket | None = None
+        self._watcher = threading.Thread(
+            target=self._watch, name="parallelz-guests", daemon=True
+        )
+        self._late: list[AsyncResult] = []  # guests of engines that are busy
+        self._kept_fd = -1  # a pipe that breaks with this process, for a guest on this host
+        disowned_by_forks(self)
+
+    def lead(self, module: str, options: object, chosen: Sequence[EngineInfo]) -> str:
+        """Start the first guest, which the others need; return its address.
+
+        It runs beside an engine that is free now, or waits for one.
+        """
+        if not self.free(chosen):
+            warn_user(
+                f"{self.library} starts when an engine has ended its present task, because all"
+                " that can start it are busy"
+            )
+        (answer,) = self._answers([self._submit(module, options, chosen)])
+        assert answer.head is not None
+        self.head = answer.head
+        try:
+            self._link = greet(answer.head, self._secret, OWNER)
+        except OSError as error:
+            raise ClusterError(
+                f"this computer cannot reach {answer.host} at {answer.head[0]}, where"
+                f" {self.library} was started ({error}). Run your program on a host in the"
+                " network of the engines"
+            ) from error
+        self._watcher.start()
+        self._connection.at_close.append(self.close)
+        _open.add(self)
+        return answer.address
+
+    def start(self, module: str, wanted: Sequence[tuple[object, Sequence[EngineInfo]]]) -> None:
+        """Start more guests: for each its options, and the engines beside which it may run.
+
+        This does not wait for engines that are busy. Their guests start later.
+        """
+        if not wanted:
+            return
+        free = self.free([engine for _, group in wanted for engine in group])
+        results = [(self._submit(module, *each), each[1]) for each in wanted]
+        now = [result for result, group in results if any(each in free for each in group)]
+        self._late = [result for result, _ in results if result not in now]
+        self._answers(now or self._late[:1])
+        if self.late_count:
+            warn_user(
+                f"{self.late_count} of {len(results)} engines are busy; {self.library} starts"
+                " beside them when their present tasks have ended"
+            )
+
+    def start_here(self, module: str, options: object, chosen: Sequence[EngineInfo]) -> None:
+        """Start a guest on this host, which has no engine but must be reached from theirs."""
+        assert self._link is not None
+        ip = self._link.getsockname()[0]
+        with socket.create_server((ip, 0)) as probe:
+            if not self._call("can_reach", (probe.getsockname()[:2],), chosen).get_or_cancel():
+                raise ClusterError(
+                    f"{self.library} needs connections from the engines to this computer, but"
+                    f" they cannot reach {ip}. Run your program on a host in their network"
+                )
+        alive_fd, self._kept_fd = os.pipe()
+        order = Order(module, cloudpickle.dumps(options), self._secret, self.head)
+        answer = keep(order._replace(alive_fd=alive_fd), has_log=False)
+        os.close(alive_fd)
+        if answer.error:
+            raise ClusterError(f"{self.library} could not start on this host: {answer.error}")
+
+    @property
+    def late_count(self) -> int:
+        """How many guests wait for engines that are busy."""
+        return sum(not result.ready() for result in self._late)
+
+    def free(self, chosen: Sequence[EngineInfo]) -> list[EngineInfo]:
+        """Return those of these engines that have nothing to do."""
+        ids = [int(each.engine_id) for each in chosen]
+        queues = engines.queue_status(self._connection, ids, verbose=False)
+        return [each for each in chosen if not _is_busy(queues.get(int(each.engine_id)))]
+
+    def reachable(self, chosen: Sequence[EngineInfo]) -> Sequence[EngineInfo]:
+        """Return the engines beside which the first guest should run.
+
+        That are those on other hosts than the controller's, if there are any: their connections
+        show at which address others reach them.
+        """
+        here = self._connection.info.host_id
+        return [each for each in chosen if each.peer.host_id != here] or chosen
+
+    def _submit(
+        self, module: str, options: object, chosen: Sequence[EngineInfo]
+    ) -> AsyncResult:
+        order = Order(module, cloudpickle.dumps(options), self._secret, self.head)
+        return self._call("start_beside", (order, self.versions, self._towards()), chosen)
+
+    def _call(
+        self, name: str, args: tuple[object, ...], chosen: Sequence[EngineInfo]
+    ) -> AsyncResult:
+        """Call a function of `parallelz.sidecars.start` on one of these engines.
+
+        The arguments have secrets, and other people may read the history.
+        """
+        submission = self._connection.submit_task(
+            named_definition("parallelz.sidecars.start", name),
+            (PLAIN, args, {}),
+            TaskOptions(
+                engine_ids=[each.engine_id for each in chosen],
+                label=self.library,
+                is_private=True,
+            ),
+        )
+        return AsyncResult(self._connection, submission, is_single=True)
+
+    def _towards(self) -> str:
+        """Return an address of this host for those on the controller's; "": all is on one."""
+        engines_now = self._connection.ledger.engines.values()
+        if {host_id(), *(each.peer.host_id for each in engines_now)} == {host_id()}:
+            return ""
+        for url in self._connection.info.tcp_urls:
+            if found := address_towards(Listening.of(url).ip):
+                return found
+        return LOOPBACK
+
+    def _answers(self, results: Sequence[AsyncResult]) -> list[Answer]:
+        """Wait for guests; if one has not started, say why and what to do."""
+        answers: list[Answer] = [result.get_or_cancel() for result in results]
+        if unfit := [answer for answer in answers if answer.versions]:
+            raise ClusterError(self._advice(unfit))
+        for answer in answers:
+            if answer.error:
+                raise ClusterError(
+                    f"{self.library} could not start on {answer.host}: {answer.error}"
+                )
+        return answers
+
+    def _advice(self, unfit: Sequence[Answer]) -> str:
+        hosts = ", ".join(sorted({answer.host for answer in unfit}))
+        python, there = unfit[0].python, unfit[0].versions
+        if "python" in there:
+            return (
+                f"{self.library} needs the same Python everywhere, but this is"
+                f" {self.versions['python']}, and the engines on {hosts} have {there['python']}"
+            )
+        wanted = " ".join(f"{name}=={self.versions[name]}" for name in there)
+        found = ", ".join(f"{n} {v}" if v else f"no {n}" for n, v in there.items())
+        return (
+            f"{self.library} needs the same version everywhere, but the engines on {hosts} have"
+            f" {found}. Install there what is installed here: {python} -m pip install {wanted}"
+        )
+
+    @property
+    def are_alive(self) -> bool:
+        """Whether the head is still there."""
+        return self._watcher.is_alive()
+
+    def _watch(self) -> None:
+        """Wait until the head is gone; leave it then, however that happened."""
+        assert self._link is not None
+        with contextlib.suppress(OSError):
+            self._link.recv(1)
+        self._leave()
+
+    def _leave(self) -> None:
+        while self.at_end:
+            self.at_end.pop()()
+
+    def close(self) -> None:
+        """End all guests, and wait for that. Calling this again does nothing."""
+        for result in self._late:
+            with contextlib.suppress(ParallelzError, RuntimeError):  # it has ended
+                result.abort()
+        self._leave()
+        if self._link is not None:
+            with contextlib.suppress(OSError):
+                self._link.shutdown(socket.SHUT_WR)
+            self._watcher.join(END_TIMEOUT_S)
+        self._let_go()
+
+    def disown(self) -> None:
+        """Leave the guests to the process that this one was forked from."""
+        self.at_end.clear()
+        self._late.clear()
+        self._let_go()
+
+    def _let_go(self) -> None:
+        """Close this process's end of all connections, without a word to the guests."""
+        if self._link is not None:
+            self._link.close()
+            self._link = None
+        if self._kept_fd >= 0:
+            os.close(self._kept_fd)
+            self._kept_fd = -1
+        _open.discard(self)
+
+
+def chosen_engines(connection: Connection, targets: engines.Targets) -> list[EngineInfo]:
+    """Return the present engines that the user means."""
+    ids = engines.resolve_to_list(connection, targets)
+    return [connection.ledger.engines[engine_id] for engine_id in ids]
+
+
+def _is_busy(queue: object) -> bool:
+    return isinstance(queue, dict) and bool(queue["queue"] or queue["tasks"])

@@ -1,0 +1,136 @@
+"""Ray on the hosts of engines, for `Client.become_ray`."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from parallelz.client.engines import Targets
+from parallelz.client.sidecars.group import Guests, chosen_engines
+from parallelz.client.wire.connection import Connection
+from parallelz.errors import ClusterError
+from parallelz.protocol.messages import EngineInfo
+from parallelz.sidecars.ray_node import RayNode
+from parallelz.transport.sockets import host_id
+
+GUEST = "parallelz.sidecars.ray_node"
+JOIN_TIMEOUT_S = 60.0
+TOKEN = "RAY_AUTH_TOKEN"
+"""The variable with the secret that connections of Ray must show."""
+
+RayContext = Any
+"""What ``ray.init`` returns. Its package may be missing."""
+
+
+class RayCluster:
+    """A node of Ray on each host of engines, while the user wants it.
+
+    The client's process is its driver, and needs a node on its own host.
+    """
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._guests: Guests | None = None
+        self._context: RayContext = None
+
+    def start(self, targets: Targets, init_args: Mapping[str, object]) -> RayContext:
+        """Start Ray, unless it is running; see `Client.become_ray`."""
+        if self._guests is not None and self._guests.are_alive:
+            return self._context
+        self._connection.check_open()
+        self.stop()
+        try:
+            import ray
+        except ImportError as error:
+            raise ImportError("Ray is missing: pip install 'parallelz[ray]'") from error
+        if ray.is_initialized():
+            raise ClusterError(
+                "this program uses another Ray already; call ray.shutdown() first"
+            )
+        chosen = chosen_engines(self._connection, targets)
+        self._guests = Guests(self._connection, "Ray", ["ray"])
+        self._guests.at_end.append(_use_own_token())
+        try:
+            address, count = self._start_nodes(self._guests, chosen)
+            self._context = ray.init(address, **init_args)
+            _wait_for_nodes(count)
+        except BaseException:
+            self.stop()
+            raise
+        return self._context
+
+    def _start_nodes(self, guests: Guests, chosen: list[EngineInfo]) -> tuple[str, int]:
+        """Start a node on each host; return the address of Ray and the number of nodes."""
+        hosts: defaultdict[str, list[EngineInfo]] = defaultdict(list)
+        for each in chosen:
+            hosts[each.peer.host_id].append(each)
+        present = self._connection.ledger.engines.values()
+        counts = Counter(each.peer.host_id for each in present)
+        given = {
+            name: os.environ[name] for name in (TOKEN, "RAY_AUTH_MODE") if name in os.environ
+        }
+
+        def node(head: str, host: str) -> RayNode:
+            return RayNode(head, given, len(hosts[host]) / counts[host] if host in hosts else 0)
+
+        able = guests.reachable(chosen)
+        first = (guests.free(able) or able)[0].peer.host_id
+        address = guests.lead(GUEST, node("", first), hosts[first])
+        others = [(node(address, host), hosts[host]) for host in hosts if host != first]
+        guests.start(GUEST, others)
+        if host_id() not in hosts:
+            guests.start_here(GUEST, node(address, host_id()), able)
+        return address, len({*hosts, host_id()}) - guests.late_count
+
+    def stop(self) -> None:
+        """End all of Ray."""
+        if self._guests is not None:
+            self._guests.close()
+            self._guests = None
+
+
+def _use_own_token() -> Callable[[], None]:
+    """Let this process use a new secret for Ray; return what disconnects it from Ray again.
+
+    One that the user has set is for other clusters of Ray, and returns at the end.
+    """
+    users = os.environ.get(TOKEN)
+    os.environ[TOKEN] = secrets.token_hex(32)
+    _forget_token()
+
+    def leave() -> None:
+        import ray
+
+        ray.shutdown()
+        os.environ.pop(TOKEN, None)
+        if users is not None:
+            os.environ[TOKEN] = users
+        _forget_token()
+
+    return leave
+
+
+def _wait_for_nodes(count: int) -> None:
+    import ray
+
+    give_up_s = time.monotonic() + JOIN_TIMEOUT_S
+    while (found := sum(node["Alive"] for node in ray.nodes())) < count:
+        if time.monotonic() > give_up_s:
+            raise ClusterError(
+                f"only {found} of {count} hosts have joined Ray within {JOIN_TIMEOUT_S:g} s;"
+                " the logs of the engines say more"
+            )
+        time.sleep(0.1)
+
+
+def _forget_token() -> None:
+    """Let Ray read its token again, which it does only once in each process."""
+    from ray import _raylet
+
+    loader: Any = getattr(_raylet, "AuthenticationTokenLoader", None)
+    if loader is not None:
+        loader.instance().reset_cache()

@@ -1,0 +1,136 @@
+"""Tells users why submissions wait when the controller has reached its limit for a client."""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Iterable, Iterator, MutableSequence
+from typing import NamedTuple, Protocol
+
+from parallelz.client.wire.outgoing.outbox import SmallTask, Unsent
+from parallelz.ids import number_of
+from parallelz.protocol.messages import SubmitDirect, SubmitMap, SubmitTask
+
+NOTICE_S = 5.0
+
+
+class CrowdedLink(Protocol):
+    """What `Crowding` needs from a link; see `transport.link.LinkEnd`."""
+
+    @property
+    def has_room(self) -> bool:
+        """Whether the controller accepts more data."""
+
+    @property
+    def kept_bytes(self) -> int:
+        """Total size of unacknowledged envelopes in bytes."""
+
+    @property
+    def acknowledged_count(self) -> int:
+        """How many envelopes the controller has acknowledged."""
+
+
+class Crowding:
+    """Notices when submissions cannot be sent for a while, because no earlier task ends.
+
+    Parameters
+    ----------
+    link
+        The link for submissions.
+    waiting
+        Messages that wait to be sent.
+    notices
+        Gets a text for the user, once until something moves again.
+    """
+
+    def __init__(
+        self, link: CrowdedLink, waiting: deque[Unsent], notices: MutableSequence[str]
+    ) -> None:
+        self._link = link
+        self._waiting = waiting
+        self._notices = notices
+        self._count = -1  # acknowledged envelopes at the last change
+        self._due_s = math.inf
+
+    def tick(self, now_s: float) -> float:
+        """Check the link; return when to call this again."""
+        if not self._waiting or self._link.has_room:
+            self._count, self._due_s = -1, math.inf
+        elif self._link.acknowledged_count != self._count:
+            self._count, self._due_s = self._link.acknowledged_count, now_s + NOTICE_S
+        elif now_s >= self._due_s:
+            self._due_s = math.inf
+            self._notices.append(
+                f"{self._cause()}: {len(self._waiting)} more calls are sent when earlier tasks"
+                " finish"
+            )
+            return now_s  # a waiting thread must show it now
+        return self._due_s
+
+    def why(self, numbers: Iterable[int]) -> dict[int, str]:
+        """Return, by number, why tasks have not been sent yet. Any thread may call this."""
+        if self._link.has_room:
+            return {}
+        waiting = self._waiting.copy()  # atomic, because other threads change it
+        spans = sorted(_spans(waiting))
+        firsts = [span.first for span in spans]
+        told: dict[int, str] = {}
+        for number in numbers:
+            place = bisect_right(firsts, number) - 1
+            if place < 0 or number >= spans[place].end:
+                continue
+            before = spans[place].count_before
+            if spans[place].is_map:
+                before += number - spans[place].first
+            order = _order(before)
+            told[number] = (
+                f"{self._cause()}, and accepts more when earlier tasks finish; {order}"
+            )
+        return told
+
+    def _cause(self) -> str:
+        return (
+            f"the controller already holds {self._link.kept_bytes / 2**20:,.0f} MiB of this"
+            " client's arguments, its limit (Limits.peer_bytes_max)"
+        )
+
+
+class _Span(NamedTuple):
+    """The numbers of the tasks in one message."""
+
+    first: int
+    end: int
+    count_before: int  # calls that are sent earlier
+    is_map: bool  # whether each task is a separate call
+
+
+def _spans(waiting: Iterable[Unsent]) -> Iterator[_Span]:
+    count = 0
+    for unsent in waiting:
+        if isinstance(unsent, SmallTask):
+            number = unsent.submission.first_number
+            yield _Span(number, number + 1, count, is_map=False)
+            count += 1
+            continue
+        match message := unsent[0]:
+            case SubmitTask():
+                number = number_of(message.task_id)
+                yield _Span(number, number + 1, count, is_map=False)
+                count += 1
+            case SubmitMap():
+                first = message.first_number
+                yield _Span(first, first + len(message.items), count, is_map=True)
+                count += len(message.items)
+            case SubmitDirect():
+                first = message.first_number
+                yield _Span(first, first + len(message.engine_ids), count, is_map=False)
+                count += 1
+            case _:
+                pass
+
+
+def _order(before: int) -> str:
+    if not before:
+        return "it is the next to be sent"
+    return f"{before:,} call{'s are' if before > 1 else ' is'} sent before it"

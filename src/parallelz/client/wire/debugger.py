@@ -1,0 +1,123 @@
+"""The debuggers of this client's tasks: which tasks have stopped, and what they say."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections import deque
+from collections.abc import Callable
+
+from parallelz.client.wire.registration import Registration
+from parallelz.ids import EngineId, TaskId
+from parallelz.protocol.messages import DebuggerOrder, DebuggerSaid, Message, TellDebugger
+from parallelz.system import streams
+
+NOTICE_DELAY_S = 0.2
+"""If a thread waits for the task, it opens the debugger sooner, and no notice is needed."""
+
+
+class Debugged:
+    """A task whose debugger is open, or that has stopped and waits for that.
+
+    Attributes
+    ----------
+    place
+        Where it has stopped.
+    said
+        What its debugger has said and nobody has read. It is short, because the debugger waits
+        for answers.
+    """
+
+    def __init__(self, task_id: TaskId, engine_id: EngineId) -> None:
+        self.task_id = task_id
+        self.engine_id = engine_id
+        self.place = ""
+        self.said: deque[DebuggerSaid] = deque()
+
+
+class Debuggers:
+    """Keeps what arrives from debuggers until someone reads it, and announces new stops.
+
+    Parameters
+    ----------
+    send
+        Sends a message on `control`.
+    registration
+        Knows how many tasks this client has submitted.
+
+    Attributes
+    ----------
+    stopped
+        Tasks that wait for someone to open their debugger, the first one first. Only the thread
+        that receives messages adds some, and the one that opens a debugger removes it.
+    """
+
+    def __init__(self, send: Callable[[Message], object], registration: Registration) -> None:
+        self.stopped: dict[TaskId, Debugged] = {}
+        self._open: dict[TaskId, Debugged] = {}
+        self._send = send
+        self._registration = registration
+        self._is_announcing = False
+
+    def take(self, message: DebuggerSaid) -> None:
+        """Handle what a debugger says; called by the thread that receives messages."""
+        task_id = message.task_id
+        if message.what == "stopped":
+            stopped = self._open.pop(task_id, None) or Debugged(task_id, message.engine_id)
+            stopped.place = message.text
+            self.stopped[task_id] = stopped
+            self.tell(stopped, "seen", str(self._registration.next_number))
+            self._announce_soon()
+            return
+        self.stopped.pop(task_id, None)
+        if message.what == "prompt":
+            self.expect(task_id, message.engine_id)
+        if task_id in self._open:
+            self._open[task_id].said.append(message)
+
+    def expect(self, task_id: TaskId, engine_id: EngineId) -> Debugged:
+        """Return a task whose debugger is about to open without a stop."""
+        return self._open.setdefault(task_id, Debugged(task_id, engine_id))
+
+    def open(self, task_id: TaskId, theme: str) -> Debugged | None:
+        """Open the debugger of a task that has stopped; return None if it has gone on."""
+        stopped = self.stopped.pop(task_id, None)
+        if stopped is not None:
+            self._open[task_id] = stopped
+            self.tell(stopped, "open", theme)
+        return stopped
+
+    def forget(self, debugged: Debugged) -> None:
+        """Forget a task whose debugger has closed."""
+        self._open.pop(debugged.task_id, None)
+        if self.stopped:
+            self._announce_soon()
+
+    def tell(self, debugged: Debugged, what: DebuggerOrder, text: str = "") -> None:
+        """Tell a debugger what the user does."""
+        self._send(TellDebugger(debugged.task_id, debugged.engine_id, what, text))
+
+    def _announce_soon(self) -> None:
+        if not self._is_announcing:
+            self._is_announcing = True
+            timer = threading.Timer(NOTICE_DELAY_S, self._announce)
+            timer.daemon = True
+            with contextlib.suppress(RuntimeError):  # this program is about to end
+                timer.start()
+
+    def _announce(self) -> None:
+        """Say on stderr which tasks wait for the user."""
+        self._is_announcing = False
+        if self._open:
+            return  # the user is busy with another task; `forget` announces the rest
+        lines = [
+            f"A task on engine {each.engine_id} has stopped in {each.place}.\n"
+            for each in list(self.stopped.values())
+        ]
+        if lines:
+            more = "" if len(lines) == 1 else " for each of them"
+            lines.append(
+                f"To debug it, call rc.debug(){more}. If you are waiting for its result, press"
+                " Ctrl-C (or the stop button) first: the task stays where it is.\n"
+            )
+            streams.write("stderr", "".join(["\n", *lines]))

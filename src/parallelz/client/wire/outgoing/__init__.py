@@ -1,0 +1,1 @@
+"""Turns calls into messages, and queues them in the `outbox`."""

@@ -1,0 +1,178 @@
+"""Pickles results among the arguments of a call.
+
+While a thread pickles a call, `current` returns that call. If pickle meets a result that is
+ready, it pickles the value. A result that is pending or has failed becomes an *input* of the
+task, which the controller provides later (`serialize.inputs`). If the call cannot have inputs,
+pickling waits for the result and raises its error.
+"""
+
+from __future__ import annotations
+
+import functools
+import operator
+import threading
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NoReturn, TypeVar
+
+from parallelz.client.wire.pending.ledger import Ledger
+from parallelz.client.wire.pending.submission import Submission
+from parallelz.ids import TaskId
+from parallelz.serialize import payload
+from parallelz.serialize.inputs import How, TaskInput
+
+T = TypeVar("T")
+
+
+class Call:
+    """A call whose arguments are being pickled.
+
+    Parameters
+    ----------
+    ledger
+        Tasks in this ledger can be inputs. None: wait for all results instead.
+
+    Attributes
+    ----------
+    inputs
+        The tasks whose results are arguments, and the submissions that hold them, in order.
+    """
+
+    __slots__ = ("_ledger", "_numbers", "inputs", "submissions")
+
+    def __init__(self, ledger: Ledger | None) -> None:
+        self._ledger = ledger
+        self._numbers: dict[TaskId, int] = {}
+        self.inputs: list[TaskId] = []
+        self.submissions: dict[Submission, None] = {}
+
+    def accepts(self, ledger: Ledger) -> bool:
+        """Return whether tasks of this ledger can be inputs of the call."""
+        return self._ledger is ledger
+
+    def refer_to(
+        self, places: Sequence[tuple[Submission, TaskId]], how: How
+    ) -> tuple[object, ...]:
+        """Add tasks as inputs; return a reduce value that becomes their results."""
+        # Pickling may be repeated, and a result may occur twice, but each is one input.
+        numbers = [self._number_of(*place) for place in places]
+        first = numbers[0] if numbers else 0
+        if numbers == list(range(first, first + len(numbers))):
+            return TaskInput(first, len(numbers), how).__reduce__()
+        form: How = "single" if how == "list" else how
+        parts = [TaskInput(number, 1, form) for number in numbers]
+        if how == "list":
+            return (list, (parts,))
+        return (functools.reduce, (operator.iadd, parts, []))
+
+    def _number_of(self, submission: Submission, task_id: TaskId) -> int:
+        number = self._numbers.setdefault(task_id, len(self.inputs))
+        if number == len(self.inputs):
+            self.inputs.append(task_id)
+            self.submissions[submission] = None
+        return number
+
+
+def without_partial(
+    function: partial[object], call: payload.Call
+) -> tuple[Callable[..., object], payload.Call]:
+    """Move the arguments of a `partial` to the call if they are numbers or short texts.
+
+    Then its function is sent only once, and not with each new partial.
+    """
+    kind, args, kwargs = call
+    if kind == payload.PLAIN:
+        values = (*function.args, *function.keywords.values())
+        if payload.SIMPLE_TYPES.issuperset(map(type, values)):
+            kwargs = {**function.keywords, **kwargs}
+            return function.func, (kind, (*function.args, *args), kwargs)
+    return function, call
+
+
+class _InputFailed(BaseException):
+    """Carries the error of a failed result past code that handles pickling errors."""
+
+    def __init__(self, error: Exception) -> None:
+        self.error = error
+
+
+class _Slot:
+    """The call that a thread is pickling.
+
+    Until the first result is met, this holds only the ledger for a `Call`, or `_Waiting`,
+    because most calls have no results among their arguments.
+    """
+
+    __slots__ = ("call",)
+
+    def __init__(self) -> None:
+        self.call: Call | Ledger | _Waiting | None = None
+
+
+class _Local(threading.local):
+    def __init__(self) -> None:
+        self.slot = _Slot()  # this lookup is slow, so do it once per call
+
+
+class _Waiting:
+    """Stands for a call without a ledger, which waits for all results."""
+
+
+_local = _Local()
+_waiting = _Waiting()
+
+
+def pickling(
+    ledger: Ledger | None, dump: Callable[..., T], *args: object
+) -> tuple[T, Call | None]:
+    """Return ``dump(*args)``, which pickles a call, and the call if it has inputs.
+
+    Parameters
+    ----------
+    ledger
+        None: wait for all results among the arguments.
+
+    Raises
+    ------
+    SerializationError
+        If something in it cannot be pickled.
+    Exception
+        If a result among the arguments has failed: its error.
+    """
+    slot = _local.slot
+    before, slot.call = slot.call, _waiting if ledger is None else ledger
+    try:
+        pickled = dump(*args)
+        found = slot.call
+    except _InputFailed as failed:
+        raise failed.error from None
+    finally:
+        slot.call = before
+    return pickled, found if isinstance(found, Call) and found.inputs else None
+
+
+def dump_waiting(call: payload.Call) -> payload.Payload:
+    """Pickle a call by itself; wait for all results in it."""
+    return pickling(None, payload.dump, call)[0]
+
+
+def current() -> Call | None:
+    """Return the call that this thread is pickling, or None."""
+    slot = _local.slot
+    if slot.call is None or isinstance(slot.call, Call):
+        return slot.call
+    made = slot.call = Call(slot.call if isinstance(slot.call, Ledger) else None)
+    return made
+
+
+def in_place(get: Callable[[], object]) -> tuple[object, ...]:
+    """Return a reduce value that becomes the value of a result; may wait for it."""
+    try:
+        value = get()
+    except Exception as error:  # noqa: BLE001 - the task may raise anything
+        _fail(error)
+    return (operator.getitem, ((value,), 0))
+
+
+def _fail(error: Exception) -> NoReturn:
+    raise _InputFailed(error)

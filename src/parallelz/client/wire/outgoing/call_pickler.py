@@ -1,0 +1,268 @@
+"""Pickles the calls of a submission, so that they share objects as they do in the program.
+
+A large argument that several tasks have is sent once per engine, as a part of the function
+(`serialize.functions.large_values`). In a map, these are arguments of more than one task. In
+separate calls, they are objects that an earlier call had as well, if they have not changed.
+
+A call whose arguments overlap what its function refers to is *joint*: it is pickled together
+with a copy of the function. `serialize.functions.object_graph` keeps objects shared in both
+cases, and `serialize.functions.loans` saves most of the copies in a long map.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import weakref
+from collections import Counter
+from collections.abc import Sequence
+from functools import cached_property
+from types import FunctionType
+
+from parallelz.client.wire.outgoing.definitions import Definitions, Fixed, Function
+from parallelz.serialize import payload
+from parallelz.serialize.by_value.captured import (
+    Survey,
+    data_carried_by,
+    globals_read_by,
+    may_change,
+    members_of,
+    walk,
+)
+from parallelz.serialize.by_value.class_cache import Classes
+from parallelz.serialize.by_value.class_states import class_with
+from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
+from parallelz.serialize.by_value.writers import writers_among
+from parallelz.serialize.functions.definitions import (
+    Definition,
+    GraphPart,
+    define,
+    parts_of,
+    with_arguments,
+)
+from parallelz.serialize.functions.loans import RATIO_MIN, Offer
+from parallelz.serialize.functions.object_graph import Graph, Splitter
+from parallelz.serialize.mutable_members import Members, Memo, overlap
+from parallelz.serialize.namespace.variables import COPY
+from parallelz.serialize.payload import JOINT, Call, Payload, members_of_classes, replaced_in
+from parallelz.serialize.writable_arrays import WRITABLE
+from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.warn_user import warn_user
+
+COPIED_BYTES_MAX = 1024**3
+"""Users are warned if the tasks of a map unpickle more than this, apart from arrays."""
+
+_SMALL_TYPES = frozenset([type(None), bool, int, float])
+
+Dumped = tuple[Definition, Payload]
+Seen = weakref.WeakValueDictionary[int, object]
+"""Arguments of earlier calls by id, except those without weak references."""
+
+
+class CallPickler:
+    """Pickles the calls of one submission; create it just after the function's definition.
+
+    There is no lock, because pickling a call may take long: it waits for unfinished results
+    among the arguments.
+
+    Parameters
+    ----------
+    seen
+        For a single call: is updated. None: its large arguments are sent with it.
+
+    Attributes
+    ----------
+    classes
+        Those that the function must bring for the calls that have kept its definition.
+    ids
+        Of the objects that the function refers to, and perhaps of others.
+    """
+
+    def __init__(
+        self,
+        definitions: Definitions,
+        function: Function,
+        calls: Sequence[Call],
+        seen: Seen | None = None,
+    ) -> None:
+        self.classes: Classes | None = {}
+        self._definitions = definitions
+        self._function = function.function if isinstance(function, Fixed) else function
+        self.ids = definitions.ids_reached_by(function)
+        self._calls = calls
+        self._seen = seen
+        self._repeated: set[int] | None = None  # None: no call was large so far
+        self._is_joint = False  # whether any call was
+        self._offer: tuple[Offer, Definition] | None = None
+        self._separating: dict[tuple[int, ...], bool] = {}  # see `_would_separate`
+
+    def shares(self, value: object) -> bool:
+        """Return whether a value, such as a call, overlaps what the function refers to."""
+        if not self.ids:
+            return False
+        survey = Survey()
+        found = list(walk(value, survey.code_in, is_carried=True))
+        callbacks = tuple(each for each in found if type(each) is FunctionType)
+        members = survey.members() | members_of(callbacks)
+        if not self.ids.isdisjoint(members) and overlap(members, self._members):
+            return True
+        return self._would_separate(tuple(k for k in found if issubclass(type(k), type)))
+
+    def is_separated_by(self, classes: Classes) -> bool:
+        """Return whether calls with objects of these classes must be joint."""
+        kinds = tuple(class_with(each.id) for each in classes.values())
+        return bool(self.ids) and self._would_separate(kinds)
+
+    def _would_separate(self, classes: tuple[object, ...]) -> bool:
+        """Return whether classes bring copies of what the function has under other names."""
+        key = tuple(map(id, classes))
+        if classes and key not in self._separating:
+            read, brought = globals_read_by(self._function), globals_read_by(classes)
+            others = (self._function, *(read[name] for name in read.keys() - brought.keys()))
+            theirs = members_of(tuple(brought.values()), is_carried=True)
+            self._separating[key] = not self.ids.isdisjoint(theirs) and overlap(
+                theirs, members_of(others, is_carried=True)
+            )
+        return self._separating.get(key, False)
+
+    def dump(self, definition: Definition, call: Call) -> Dumped:
+        """Return a pickled call, and the definition with the parts that it needs."""
+        apart = self._apart(call) if self._repeated else []
+        if self._offer and not apart and (lent := self._offer[0].dump(call)) is not None:
+            return self._offer[1], lent
+        if apart:
+            pickled, graphs = self._splitter.dump(call, [call], self._place, apart)
+            may_share = not all(self.ids.isdisjoint(k.keys()) for k in self._splitter.members)
+        else:
+            memo: Memo | None = {} if self.ids else None
+            pickled, graphs = payload.dump(call, classes=self.classes, memo=memo), []
+            may_share = memo is not None and not (
+                memo.keys().isdisjoint(self.ids)
+                and self.ids.isdisjoint(members_of_classes(memo))
+            )
+            if pickled.buffers and self._repeated is None and pickled.nbytes > VALUE_BYTES_MAX:
+                self._repeated = self._find_repeated()
+                if self._apart(call):
+                    return self.dump(definition, call)
+        if may_share and self.shares(call):
+            offer = self._offer
+            pickled, graphs = self._dump_joint(definition, call, apart)
+            if self._offer is not offer:
+                return self.dump(definition, call)
+        parts = parts_of(graphs)
+        return with_arguments(definition, parts) if parts else definition, pickled
+
+    def _dump_joint(
+        self, definition: Definition, call: Call, apart: list[object]
+    ) -> tuple[Payload, list[Graph]]:
+        is_first, self._is_joint = not self._is_joint, True
+        joint: Call = (JOINT, (*call, self._function), {})
+        carried = self._carried
+        apart = [*apart, *filter(self._is_worth_part, carried)]
+        if WRITABLE in call[2]:  # so that no array counts as bare
+            carried = [*carried, object()]
+        pickled, graphs = self._splitter.dump(joint, [call, *carried], self._place, apart)
+        if is_first and len(self._calls) > 1:
+            self._plan_copies(definition, call, [k for k in graphs if k.mark == COPY])
+        return pickled, graphs
+
+    def _plan_copies(self, definition: Definition, call: Call, copies: list[Graph]) -> None:
+        """Offer engines a loan of what the first joint call has copied, or warn of the cost."""
+        count, nbytes = len(self._calls), sum(each.object_bytes for each in copies)
+        if not parts_of(copies):  # the copies are cheap, and the history can keep the calls
+            return
+        # Graphs also have the temporary objects of pickling.
+        members = {k: each.own[k] for each in copies for k in each.own if k in self._members}
+        if min(count, len(members)) >= RATIO_MIN and not may_change(self._function):
+            lent = list(members.values())
+            pickled, graphs = self._splitter.dump((self._function, lent), [lent], self._place)
+            part = define("data", pickled)
+            offer = Offer(GraphPart(part, is_copy=True), members, self._members)
+            if not self._apart(call) and offer.dump(call) is not None:
+                self._offer = offer, with_arguments(definition, [*parts_of(graphs), part])
+        functions = [each for each in walk(self._function) if type(each) is FunctionType]
+        is_spared = self._offer is not None and not writers_among(functions)
+        if nbytes * count > COPIED_BYTES_MAX and not is_spared:
+            warn_user(
+                f"each of these {count:,} tasks may need its own copy of"
+                f" {nbytes / 2**20:.1f} MiB, because its arguments are part of data that the"
+                " function uses, too. Pass indices or copies instead, or set a chunksize"
+            )
+
+    @cached_property
+    def _members(self) -> Members:
+        return members_of(self._function)
+
+    @cached_property
+    def _carried(self) -> list[object]:
+        return data_carried_by(self._function)
+
+    @cached_property
+    def _splitter(self) -> Splitter:
+        return Splitter(self._definitions.variables)
+
+    def _place(self, graph: Graph) -> GraphPart | None:
+        values, is_copy = self._definitions.values, graph.mark == COPY
+        if not (self._is_large(graph) if is_copy else graph.is_large):
+            return None
+        define = values.of_argument if is_copy else values.of_global
+        return GraphPart(define(graph.value, graph.pickled), is_copy)
+
+    def _is_large(self, graph: Graph) -> bool:
+        count = len(self._calls) if self._is_joint else 1
+        return graph.pickled.nbytes * count > VALUE_BYTES_MAX
+
+    def _is_worth_part(self, value: object) -> bool:
+        try:
+            return self._is_large(self._splitter.graph_of(value, is_copy=True))
+        except Exception as error:  # noqa: BLE001 - the error of the whole call says more
+            pass_on_signal_error(error)
+            return False
+
+    def _apart(self, call: Call) -> list[object]:
+        """Return the large, repeated arguments of a call."""
+        found: list[object] = []
+
+        def look(argument: object) -> object:
+            if id(argument) in (self._repeated or ()):
+                if self._is_worth_part(argument):
+                    found.append(argument)
+                    return None  # so that its items are not visited
+                self._repeated.discard(id(argument))  # type: ignore[union-attr]
+            return argument
+
+        replaced_in(call, look)
+        return found
+
+    def _find_repeated(self) -> set[int]:
+        """Return the ids of the arguments that other calls have, too."""
+        if len(self._calls) > 1:
+            counts = Counter(key for call in self._calls for key in _arguments_of(call))
+            return {key for key, count in counts.items() if count > 1}
+        if self._seen is None:
+            return set()
+        values, repeated = self._definitions.values, set()
+        for key, argument in _arguments_of(self._calls[0]).items():
+            if self._seen.get(key) is not argument:
+                with contextlib.suppress(TypeError):
+                    self._seen[key] = argument
+                    values.forget_argument(argument)
+            elif self._is_worth_part(argument):
+                graph = self._splitter.graph_of(argument, is_copy=True)
+                part = values.of_unchanged_argument(argument, graph.pickled)
+                if part is not None:
+                    graph.part = GraphPart(part, is_copy=True)
+                    repeated.add(key)
+        return repeated
+
+
+def _arguments_of(call: Call) -> dict[int, object]:
+    """Return the arguments that may be large, also those in lists and dicts, by their ids."""
+    found = {}
+
+    def look(argument: object) -> object:
+        if type(argument) not in _SMALL_TYPES:
+            found[id(argument)] = argument
+        return argument
+
+    replaced_in(call, look)
+    return found

@@ -1,0 +1,94 @@
+"""Copies arguments on their way out, so that users may change them as soon as a call returns.
+
+Buffers of less than 16 KiB are part of the pickle, and large ones are written to shared memory
+if there is any. All others would still be read when the client sends them. A program that reads
+one image after another into the same array would then send the last one again and again.
+
+While many copies wait, arrays that are sent for the first time are not copied: a program that
+has large arrays could run out of memory. But memory that was sent before holds something new.
+"""
+
+from __future__ import annotations
+
+import itertools
+import sys
+import threading
+import weakref
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from parallelz.protocol.buffers import Buffer, size_of
+from parallelz.serialize.payload import are_equal
+
+BYTES_MAX = 1024 * 1024 * 1024
+"""While the copies that wait take more memory, only what was sent before is copied."""
+PLACES_COUNT_MAX = 10_000
+
+
+class Copies:
+    """The copies that a client has made. Several threads may use it."""
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()  # guards the next attribute and `_by_place`
+        self._nbytes = 0
+        self._freed: deque[int] = deque()  # sizes of copies that nobody needs any more
+        self._latest: Sequence[Callable[[], Buffer | None]] = ()
+        # What was sent lately, by its place in memory: the latest copy of it.
+        self._by_place: dict[int, Callable[[], Buffer | None]] = {}
+
+    def of(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
+        """Return the buffers of a call as they are now.
+
+        If the previous call had the same content, they share its copy. So a table that is an
+        argument of 10,000 tasks is not copied 10,000 times.
+        """
+        latest = itertools.chain((found() for found in self._latest), itertools.repeat(None))
+        made = [self._of(*each) for each in zip(buffers, latest, strict=False)]
+        self._latest = [
+            _nothing if copy is buffer else weakref.ref(copy)
+            for copy, buffer in zip(made, buffers, strict=True)
+        ]
+        return made
+
+    def _of(self, buffer: Buffer, latest: Buffer | None) -> Buffer:
+        if not isinstance(buffer, memoryview) or type(buffer.obj) is bytes:
+            return buffer  # nobody can change it
+        place, nbytes = _place_of(buffer), buffer.nbytes
+        earlier = self._by_place.get(place)
+        for known in (latest, earlier and earlier()):
+            if known is not None and size_of(known) == nbytes and are_equal(buffer, known):
+                self._note(place, weakref.ref(known))
+                return known
+        with self._lock:
+            while self._freed:
+                self._nbytes -= self._freed.popleft()
+            is_copied = self._nbytes + nbytes <= BYTES_MAX or earlier is not None
+            self._nbytes += nbytes * is_copied
+        if not is_copied:
+            self._note(place, _nothing)
+            return buffer
+        copy = memoryview(bytes(buffer))
+        self._note(place, weakref.ref(copy))
+        weakref.finalize(copy, self._freed.append, nbytes)
+        return copy
+
+    def _note(self, place: int, found: Callable[[], Buffer | None]) -> None:
+        with self._lock:
+            self._by_place.pop(place, None)  # so that it moves to the end
+            self._by_place[place] = found
+            if len(self._by_place) > PLACES_COUNT_MAX:
+                del self._by_place[next(iter(self._by_place))]
+
+
+def _place_of(buffer: memoryview) -> int:
+    """Return the address of a buffer, or something else that only it has."""
+    numpy: Any = sys.modules.get("numpy")
+    if numpy is None:
+        return id(buffer.obj)
+    address: int = numpy.frombuffer(buffer, "u1").ctypes.data
+    return address
+
+
+def _nothing() -> None:
+    """Take the place of a reference to a copy."""

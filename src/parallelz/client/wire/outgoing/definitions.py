@@ -1,0 +1,232 @@
+"""Keeps track of the function definitions that the controller has.
+
+Both ends of the connection forget the oldest definitions. A submission keeps its own until its
+tasks have ended, because another controller may have to be sent these tasks again.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Container, Iterable, Sequence, Set
+from types import FunctionType
+from typing import NamedTuple
+
+import msgspec
+
+from parallelz.client.wire.outgoing.initializers import Initializers
+from parallelz.ids import Digest
+from parallelz.protocol.buffers import SharedBuffer, view_of
+from parallelz.protocol.envelope import Buffer, Item
+from parallelz.protocol.known_definitions import DEFINITIONS_MAX, SentDefinitions
+from parallelz.protocol.messages import DefineFunction
+from parallelz.serialize.by_value.class_cache import Classes
+from parallelz.serialize.conditions import dependent
+from parallelz.serialize.functions.definitions import Definition, DefinitionCache, with_classes
+from parallelz.serialize.functions.large_values import LargeValues
+from parallelz.serialize.payload import Payload
+from parallelz.serialize.references import Reference
+from parallelz.system.warn_user import warn_user
+
+LOOK_S_MAX = 0.01
+"""Looking for changes in what a function reads should not take longer."""
+
+LOOKS_S_MAX = 3.0
+"""After this time in all, the user is told."""
+
+UserFunction = Callable[..., object] | Reference
+"""What users can call on engines."""
+
+
+class Fixed(NamedTuple):
+    """A function as it was at one moment, for several calls that count as one."""
+
+    definition: Definition
+    function: object = None  # for calls that share objects with it
+    ids: Set[int] = frozenset()  # see `Definitions.ids_reached_by`
+
+
+Function = UserFunction | Definition | Fixed
+
+
+class Definitions:
+    """The definitions of functions, and which of them the controller knows.
+
+    Parameters
+    ----------
+    place
+        Copies buffers into shared memory if possible.
+    owner
+        Distinguishes this client from others that use the same engines.
+
+    Attributes
+    ----------
+    values
+        Large values that functions read or several tasks have as arguments.
+    initializers
+        What engines run before the tasks of this client.
+    kept
+        The definitions that the controller has, as they were sent. Each is in a tuple, which
+        all its submissions share, because there may be millions.
+    latest
+        The one that was needed last. It can be needed again without asking `needed`.
+    """
+
+    def __init__(
+        self, place: Callable[[Sequence[Buffer]], Sequence[Buffer]], owner: str = ""
+    ) -> None:
+        self.values = LargeValues(self._copy_of)
+        self.initializers = Initializers(owner)
+        self._cache = DefinitionCache(self.values.of_global, owner)
+        self.variables = self._cache.variables
+        # Reentrant, because pickling runs the user's code, which may submit tasks.
+        self._cache_lock = threading.RLock()
+        self._place = place
+        self._with_classes: dict[tuple[Digest, ...], Definition] = {}
+        self._sent = SentDefinitions(on_drop=self._drop)
+        self._sent_anew: dict[Digest, tuple[Definition]] = {}
+        self._looks_s: dict[Digest, float] = {}
+        self.kept: dict[Digest, tuple[Definition]] = {}
+        self.latest: tuple[Definition] | None = None
+
+    def of(self, function: Function) -> Definition:
+        """Return the definition of a function in its current state, with the initializers."""
+        if isinstance(function, Fixed):
+            return function.definition
+        definition = self._cache.known(function) or self.plain(function)
+        return self.initializers.wrap(definition) if self.initializers.entries else definition
+
+    def plain(self, function: UserFunction | Definition) -> Definition:
+        """Return the definition of a function in its current state, without initializers."""
+        if (known := self._cache.known(function)) is not None:
+            return known
+        if isinstance(function, Definition):
+            with self._cache_lock:
+                return self._cache.with_modules(function)
+        if not callable(function) and not isinstance(function, Reference):
+            raise TypeError(f"f must be callable, not {type(function)}")
+        with self._cache_lock:
+            if isinstance(function, dependent):
+                return function.definition(self.plain)
+            started_s = time.monotonic()
+            definition = self._cache.definition_of(function)
+            duration_s = time.monotonic() - started_s
+        if duration_s > LOOK_S_MAX and definition.digest in self._seen():
+            self._tell_of_looks(definition, duration_s)
+        return definition
+
+    def ids_reached_by(self, function: Function) -> Set[int]:
+        """Return at least the ids of a function's members, just after its definition."""
+        if type(function) is not FunctionType:
+            if isinstance(function, Fixed):
+                return function.ids
+            while isinstance(function, dependent):
+                function = function.func
+            if not callable(function):
+                return frozenset()
+        return self._cache.ids_reached_by(function)
+
+    def _seen(self) -> Container[Digest]:
+        """Return the digests of the plain definitions that were sent before."""
+        return self.initializers.wrapped if self.initializers.entries else self.kept
+
+    def _tell_of_looks(self, definition: Definition, duration_s: float) -> None:
+        """Warn if it has taken long to find out again and again that nothing has changed."""
+        before_s = self._looks_s.get(definition.digest, 0.0)
+        total_s = self._looks_s[definition.digest] = before_s + duration_s
+        if before_s <= LOOKS_S_MAX < total_s:
+            warn_user(
+                f"each call of {definition.name} takes {duration_s:.2g} s to submit, because it"
+                " reads large global values, and parallelz looks whether you have changed them."
+                " A map looks only once: use map_async(f, items) or executor.map(f, items)."
+                " docs/functions.md says what else helps"
+            )
+
+    def with_classes(self, definition: Definition, classes: Classes) -> Definition:
+        """Return a definition that brings the classes of the arguments of its calls."""
+        if not classes:
+            return definition
+        by_digest = {each.digest: each for each in classes.values()}
+        key = (definition.digest, *sorted(by_digest))
+        made = self._with_classes.get(key)
+        if made is None:
+            if len(self._with_classes) >= DEFINITIONS_MAX:
+                self._with_classes.clear()
+            made = with_classes(definition, map(by_digest.__getitem__, key[1:]))
+            # Without the parts, which keep the user's large data alive.
+            made = msgspec.structs.replace(made, parts=())
+            self._with_classes[key] = made
+        if not definition.parts:
+            return made
+        return msgspec.structs.replace(made, parts=definition.parts)
+
+    def _copy_of(self, digest: Digest) -> Payload | None:
+        kept = self.kept.get(digest)
+        return None if kept is None else kept[0].payload
+
+    def needed(self, definition: Definition) -> Sequence[Item]:
+        """Return the messages that must be sent before `definition` can be used."""
+        if self._sent.has(definition.digest):
+            self.latest = self.kept[definition.digest]
+            return ()
+        parts = {part.digest: part for part in definition.parts}
+        sizes = [(digest, part.payload.nbytes) for digest, part in parts.items()]
+        missing = self._sent.add(definition.digest, definition.payload.nbytes, sizes)
+        new = [self.keep(each) for each in (*map(parts.__getitem__, missing), definition)]
+        self.latest = self.kept[definition.digest]
+        return [_defining(each) for each in new]
+
+    def _drop(self, digest: Digest) -> None:
+        """Forget a definition that the controller has forgotten."""
+        self._looks_s.pop(digest, None)
+        if digest not in self._sent_anew:
+            self.kept.pop(digest, None)
+
+    def keep(self, definition: Definition) -> Definition:
+        """Return a definition as it is sent, which the user cannot change."""
+        kept = self.kept.get(definition.digest)
+        if kept is None:
+            data = self._as_it_is_now(definition.payload)
+            parts = tuple(map(self.keep, definition.parts))
+            kept = (msgspec.structs.replace(definition, payload=data, parts=parts),)
+            self.kept[definition.digest] = kept
+        return kept[0]
+
+    def _as_it_is_now(self, pickled: Payload) -> Payload:
+        """Copy buffers that the user may change before they are sent."""
+        if not pickled.buffers:
+            return pickled
+        placed = self._place(pickled.buffers)
+        return Payload(
+            pickled.data,
+            [
+                each if isinstance(each, SharedBuffer) else bytes(view_of(each))
+                for each in placed
+            ],
+        )
+
+    def anew(self, definitions: Iterable[Definition]) -> list[Item]:
+        """Return these definitions, which were kept, for a controller that knows none.
+
+        They are only for tasks that were submitted before. Later tasks send theirs again,
+        because only then do both ends use them in the same order, and forget the same ones.
+        """
+        self._sent = SentDefinitions(on_drop=self._drop)
+        self.latest = None
+        found: dict[Digest, Definition] = {}
+        for definition in definitions:
+            found |= {each.digest: each for each in (*definition.parts, definition)}
+        # The next controller may need them, too, for the same tasks.
+        self._sent_anew = {
+            digest: self.kept.get(digest, (definition,)) for digest, definition in found.items()
+        }
+        self.kept = dict(self._sent_anew)
+        return [_defining(each) for each in found.values()]
+
+
+def _defining(definition: Definition) -> Item:
+    """Return the message that sends a definition."""
+    data, buffers = definition.payload
+    parts = [part.digest for part in definition.parts]
+    message = DefineFunction(definition.digest, definition.name, data, len(buffers), parts)
+    return (message, buffers)

@@ -1,0 +1,167 @@
+"""The initializers and persistent values of a client, which travel with its functions."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Collection
+from typing import NamedTuple
+
+import msgspec
+
+from parallelz.client.wire.pending.submission import Submission
+from parallelz.ids import Digest
+from parallelz.protocol.known_definitions import DEFINITIONS_MAX
+from parallelz.serialize import payload
+from parallelz.serialize.functions.definitions import Definition, Part, define
+from parallelz.serialize.functions.initializers import (
+    PUSH_TITLE,
+    Body,
+    Nested,
+    Step,
+    WithSteps,
+    nested,
+)
+
+INLINE_BYTES_MAX = 256 * 1024
+"""A larger step is a part: it is sent once per engine, and the history does not keep it."""
+
+
+class _Entry(NamedTuple):
+    step: Step
+    parts: tuple[Definition, ...]
+    names: frozenset[str] | None  # that it pushes; None: it is an initializer
+
+
+class Initializers:
+    """The steps that engines run before the tasks of a client. Any thread may use this.
+
+    Attributes
+    ----------
+    entries
+        The steps in order. Empty: definitions need not be wrapped.
+    wrapped
+        Definitions with these steps, by the digest without them.
+    """
+
+    def __init__(self, client: str) -> None:
+        self._client = client
+        self._lock = threading.RLock()
+        self.entries: list[_Entry] = []
+        self._count = self._clear_count = 0
+        # The first runs of steps, on the engines that were present; by the number of the step.
+        self._trials: dict[int, Submission] = {}
+        self.wrapped: dict[Digest, Definition] = {}
+
+    def add(
+        self,
+        function: Definition,
+        call: payload.Payload,
+        keep: Callable[[Definition], Definition],
+        *,
+        names: Collection[str] | None,
+        skipped: Collection[int],
+    ) -> int:
+        """Add a step; return its number.
+
+        Parameters
+        ----------
+        keep
+            Returns a copy of a large definition that the user cannot change.
+        names
+            The names that the step pushes. None: it is an initializer.
+        skipped
+            The engines that do not run it.
+        """
+        body: Body | Part
+        parts = tuple(map(keep, function.parts))
+        if function.payload.nbytes + call.nbytes <= INLINE_BYTES_MAX:
+            body = (_copied(nested(function.payload)), _copied(nested(call)))
+        else:
+            whole = payload.dump((nested(function.payload), nested(call)))
+            parts += (keep(define("initializer", whole)),)
+            body = Part(parts[-1].digest)
+        title = f"the initializer {function.name}" if names is None else PUSH_TITLE
+        with self._lock:
+            self._count += 1
+            step = Step(self._count, title, tuple(skipped), body)
+            pushed = None if names is None else frozenset(names)
+            self._replace([*self.entries, _Entry(step, parts, pushed)])
+            return step.number
+
+    def watch(self, number: int, trial: Submission) -> None:
+        """Let the first run of a step decide whether the step stays."""
+        with self._lock:
+            self._trials[number] = trial
+
+    def remove(self, number: int) -> None:
+        """Remove a step."""
+        with self._lock:
+            self._replace([each for each in self.entries if each.step.number != number])
+
+    def clear(self, *, is_everywhere: bool) -> None:
+        """Note that namespaces were cleared. Clearing all of them ends persistent values."""
+        with self._lock:
+            self._clear_count += 1
+            self._replace([e for e in self.entries if e.names is None or not is_everywhere])
+
+    def wrap(self, definition: Definition, *, is_trial: bool = False) -> Definition:
+        """Return a definition that runs the steps first; see `WithSteps` for `is_trial`."""
+        with self._lock:
+            if self._trials:
+                self._settle()
+            if not self.entries:
+                return definition
+            wrapped = None if is_trial else self.wrapped.get(definition.digest)
+            if wrapped is None:
+                steps = [each.step for each in self.entries]
+                inner = nested(definition.payload)
+                whole = WithSteps(self._client, self._clear_count, is_trial, steps, inner)
+                parts = [part for each in self.entries for part in each.parts]
+                wrapped = define(definition.name, payload.dump(whole), parts)
+                if not is_trial and definition.payload.nbytes <= INLINE_BYTES_MAX:
+                    if len(self.wrapped) >= DEFINITIONS_MAX:
+                        self.wrapped.clear()
+                    self.wrapped[definition.digest] = wrapped
+        if not definition.parts:
+            return wrapped
+        # Added only now, because they keep the user's large data alive.
+        merged = {part.digest: part for part in (*wrapped.parts, *definition.parts)}
+        return msgspec.structs.replace(wrapped, parts=tuple(merged.values()))
+
+    def _settle(self) -> None:
+        """Remove steps that failed everywhere, and values that later steps have replaced."""
+        for number, trial in list(self._trials.items()):
+            if trial.pending_count:
+                continue
+            del self._trials[number]
+            statuses = {answer.status for answer in trial.answers if answer is not None}
+            if "ok" in statuses:
+                self._replace(_without_replaced(self.entries, number))
+            elif statuses <= {"error", "aborted"}:
+                self.remove(number)
+
+    def _replace(self, entries: list[_Entry]) -> None:
+        self.entries = entries
+        self.wrapped = {}
+
+
+def _copied(pickled: Nested) -> Nested:
+    return pickled[0], [memoryview(bytes(each)) for each in pickled[1]]
+
+
+def _without_replaced(entries: list[_Entry], number: int) -> list[_Entry]:
+    """Return the entries without pushes whose names the step `number` pushes again.
+
+    An initializer, or a push of ``a.b``, may need the earlier values, so these stay.
+    """
+    place = next((i for i, each in enumerate(entries) if each.step.number == number), 0)
+    kept = list(entries)
+    for index in range(place - 1, -1, -1):
+        new, old = entries[place], entries[index]
+        if new.names is None or old.names is None:
+            break
+        if old.names <= new.names and set(new.step.skipped) <= set(old.step.skipped):
+            del kept[index]
+        elif not all(map(str.isidentifier, old.names)):
+            break
+    return kept

@@ -1,0 +1,169 @@
+"""What waits to be sent. Tasks that were submitted one by one leave as one message.
+
+A task costs everybody less as an item of a map than alone. So tasks that wait together and
+call the same function are sent as one map. Those that have the same options, too, even stay
+together from then on. So a long series of them is a map of its own.
+
+When the controller accepts no more tasks from this client, questions and results that tasks
+need overtake the waiting submissions. Room appears only when tasks end, and these tasks may
+need them.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from types import UnionType
+
+import msgspec
+
+from parallelz.client.wire.outgoing.messages import submit_message
+from parallelz.client.wire.pending.submission import Submission
+from parallelz.ids import Digest
+from parallelz.protocol.envelope import Item
+from parallelz.protocol.messages import (
+    AskHistory,
+    AskQueues,
+    DefineFunction,
+    Message,
+    ProvideValue,
+    SubmitMap,
+    SubmitTask,
+)
+from parallelz.serialize.functions.definitions import Definition
+from parallelz.serialize.payload import Payload
+
+MERGED_COUNT_MAX = 250  # engines can begin after each message
+ALIKE_COUNT = 8  # so many tasks with the same options are a long series
+
+FOLLOWING = AskHistory | AskQueues
+"""Questions that go the way of submissions, so that their answers cover earlier ones."""
+
+
+class SmallTask(msgspec.Struct, frozen=True, gc=False):
+    """A balanced task whose arguments are in one small piece."""
+
+    submission: Submission
+    digest: Digest
+    data: bytes
+
+
+Unsent = Item | SmallTask
+"""What waits to be sent: a message with its buffers, or a task that becomes one."""
+
+
+def unsent_of(submission: Submission, definition: Definition, payload: Payload) -> Unsent:
+    """Return the only task of a submission as it waits to be sent."""
+    if not payload.buffers:
+        return SmallTask(submission, definition.digest, payload.data)
+    task_id, now_s = submission.task_id(0), submission.submitted_s
+    return submit_message(task_id, definition, now_s, payload, submission.options)
+
+
+def as_message(unsent: Unsent) -> Item:
+    """Return the message that sends this alone."""
+    if not isinstance(unsent, SmallTask):
+        return unsent
+    submission = unsent.submission
+    message = SubmitTask(
+        submission.task_id(0),
+        unsent.digest,
+        submission.submitted_s,
+        unsent.data,
+        options=submission.options,
+    )
+    return (message, ())
+
+
+def taken_out(
+    waiting: deque[Unsent], is_full: Callable[[], bool] = lambda: False
+) -> Iterator[Item]:
+    """Take out all waiting messages in order, and combine tasks where possible.
+
+    After each message that may be large, `is_full` is called. If it returns True, the rest
+    stays.
+
+    Iterate this to its end, or messages are lost.
+    """
+    together: list[SmallTask] = []
+    digest = b""
+    options: object = None
+    next_number = 0
+    alike_count = 0  # how many of the last ones have the same options
+    for _ in range(len(waiting)):
+        unsent = waiting.popleft()
+        if not isinstance(unsent, SmallTask):
+            if together:
+                yield _merged(together, alike_count)
+                together = []
+            yield unsent
+            if is_full():
+                return
+            continue
+        submission = unsent.submission
+        is_alike = submission.options is options
+        if together and not (
+            submission.first_number == next_number
+            and unsent.digest == digest
+            and len(together) < MERGED_COUNT_MAX
+            and (alike_count < ALIKE_COUNT or (is_alike and alike_count == len(together)))
+        ):
+            yield _merged(together, alike_count)
+            together = []
+        if not together:
+            digest, alike_count = unsent.digest, 0
+        alike_count = alike_count + 1 if is_alike else 1
+        options = submission.options
+        together.append(unsent)
+        next_number = submission.first_number + 1
+    if together:
+        yield _merged(together, alike_count)
+
+
+def passing_out(waiting: deque[Unsent]) -> list[Item]:
+    """Take out messages that must not wait for room: questions, and values for other tasks.
+
+    Room appears when tasks end. A user who asks about tasks cannot wait for that, and tasks
+    that wait for a value would never end.
+    """
+    return _all_out(waiting, FOLLOWING | ProvideValue)
+
+
+def definitions_out(waiting: deque[Unsent]) -> list[Item]:
+    """Take out definitions, which a new controller gets before everything else."""
+    return _all_out(waiting, DefineFunction)
+
+
+def _all_out(waiting: deque[Unsent], kinds: type[Message] | UnionType) -> list[Item]:
+    """Take out all messages of some kinds. The others stay in order."""
+    found: list[Item] = []
+    staying: list[Unsent] = []
+    for _ in range(len(waiting)):
+        unsent = waiting.popleft()
+        if not isinstance(unsent, SmallTask) and isinstance(unsent[0], kinds):
+            found.append(unsent)
+        else:
+            staying.append(unsent)
+    waiting.extendleft(reversed(staying))  # before messages that other threads have appended
+    return found
+
+
+def _merged(tasks: Sequence[SmallTask], alike_count: int) -> Item:
+    """Return the message that sends tasks with consecutive numbers and the same function.
+
+    The last `alike_count` of them have the same options.
+    """
+    if len(tasks) == 1:
+        return as_message(tasks[0])
+    first = tasks[0].submission
+    is_alike = alike_count == len(tasks)
+    message = SubmitMap(
+        first.first_number,
+        tasks[0].digest,
+        first.submitted_s,
+        [task.data for task in tasks],
+        first.options if is_alike else None,
+        [task.submission.submitted_s for task in tasks],
+        [] if is_alike else [task.submission.options for task in tasks],
+    )
+    return (message, ())

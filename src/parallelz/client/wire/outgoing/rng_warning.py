@@ -1,0 +1,101 @@
+"""Warns if several tasks get copies of one random generator, and so draw equal numbers."""
+
+from __future__ import annotations
+
+import pickle
+from collections import OrderedDict
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from parallelz.client.wire.outgoing.definitions import Fixed
+from parallelz.serialize.by_value.copied_rng import (
+    Found,
+    generators_among,
+    library_of,
+    replacement_for,
+)
+from parallelz.serialize.payload import Call, replaced_in
+from parallelz.serialize.reducers.table import copied_generators
+from parallelz.system.warn_user import warn_user
+
+_SENT_COUNT_MAX = 16
+
+_ADVICE_FOR_NUMPY = (
+    "Give each task its own generator, from rng.spawn(n), or its own seed, from"
+    " numpy.random.SeedSequence().spawn(n)"
+)
+
+
+class SentGenerators:
+    """Warns if several tasks of a client get the same random generator in the same state."""
+
+    def __init__(self) -> None:
+        # The latest ones and their states, by id. The reference keeps the id from being reused.
+        self._sent: OrderedDict[int, tuple[object, bytes]] = OrderedDict()
+
+    def check(
+        self,
+        function_name: str,
+        calls: Sequence[Call],
+        copies_count: int = 1,
+        function: object = None,
+    ) -> None:
+        """Check calls that were just pickled, if a generator was pickled with them.
+
+        Parameters
+        ----------
+        copies_count
+            How many engines get each call.
+        function
+            Its code tells which generators in the arguments it can reach.
+        """
+        if not copied_generators:
+            return
+        copied_generators.clear()
+        seen: set[int] = set()
+        inside: dict[int, list[Found]] = {}  # by the id of an argument
+        code = function.function if isinstance(function, Fixed) else function
+        code = code if callable(code) else None
+        for call in calls:
+            found: dict[int, Found] = {}
+
+            def look(argument: object, found: dict[int, Found] = found) -> object:
+                if id(argument) not in inside:
+                    inside[id(argument)] = list(generators_among({"": argument}, code))
+                found |= {id(each.source): each for each in inside[id(argument)]}
+                return argument
+
+            replaced_in(call, look)
+            is_again = copies_count > 1 or not seen.isdisjoint(found)
+            if len(calls) == 1 and self._were_sent(found):
+                is_again = True
+            if found and is_again:
+                generator = next(iter(found.values())).generator
+                advice = f"Give each task its own {replacement_for(generator)}"
+                if library_of(generator) == "numpy":
+                    advice = _ADVICE_FOR_NUMPY
+                warn_user(
+                    f"several tasks of {function_name} get a copy of the same random generator,"
+                    f" so they draw the same numbers. {advice}"
+                )
+                return
+            seen |= found.keys()
+
+    def _were_sent(self, generators: Mapping[int, Found]) -> bool:
+        """Return whether an earlier call had one of these generators in the same state."""
+        is_again = False
+        for key, (_, generator, source) in generators.items():
+            state = _state_of(source, generator)
+            _, before = self._sent.pop(key, (None, b""))
+            self._sent[key] = (source, state)
+            is_again |= before == state
+        while len(self._sent) > _SENT_COUNT_MAX:
+            self._sent.popitem(last=False)
+        return is_again
+
+
+def _state_of(source: Any, generator: Any) -> bytes:  # noqa: ANN401 - of any library
+    """Return what changes when a generator, or the sampler that holds it, draws numbers."""
+    if library_of(generator) == "torch":  # whose pickle has the address of a tensor
+        return bytes(generator.get_state().tolist())
+    return pickle.dumps((generator, getattr(source, "num_generated", None)))

@@ -1,0 +1,1 @@
+"""What a client waits for: the `ledger` holds each `submission` until it has its answers."""

@@ -1,0 +1,241 @@
+"""What a client is waiting for: answers to submissions, replies to requests, and engines.
+
+Only the thread that currently receives messages writes to the ledger, and all threads read it.
+Answers stay pickled until a thread needs the result. The ledger forgets a submission after its
+last answer. Then it lives as long as the user keeps the result.
+"""
+
+from __future__ import annotations
+
+import time
+import weakref
+from bisect import bisect_right
+from collections.abc import Sequence
+
+import msgspec
+
+from parallelz.client.wire.pending.answer import Answer, SliceAnswer
+from parallelz.client.wire.pending.awaited import Awaited
+from parallelz.client.wire.pending.submission import Submission
+from parallelz.ids import EngineId, SessionId, TaskId, parse_task_id, task_id_of
+from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.messages import (
+    BatchEnded,
+    EngineInfo,
+    EngineJoined,
+    EngineLeft,
+    ErrorInfo,
+    LiveOutput,
+    Message,
+    Reply,
+    TaskEnded,
+    Welcome,
+)
+from parallelz.protocol.roles import ToClient
+from parallelz.protocol.slices import payload_of, with_frames
+
+PACKED_COUNT_MIN = 500_000  # tasks of a map whose answers are kept in less memory
+REMEMBERED_SLACK = 1024  # how many submissions to add before looking for dropped ones
+
+
+class Ledger:
+    """Everything that a client awaits and knows about its cluster.
+
+    Attributes
+    ----------
+    awaited
+        The unfinished tasks by number, in order.
+    remembered
+        The submissions whose results may still be held, by the number of their first task, in
+        order. Some are gone; `sweep` forgets these when there are more than `sweep_count`.
+    """
+
+    def __init__(self, session_id: SessionId) -> None:
+        self.session_id = session_id
+        self.awaited = Awaited()
+        self.remembered: dict[int, weakref.ref[Submission]] = {}
+        self.sweep_count = REMEMBERED_SLACK
+        self.replies: dict[int, tuple[Reply, Sequence[Buffer]]] = {}
+        self.wanted_replies: dict[int, Message] = {}  # unanswered requests, by id
+        self.unread_replies: set[int] = set()  # ids of requests whose replies nobody will read
+        self.engines: dict[EngineId, EngineInfo] = {}
+        self.past_engines: dict[EngineId, EngineInfo] = {}
+        self.causes: dict[EngineId, str] = {}  # why they left
+        self.welcomed = {"bulk": "", "control": ""}  # id of the controller, by link
+        self.refusal = ""
+        self.last_failure: tuple[TaskId, EngineId] | None = None  # for a debugger
+        self._prefix_length = len(session_id) + 1
+        self._borrowed: weakref.WeakValueDictionary[TaskId, Submission] = (
+            weakref.WeakValueDictionary()
+        )
+
+    # -- by threads that submit ------------------------------------------------------------
+
+    def expect(self, submission: Submission) -> None:
+        """Expect answers to a submission. The caller must hold the connection's lock."""
+        first = submission.first_number
+        if submission.several is None:
+            self.awaited.singles[first] = submission
+        else:
+            end = first + len(submission.several)
+            self.awaited.singles.update(dict.fromkeys(range(first, end), submission))
+        self.remembered[first] = weakref.ref(submission)
+        if len(self.remembered) > self.sweep_count:
+            self.sweep()
+
+    def sweep(self) -> None:
+        """Forget submissions whose results nobody holds. Any thread may call this."""
+        known = self.remembered.copy()  # at once, because other threads submit
+        for number in [number for number, ref in known.items() if ref() is None]:
+            self.remembered.pop(number, None)
+        self.sweep_count = 2 * len(self.remembered) + REMEMBERED_SLACK
+
+    def borrow(self, submission: Submission) -> None:
+        """Provide the result of another client's task while somebody holds it."""
+        self._borrowed[submission.task_id(0)] = submission
+
+    def forget(self, submission: Submission) -> None:
+        """Forget a finished submission. Results that users hold are not affected."""
+        self.remembered.pop(submission.first_number, None)
+
+    def find(self, task_id: TaskId) -> tuple[Submission, int] | None:
+        """Find a task of this client that is unfinished or whose result is still held."""
+        session_id, number = parse_task_id(task_id) or ("", 0)
+        if session_id != self.session_id:
+            return None
+        submission = self.awaited.get(number)
+        if submission is None and (ref := self.remembered.get(number)) is not None:
+            submission = ref()
+        elif submission is None:
+            firsts = list(self.remembered)
+            place = bisect_right(firsts, number) - 1
+            ref = self.remembered.get(firsts[place]) if place >= 0 else None
+            submission = None if ref is None else ref()
+        if submission is None or number - submission.first_number >= submission.count:
+            return None
+        return submission, number - submission.first_number
+
+    def find_input(self, task_id: TaskId) -> tuple[Submission, int] | None:
+        """Find a task whose result another task needs."""
+        borrowed = self._borrowed.get(task_id)
+        return self.find(task_id) if borrowed is None else (borrowed, 0)
+
+    def outstanding(self) -> set[TaskId]:
+        """Return the ids of all unfinished tasks."""
+        return {task_id_of(self.session_id, number) for number in list(self.awaited)}
+
+    def live(self) -> list[Submission]:
+        """Return the submissions whose results are still held, in order."""
+        submissions = [ref() for ref in list(self.remembered.values())]
+        return [submission for submission in submissions if submission is not None]
+
+    # -- for the thread that receives messages ----------------------------------------------
+
+    def handle(self, message: ToClient, buffers: Sequence[Buffer]) -> None:
+        """Handle a reply, or an engine that joined or left."""
+        match message:
+            case Reply():
+                was_wanted = self.wanted_replies.pop(message.request_id, None) is not None
+                if message.request_id in self.unread_replies:
+                    self.unread_replies.discard(message.request_id)
+                elif was_wanted:
+                    self.replies[message.request_id] = (message, buffers)
+            case EngineJoined():
+                self._join(message.engine)
+            case EngineLeft():
+                self._leave(message.engine_id, message.cause)
+            case _:
+                pass  # the link handles SayHello
+
+    def welcome(self, welcome: Welcome, *, is_control: bool) -> None:
+        """Note that a link is open, and which engines are present."""
+        self.welcomed["control" if is_control else "bulk"] = welcome.controller_id
+        if is_control:
+            present = {engine.engine_id for engine in welcome.engines}
+            for engine_id in [e for e in self.engines if e not in present]:
+                self._leave(engine_id, "it left while the controller was out of reach")
+            for engine in welcome.engines:
+                self._join(engine)
+
+    def end(self, ended: TaskEnded, buffers: Sequence[Buffer]) -> None:
+        """Store the end of a task, if it is awaited."""
+        number = int(ended.task_id[self._prefix_length :])
+        single = self.awaited.singles.pop(number, None)
+        submission = single or self.awaited.map_of(number)
+        if submission is not None:
+            answer = Answer.of(ended, buffers, time.time())
+            submission.take(number - submission.first_number, answer)
+            if single is None:
+                self.awaited.end_in_map(submission, 1)
+            if ended.status == "error":
+                self.last_failure = (ended.task_id, ended.engine_id)
+
+    def end_batch(self, ended: BatchEnded, frames: Sequence[Buffer] = ()) -> None:
+        """Store the ends of tasks that succeeded, as far as they are awaited."""
+        now_s = time.time()
+        engine_id, retries, head = ended.engine_id, ended.retries, ended.head
+        numbers, items = ended.each_number, with_frames(ended.data, frames)
+        pop, place = self.awaited.singles.pop, 0
+        while place < len(items):
+            number, end = numbers[place], place + 1
+            if (submission := pop(number, None)) is not None:
+                data, buffers = payload_of(items[place], head)
+                times_s = (ended.started_s[place], ended.completed_s[place])
+                answer = Answer("ok", engine_id, *times_s, data, now_s, retries, buffers)
+                submission.take(number - submission.first_number, answer)
+            elif (submission := self.awaited.map_of(number)) is not None:
+                count = _pending_count(submission, numbers[place:])
+                first, end = number - submission.first_number, place + count
+                kept = (
+                    ended.started_s[place:end],
+                    ended.completed_s[place:end],
+                    items[place:end],
+                )
+                is_packed = submission.count >= PACKED_COUNT_MIN and not frames
+                columns = msgspec.msgpack.encode(kept) if is_packed else kept
+                submission.take_slice(
+                    SliceAnswer(first, first + count, engine_id, now_s, retries, head, columns)
+                )
+                self.awaited.end_in_map(submission, count)
+            place = end
+
+    def end_all(self, reason: str) -> None:
+        """End all awaited tasks as lost."""
+        error = ErrorInfo("ClusterError", reason)
+        for number in list(self.awaited):
+            task_id = task_id_of(self.session_id, number)
+            self.end(TaskEnded(task_id, "lost", EngineId(-1), error=error), ())
+
+    def show(self, message: LiveOutput) -> None:
+        """Store new output of a task, if it is awaited."""
+        number = int(message.task_id[self._prefix_length :])
+        submission = self.awaited.get(number)
+        if submission is not None:
+            submission.show(number - submission.first_number, message)
+
+    def _join(self, engine: EngineInfo) -> None:
+        # Replace the dictionary, because other threads may be reading it.
+        self.causes.pop(engine.engine_id, None)  # it may have returned after it was given up
+        joined = {**self.engines, engine.engine_id: engine}
+        self.engines = dict(sorted(joined.items()))
+
+    def _leave(self, engine_id: EngineId, cause: str) -> None:
+        self.causes[engine_id] = cause
+        remaining = dict(self.engines)
+        left = remaining.pop(engine_id, None)
+        self.engines = remaining
+        if left is not None:
+            self.past_engines[engine_id] = left
+
+
+def _pending_count(submission: Submission, numbers: Sequence[int]) -> int:
+    """Return how many of the first numbers are consecutive, and pending in a map."""
+    assert submission.several is not None
+    count, first = len(numbers), numbers[0]
+    if not isinstance(numbers, range):
+        count = next((n for n, number in enumerate(numbers) if number != first + n), count)
+    index = first - submission.first_number
+    kept = submission.several[index : index + count]
+    if kept.count(None) == len(kept):
+        return len(kept)
+    return next(n for n, answer in enumerate(kept) if answer is not None)

@@ -1,0 +1,249 @@
+"""What one call has submitted."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import operator
+from collections.abc import Callable, Iterator, Sequence
+
+import msgspec
+
+from parallelz.client.wire.pending.answer import Answer, Answers, SliceAnswer
+from parallelz.client.wire.pending.buffer_tracker import SendWatch
+from parallelz.client.wire.pending.live_output import LiveTask
+from parallelz.client.wire.pending.unretrieved import UnseenFailures
+from parallelz.ids import EngineId, SessionId, TaskId, task_id_of
+from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.messages import LiveOutput, TaskOptions
+from parallelz.serialize.functions.definitions import Definition
+
+
+class Submission(msgspec.Struct, weakref=True, eq=False):
+    """One call: its tasks, which have consecutive numbers, and their answers.
+
+    There may be millions with a single task each. As structs they are created quickly, and the
+    garbage collector passes over those that refer to no object which it can free.
+
+    Attributes
+    ----------
+    engine_ids
+        Of direct tasks. None: the tasks are balanced.
+    name
+        That of the function.
+    answer
+        That of a single task. None: it has not ended.
+    several
+        The answers if this is not a single task; see `with_tasks`.
+    unsliced
+        The indices of those among them that are an `Answer`.
+    pending_count
+        How many tasks have not ended.
+    inputs
+        Submissions whose results are arguments of this one. The controller may ask for these
+        results until the tasks have ended.
+    definitions
+        The functions that the tasks call, as they were sent. A new controller may need them
+        until the tasks have ended.
+    sending
+        Tells when buffers of arguments that were not copied may be changed.
+    failures
+        Failures that may have to be logged. None: there were none.
+    live
+        Output of running tasks, and of those whose engines have died, by index. None: there was
+        none.
+    watchers, live_watchers
+        Called with the index of a task after its answer, and `live_watchers` also after new
+        output. They run in the thread that receives messages, so they must be quick.
+    """
+
+    session_id: SessionId
+    first_number: int
+    submitted_s: float
+    engine_ids: Sequence[EngineId] | None = None
+    options: TaskOptions | None = None
+    name: str = ""
+    answer: Answer | None = None
+    several: list[Answer | SliceAnswer | None] | None = None
+    unsliced: list[int] | None = None
+    pending_count: int = 1
+    inputs: tuple[Submission, ...] = ()
+    definitions: tuple[Definition, ...] = ()
+    sending: list[SendWatch] | None = None
+    failures: UnseenFailures | None = None
+    watchers: list[Callable[[int], None]] | None = None
+    live: dict[int, LiveTask] | None = None
+    live_watchers: tuple[Callable[[int], None], ...] = ()
+
+    def with_tasks(self, count: int) -> Submission:
+        """Return this submission after giving it another number of tasks than one."""
+        self.several = [None] * count
+        self.unsliced = []
+        self.pending_count = count
+        return self
+
+    def extend(self, count: int) -> None:
+        """Add tasks to a map whose items are still being pickled."""
+        assert self.several is not None
+        self.pending_count += count
+        self.several += itertools.repeat(None, count)
+
+    def is_pending(self, index: int) -> bool:
+        """Return whether there is a task with this index, and it has not ended."""
+        several = self.several
+        if several is None:
+            return self.answer is None and not index
+        return index < len(several) and several[index] is None
+
+    def has_ended(self, index: int) -> bool:
+        """Return whether the task at `index` has its answer."""
+        return not self.is_pending(index)
+
+    def pending_numbers(self) -> Iterator[int]:
+        """Yield the numbers of the tasks that have not ended."""
+        kept = [self.answer] if self.several is None else self.several
+        are_pending = map(operator.is_, kept, itertools.repeat(None))
+        return itertools.compress(itertools.count(self.first_number), are_pending)
+
+    def notable_answers(self) -> Iterator[tuple[int, Answer]]:
+        """Yield the answers that may have output or errors, in order, with their indices."""
+        answers = self.answers
+        for index in (0,) if self.unsliced is None else sorted(self.unsliced):
+            if (answer := answers[index]) is not None:
+                yield index, answer
+
+    @property
+    def answers(self) -> Sequence[Answer | None]:
+        """One per task. None: the task has not ended."""
+        return (self.answer,) if self.several is None else Answers(self.several)
+
+    @property
+    def count(self) -> int:
+        """How many tasks it has."""
+        return 1 if self.several is None else len(self.several)
+
+    def watch_sending(self, buffers: Sequence[Buffer], on_free: Callable[[], object]) -> None:
+        """Add buffers to `sending`; see `SendWatch`."""
+        watch = SendWatch(buffers, on_free) if buffers else None
+        if watch:
+            if self.sending is None:
+                self.sending = []
+            self.sending.append(watch)
+
+    @property
+    def is_sent(self) -> bool:
+        """Whether all buffers among the arguments may be changed."""
+        return all(watch.is_sent for watch in self.sending or ())
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether any task has failed."""
+        return any(answer.status != "ok" for _, answer in self.notable_answers())
+
+    def task_id(self, index: int) -> TaskId:
+        """Return the id of the task at `index`."""
+        return task_id_of(self.session_id, self.first_number + index)
+
+    def task_ids(self) -> list[TaskId]:
+        """Return the ids of all tasks, in order."""
+        session_id, first, count = self.session_id, self.first_number, self.count
+        if count == 1:
+            return [task_id_of(session_id, first)]
+        return [task_id_of(session_id, number) for number in range(first, first + count)]
+
+    def take(self, index: int, answer: Answer) -> None:
+        """Store an answer, unless the task already has one."""
+        if not self.is_pending(index):
+            return
+        if answer.status != "ok":
+            # First, because a thread that sees the answer may check this.
+            self._note_failure(answer)
+        if self.live is not None:
+            self._settle_live(index, answer)
+        if self.several is None or self.unsliced is None:
+            self.answer = answer
+        else:
+            self.unsliced.append(index)
+            self.several[index] = answer
+        self.pending_count -= 1
+        if not self.pending_count:
+            self.definitions = ()
+            if self.inputs:
+                self._let_go_of_inputs(answer)
+        if self.watchers or self.live_watchers:
+            self._tell_watchers(index)
+
+    def take_slice(self, answer: SliceAnswer) -> None:
+        """Store the answers of pending tasks of a map."""
+        assert self.several is not None
+        indices = range(answer.first, answer.end)
+        for index in [index for index in self.live or () if index in indices]:
+            self._settle_live(index, answer.answer(index))
+        count = len(indices)
+        self.several[answer.first : answer.end] = [answer] * count
+        self.pending_count -= count
+        if not self.pending_count:
+            self.definitions = ()
+        if self.watchers or self.live_watchers:
+            self._tell_watchers(*indices)
+
+    def _tell_watchers(self, *indices: int) -> None:
+        for watcher in (*self.live_watchers, *(self.watchers or ())):
+            for index in indices:
+                watcher(index)
+        if not self.pending_count:
+            self.watchers = None  # they may refer to this object
+
+    def _let_go_of_inputs(self, last: Answer) -> None:
+        """Keep only the failed inputs of an impossible task, because it raises their errors."""
+        is_impossible = last.status == "impossible"
+        self.inputs = tuple(i for i in self.inputs if is_impossible and i.has_failed)
+
+    def _settle_live(self, index: int, answer: Answer) -> None:
+        """Drop live output, because the answer has it all, unless the engine has died."""
+        assert self.live is not None
+        live = self.live.get(index)
+        if live is not None:
+            if answer.outputs is None and answer.status not in ("ok", "error"):
+                live.finish()
+            else:
+                del self.live[index]
+
+    def _note_failure(self, answer: Answer) -> None:
+        if answer.status == "aborted":
+            return  # on purpose
+        needed = self.options or TaskOptions()
+        if answer.status == "impossible" and (needed.after or needed.follow or needed.inputs):
+            return  # the task that it depends on has failed and is logged itself
+        if self.failures is None:
+            self.failures = UnseenFailures(self.name)
+        self.failures.add(answer.error)
+
+    def see_failures(self) -> None:
+        """Note that its failures, including later ones, need not be logged."""
+        if self.failures is None:
+            self.failures = UnseenFailures(self.name)
+        self.failures.see()
+
+    def show(self, index: int, message: LiveOutput) -> None:
+        """Store new output of a running task."""
+        if self.answers[index] is not None:
+            return
+        if self.live is None:
+            self.live = {}
+        self.live.setdefault(index, LiveTask()).take(message)
+        for watcher in self.live_watchers:
+            watcher(index)
+
+    def watch(self, watcher: Callable[[int], None]) -> None:
+        """Call `watcher` after each further answer, until `unwatch`."""
+        if self.pending_count:
+            watchers = self.watchers
+            if watchers is None:
+                watchers = self.watchers = []
+            watchers.append(watcher)
+
+    def unwatch(self, watcher: Callable[[int], None]) -> None:
+        """Forget a watcher. Programs may wait for a moment, again and again, for days."""
+        with contextlib.suppress(ValueError):
+            (self.watchers or []).remove(watcher)

@@ -1,0 +1,1 @@
+"""Shows the widgets of tasks in the notebook that runs this client."""

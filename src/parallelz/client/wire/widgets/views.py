@@ -1,0 +1,136 @@
+"""Shows widgets of tasks in the notebook that runs this client, and tells them of its user.
+
+The kernel of the notebook opens a comm for each widget, with the id that the widget has on its
+engine. To the browser, it looks like one of its own.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections import deque
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from parallelz.client.wire.widgets.state import WidgetCopy
+from parallelz.ids import EngineId
+from parallelz.ipython_shell import running_shell
+from parallelz.protocol.messages import CommMessage, Message, WidgetsChanged, WidgetsUsed
+from parallelz.system import streams
+
+logger = logging.getLogger(__name__)
+
+CLOSED_COUNT_MAX = 1000
+OPENING_TIMEOUT_S = 2.0
+
+_news = threading.Condition()  # notified when widgets have been opened
+_closed: deque[str] = deque(maxlen=CLOSED_COUNT_MAX)  # by their tasks
+
+
+def is_notebook() -> bool:
+    """Return whether this process runs the cells of a notebook."""
+    return hasattr(running_shell(), "kernel")
+
+
+def is_open(comm_id: str) -> bool:
+    """Return whether a widget can be displayed; if it has not arrived yet, wait for it."""
+    from comm import get_comm_manager
+
+    def is_settled() -> bool:
+        return comm_id in comms or comm_id in _closed
+
+    comms = get_comm_manager().comms
+    with _news:
+        _news.wait_for(is_settled, OPENING_TIMEOUT_S)
+    return comm_id in comms
+
+
+class WidgetViews:
+    """The notebook's end of the widgets of one cluster.
+
+    Parameters
+    ----------
+    put
+        Sends a message to the controller.
+    """
+
+    def __init__(self, put: Callable[[Message], object]) -> None:
+        self._put = put
+        self._seen: dict[EngineId, int] = {}
+        self._copies: dict[str, WidgetCopy] = {}
+
+    def take(self, message: WidgetsChanged) -> None:
+        """Pass changes on to the browser. The thread that drives the connection calls this."""
+        is_shown = is_notebook()
+        if is_shown and message.number > self._seen.get(message.engine_id, 0):
+            self._seen[message.engine_id] = message.number
+            try:
+                with _news:
+                    self._change(message.engine_id, message.comms)
+                    _news.notify_all()
+                if message.outputs:
+                    _show(msgspec.msgpack.decode(message.outputs))
+            except Exception:
+                logger.exception("! widgets of engine %d cannot be shown", message.engine_id)
+        self._put(WidgetsUsed(message.engine_id, seen=message.number, is_shown=is_shown))
+
+    def _change(self, engine_id: EngineId, messages: Iterable[CommMessage]) -> None:
+        import comm
+
+        for message in messages:
+            content = msgspec.msgpack.decode(message.content)
+            told = {"data": content["data"], "metadata": content["metadata"]}
+            known = self._copies.get(message.comm_id)
+            if message.kind == "comm_open":
+                view = comm.create_comm(
+                    comm_id=message.comm_id,
+                    target_name=content["target_name"],
+                    buffers=message.buffers,
+                    **told,
+                )
+                view.on_msg(partial(self._use, engine_id))
+                known = self._copies[message.comm_id] = WidgetCopy(view)
+                known.take(content["data"], message.buffers)
+            elif known is None:
+                continue
+            elif message.kind == "comm_msg":
+                known.take(content["data"], message.buffers)
+                known.comm.send(buffers=message.buffers, **told)
+            else:
+                _closed.append(message.comm_id)
+                self._copies.pop(message.comm_id).close()
+                known.comm.close(buffers=message.buffers, **told)
+
+    def _use(self, engine_id: EngineId, request: dict[str, Any]) -> None:
+        """Tell an engine what the user has done, such as moved a slider."""
+        content = request["content"]
+        copy = self._copies[content["comm_id"]]
+        if content["data"].get("method") == "request_state":
+            copy.answer()
+            return
+        copy.take(content["data"], request.get("buffers", ()))
+        if content["data"].get("method") == "update":
+            echo = {**content["data"], "method": "echo_update"}  # for other browsers
+            copy.comm.send(echo, buffers=request.get("buffers"))
+        told = {"data": content["data"], "metadata": request.get("metadata", {})}
+        message = CommMessage(
+            "comm_msg",
+            content["comm_id"],
+            msgspec.msgpack.encode(told, enc_hook=str),
+            [bytes(buffer) for buffer in request.get("buffers", ())],
+        )
+        self._put(WidgetsUsed(engine_id, [message]))
+
+
+def _show(outputs: Iterable[tuple[str, dict[str, Any]]]) -> None:
+    """Show what handlers of widgets have printed and displayed on their engine."""
+    from IPython.display import display
+
+    for kind, content in outputs:
+        if kind == "stream":
+            streams.write(content["name"], content["text"])
+        elif kind == "display_data":
+            display(content["data"], raw=True)  # type: ignore[no-untyped-call]

@@ -1,0 +1,465 @@
+"""Peers that join and leave, broken connections, and how long to wait for a peer.
+
+An engine says in its hello whether it has a supervisor, because the supervisor may join later.
+Only a supervisor knows why an engine died and whether a replacement follows, so the controller
+waits for its report.
+"""
+
+from __future__ import annotations
+
+import logging
+import zlib
+from collections.abc import Callable
+
+import msgspec
+
+from parallelz.controller.limits import USUAL_LIMITS, ControllerLimits
+from parallelz.controller.liveness import Verdict
+from parallelz.controller.recording import Recording
+from parallelz.controller.requests import Requests
+from parallelz.controller.sessions import Link, Session, Sessions
+from parallelz.controller.tasks import Tasks
+from parallelz.controller.throttled_log import Complaints
+from parallelz.core.events import ClientForgotten, EngineArrived, EngineInTouch, EngineLost
+from parallelz.ids import NOWHERE, SessionId, TaskId
+from parallelz.protocol.envelope import DECODE_ERRORS, Envelope, decode_raw, pack
+from parallelz.protocol.messages import (
+    EngineDied,
+    EngineInfo,
+    Goodbye,
+    Hello,
+    PeerInfo,
+    Refused,
+    SayHello,
+    Welcome,
+)
+from parallelz.transport.sockets import host_id
+from parallelz.transport.zmq_server import Arrival, Line, MessageRouter
+
+logger = logging.getLogger(__name__)
+
+SUPERVISOR_GRACE_S = 5.0
+"""How long to wait for a supervisor to report why its engine died and what had started there.
+
+It reports within milliseconds, or seconds if the host is overloaded. Without its report, all
+tasks placed on the engine count as started.
+"""
+
+STOPPED_FACTOR = 4  # times the grace of an absent peer, because someone may continue it
+
+LOOK_PERIOD_S = 0.1  # a process may still exist when its connection breaks
+ENDED = "its process has ended"
+RETURN_GRACE_S = 2.0  # for the report about an engine that died during a restart
+HELD_COUNT_MAX = 100_000
+STRANGERS_COUNT = 100  # connections whose peers have not said hello yet
+
+_decode_greeting = msgspec.msgpack.Decoder(Envelope[Hello]).decode
+
+
+class Attendance:
+    """Admits peers, finds out why a connection broke, and gives up peers that do not return.
+
+    Parameters
+    ----------
+    router, sessions, tasks, requests, recording
+        The parts of the controller that it works with.
+    judging
+        Returns the state of a peer whose connection broke.
+    touch
+        Called with each link that has something to send.
+    complaints
+        Logs invalid messages of peers.
+    limits
+        How long to wait for absent peers.
+
+    Attributes
+    ----------
+    is_closed
+        While the history is being restored, only the recorder is admitted; others wait.
+    holds_newcomers
+        New engines wait until the engines from before the restart have had time to return,
+        because the history may not know all ids that are in use.
+    newcomers
+        Peers that wait and have never been admitted by any controller.
+    untold
+        Links that may have envelopes to acknowledge.
+    broken_lines
+        Broken connections that may have unread messages: by routing id, the count of arrivals
+        when they last delivered one. While there are any, call `note_arrival`.
+    before_forgetting
+        Called before the core forgets a client, with its id and the time.
+    """
+
+    def __init__(
+        self,
+        router: MessageRouter,
+        sessions: Sessions,
+        tasks: Tasks,
+        requests: Requests,
+        recording: Recording,
+        judging: Callable[[PeerInfo, str], Verdict],
+        touch: Callable[[Link], None],
+        complaints: Complaints,
+        limits: ControllerLimits = USUAL_LIMITS,
+    ) -> None:
+        self.limits = limits
+        self.is_closed = False
+        self.holds_newcomers = False
+        self.newcomers: set[SessionId] = set()
+        self.untold: dict[int, Link] = {}
+        self.before_forgetting: Callable[[SessionId, float], None] = lambda client, now_s: None
+        self._router = router
+        self._sessions = sessions
+        self._tasks = tasks
+        self._requests = requests
+        self._recording = recording
+        self._judge = judging
+        self._touch = touch
+        self._complaints = complaints
+        self._host_id = host_id()
+        self._look_s = 0.0
+        self._suspects: dict[str, tuple[float, str, Session]] = {}
+        self._broken_fds: set[int] = set()  # connections that broke in this turn
+        self.broken_lines: dict[bytes, int] = {}
+        self._arrival_count = 0
+        self._held: dict[bytes, Arrival] = {}  # hellos that have to wait
+
+    # -- coming ----------------------------------------------------------------------------
+
+    def greet_stranger(self, arrival: Arrival, now_s: float) -> None:
+        """Answer a message from a connection without a known peer."""
+        try:
+            envelope = _decode_greeting(arrival.first)
+        except DECODE_ERRORS as error:
+            try:
+                decode_raw(arrival.first)
+            except DECODE_ERRORS:
+                self._complaints.log(now_s, "dropped a message of a stranger: %s", error)
+                return
+            self._router.send(arrival.routing_id, [pack(0, 0, [SayHello()])])
+            return
+        for hello in envelope.messages[:1]:
+            self.greet(hello, arrival, now_s)
+
+    def open(self, now_s: float) -> None:
+        """Admit the peers that had to wait."""
+        self.is_closed = False
+        held, self._held = self._held, {}
+        self.newcomers.clear()
+        for arrival in held.values():
+            self.greet_stranger(arrival, now_s)
+
+    def greet(self, hello: Hello, arrival: Arrival, now_s: float) -> None:
+        """Admit a peer, or tell it why not."""
+        self._note_breaks()  # the system reuses file descriptors of broken connections
+        line = self._router.line_of(arrival)
+        objection = self._objection_to(hello, line)
+        if objection:
+            who = hello.role, hello.peer.pid, hello.peer.host, objection
+            self._complaints.log(now_s, "refused a %s (pid %d on %s): %s", *who)
+            self._router.send(arrival.routing_id, [pack(0, 0, [Refused(objection)])])
+            return
+        self._router.let_in(line)
+        if line.fd in self._broken_fds:
+            # It broke, or it reuses the descriptor of one that did. A living peer will answer.
+            self._router.send(arrival.routing_id, [pack(0, 0, [SayHello()])])
+            return
+        if self._must_wait(hello):
+            self._hold(hello, arrival)
+            return
+        link = self._sessions.link_of(hello)
+        session = link.session
+        # A repeated hello may arrive late, after other messages on the same connection.
+        is_known = (
+            link.routing_id == arrival.routing_id
+            and link.receiver.received > link.receiver.start
+        )
+        is_going_on = is_known or hello.controller_id == session.controller_id
+        start = _start_of(session.controller_id)
+        welcome = Welcome(
+            session.controller_id,
+            link.receiver.received if is_going_on else start,
+            NOWHERE if session.engine is None else session.engine.engine_id,
+            self._engines() if hello.role == "client" else [],
+            self.limits.peer_bytes_max,
+        )
+        if not self._router.send(arrival.routing_id, [pack(0, 0, [welcome])]):
+            if link.routing_id is None:  # it broke meanwhile, which is reported only once
+                self._suspect(session, now_s)
+            return
+        self._sessions.attach(link, arrival.routing_id, line.fd)
+        if not (session.is_returning and session.role == "engine"):
+            # Otherwise it must first report what it had started.
+            self._suspects.pop(session.id, None)
+        if hello.role == "recorder":
+            self._recording.attach(link)
+        self._go_on(link, hello, arrival, is_going_on=is_going_on)
+        joined = all(other.routing_id is not None for other in session.links)
+        if session.engine is not None and joined and not session.is_returning:
+            self.join(session, now_s)
+
+    def _hold(self, hello: Hello, arrival: Arrival) -> None:
+        """Keep the hello of a peer that is admitted later."""
+        if len(self._held) < HELD_COUNT_MAX:
+            self._held[arrival.routing_id] = arrival
+        if hello.link == "bulk" and not hello.controller_id:  # tasks would come there
+            self.newcomers.add(hello.session_id)
+
+    def _must_wait(self, hello: Hello) -> bool:
+        if self.holds_newcomers and hello.role == "engine":
+            is_new = hello.session_id not in self._sessions.by_id and not hello.controller_id
+            return self.is_closed or is_new
+        return self.is_closed and hello.role != "recorder"
+
+    def _objection_to(self, hello: Hello, line: Line) -> str:
+        objection = self._sessions.objection_to(hello, line)
+        is_recorder = objection is None and hello.role == "recorder"
+        if is_recorder and not self._recording.is_ours(hello.peer.pid):
+            return "it is the recorder of a controller that is gone"
+        return objection or ""
+
+    def _engines(self) -> list[EngineInfo]:
+        """Return the engines that are present or expected to return."""
+        return [
+            session.engine
+            for session in self._sessions.by_engine.values()
+            if session.engine is not None
+            and (session.has_joined or session.is_expected)
+            and not session.is_dismissed
+        ]
+
+    def _go_on(self, link: Link, hello: Hello, arrival: Arrival, *, is_going_on: bool) -> None:
+        if is_going_on:
+            link.receiver.retell()
+            self.untold[id(link)] = link
+            again = link.sender.resend(hello.received)
+        else:
+            link.receiver.restart(_start_of(link.session.controller_id))
+            again = link.sender.restart()
+        for frames in again:
+            self._router.send(arrival.routing_id, frames)
+        self._touch(link)
+        if hello.link == "control":  # one line per peer, although it has two links
+            logger.info("= %r has connected", link.session)
+
+    def join(self, session: Session, now_s: float) -> None:
+        """Tell the core that an engine has joined or is reachable again."""
+        self._suspects.pop(session.id, None)
+        if session.engine is not None and not session.has_joined:
+            session.has_joined = True
+            self._tasks.handle(EngineArrived(session.engine), session.id, now_s)
+        elif session.engine is not None:
+            self._tasks.handle(EngineInTouch(session.id, is_in_touch=True), session.id, now_s)
+
+    # -- going -----------------------------------------------------------------------------
+
+    def begin_turn(self, *, has_breaks: bool) -> None:
+        """Note which connections broke before this turn, without consequences yet.
+
+        A broken connection may have delivered many unread messages, such as the last
+        submissions of a client that has left. They are handled first.
+        """
+        self._broken_fds.clear()
+        if has_breaks:
+            self._note_breaks()
+
+    def _note_breaks(self) -> None:
+        for fd in self._router.broken_fds():
+            self._broken_fds.add(fd)
+            link = self._sessions.release_fd(fd)
+            if link is not None and link.routing_id is not None:
+                self.broken_lines[link.routing_id] = self._arrival_count
+
+    def note_arrival(self, routing_id: bytes) -> None:
+        """Count an arrival; remember when a broken connection last delivered one."""
+        self._arrival_count += 1
+        if routing_id in self.broken_lines:
+            self.broken_lines[routing_id] = self._arrival_count
+
+    def part_with_broken_lines(self, now_s: float) -> None:
+        """Drop broken connections whose messages have all been read."""
+        if not self.broken_lines:
+            return
+        # libzmq reads connections in turn: one that is silent for a whole round is empty.
+        has_more = self._router.has_arrivals()
+        round_length = 2 * len(self._sessions.routes) + STRANGERS_COUNT
+        for routing_id, last_arrival in list(self.broken_lines.items()):
+            if has_more and self._arrival_count - last_arrival < round_length:
+                continue
+            del self.broken_lines[routing_id]
+            link = self._sessions.routes.get(routing_id)
+            if link is not None:  # otherwise its peer is gone or has reconnected
+                self._sessions.cut(link)
+                self._suspect(link.session, now_s)
+
+    def _suspect(self, session: Session, now_s: float) -> None:
+        """Find out why a connection broke, and how long to wait for its peer."""
+        verdict = self._judge(session.peer, self._host_id)
+        logger.info("= a connection to %r broke: it is %s", session, verdict.value)
+        session.is_stopped = verdict in (Verdict.STOPPED, Verdict.TRACED)
+        pid, host = session.peer.pid, session.peer.host
+        if session.has_joined:
+            trouble = ""
+            if session.is_stopped:
+                trouble = (
+                    f"(pid {pid} on {host}) is {verdict.value}: its tasks wait until it goes on"
+                    f" (`kill -CONT {pid}`; `kill -9 {pid}` ends it)"
+                )
+            touch = EngineInTouch(session.id, is_in_touch=False, trouble=trouble)
+            self._tasks.handle(touch, session.id, now_s)
+        is_heard = any(link.routing_id is not None for link in session.links)
+        if is_heard and verdict is Verdict.AWAY:
+            return  # an engine connects `bulk` again only after the task that it runs
+        grace_s = self.limits.away_grace_s
+        cause = f"{host} has been unreachable for {grace_s:g} s: no sign of life from it"
+        if verdict is Verdict.DEAD:
+            grace_s, cause = SUPERVISOR_GRACE_S if session.is_supervised else 0.0, ENDED
+        elif session.role == "client":
+            grace_s = self.limits.client_grace_s
+        elif session.is_stopped:
+            grace_s *= STOPPED_FACTOR
+            cause = f"it has been {verdict.value} for {grace_s:g} s"
+        self._suspects.setdefault(session.id, (now_s + grace_s, cause, session))
+
+    def _goes_on(self, session: Session) -> bool:
+        """Whether a stopped peer runs again or is held by a debugger."""
+        return session.is_stopped and (
+            self._judge(session.peer, self._host_id) is not Verdict.STOPPED
+        )
+
+    def expect(self, session: Session, now_s: float) -> None:
+        """Start waiting for a peer to return after a restart of the controller."""
+        cause = "it did not come back after the restart"
+        if session.role == "client":
+            grace_s = self.limits.client_grace_s
+        elif self._judge(session.peer, self._host_id) is Verdict.DEAD:
+            grace_s, cause = RETURN_GRACE_S, ENDED
+        else:
+            grace_s = self.limits.away_grace_s
+        self._suspects[session.id] = (now_s + grace_s, cause, session)
+
+    def _give_up(self, session: Session, cause: str, now_s: float) -> None:
+        """Give up a peer that may still live. If it is connected, ask it to say hello again."""
+        routes = [link.routing_id for link in session.links if link.routing_id is not None]
+        if session.role == "recorder":
+            self._recording.give_up(session.peer.pid)
+        if session.role == "engine":
+            self.lose(session, EngineDied(session.id, cause), now_s, may_return=True)
+        else:
+            self._forget(session, cause, now_s, may_return=session.role != "recorder")
+        for routing_id in routes:
+            self._router.send(routing_id, [pack(0, 0, [SayHello()])])
+
+    def part(self, session: Session, goodbye: Goodbye, now_s: float) -> None:
+        """Handle the goodbye of a peer."""
+        supervisor = self._sessions.supervisor_of(session) if session.is_dismissed else None
+        if supervisor is not None and supervisor.control.routing_id is not None:
+            return  # the supervisor reports the end of the process
+        if session.role == "engine":
+            death = EngineDied(session.id, goodbye.reason, goodbye.started_count)
+            self.lose(session, death, now_s)
+        elif session.role != "recorder":
+            self._forget(session, goodbye.reason, now_s)
+
+    def lose(
+        self,
+        session: Session,
+        death: EngineDied,
+        now_s: float,
+        *,
+        may_return: bool = False,
+        record: bool = True,
+    ) -> None:
+        """Handle the loss of an engine; `record` adds it to the history."""
+        logger.warning("! lost %r: %s", session, death.cause)
+        self._suspects.pop(session.id, None)
+        if session.engine is not None:
+            if record:
+                self._recording.engine_changed(session.engine, death.cause)
+            started: list[TaskId] = death.started
+            lost = EngineLost(session.id, death.cause, death.started_count, started)
+            self._tasks.handle(lost, session.id, now_s)
+            self._requests.engine_is_gone(session.engine.engine_id)
+        self._sessions.forget(session, death.cause, may_return=may_return)
+
+    def _forget(
+        self, session: Session, reason: str, now_s: float, *, may_return: bool = False
+    ) -> None:
+        logger.info("= %r is gone: %s", session, reason)
+        self._suspects.pop(session.id, None)
+        self._sessions.forget(session, reason, may_return=may_return)
+        if session.role == "client":
+            self._requests.client_is_gone(session)
+            self._recording.client_is_gone(session.bulk)
+            self._keep_arguments(session)
+            self.before_forgetting(session.id, now_s)
+            self._tasks.handle(ClientForgotten(session.id), session.id, now_s)
+        if session.role == "supervisor":
+            self._stop_waiting_for(session, now_s)
+
+    def _keep_arguments(self, client: Session) -> None:
+        """Store the large arguments of a client that is gone; warn others if that fails."""
+
+        def tell(complaint: str) -> None:
+            if complaint:
+                self._recording.notify(
+                    f"{client!r} has left unfinished tasks with large arguments, some of which"
+                    f" would be lost with the controller: {complaint}"
+                )
+
+        self._tasks.keep_arguments(client.id)
+        self._recording.left.when_stored(client.id, tell)
+
+    def _stop_waiting_for(self, supervisor: Session, now_s: float) -> None:
+        """Stop waiting for the reports of a lost supervisor about its dead engines."""
+        for session_id in supervisor.children:
+            child = self._sessions.by_id.get(session_id)
+            if child is not None:
+                child.is_supervised = False
+            suspect = self._suspects.get(session_id)
+            if suspect is not None and suspect[1] == ENDED:
+                self._suspects[session_id] = (min(suspect[0], now_s), ENDED, suspect[2])
+
+    # -- time ------------------------------------------------------------------------------
+
+    @property
+    def suspect_count(self) -> int:
+        """Number of absent peers that are waited for."""
+        return len(self._suspects)
+
+    def next_deadline_s(self) -> float | None:
+        """Return when `see_to_timers` has something to do."""
+        if not self._suspects:
+            return None
+        return min(self._look_s, *[give_up_s for give_up_s, _, _ in self._suspects.values()])
+
+    def see_to_timers(self, now_s: float) -> None:
+        """Give up peers whose time is over or whose process has ended."""
+        if self._suspects and now_s >= self._look_s:
+            self._look_s = now_s + LOOK_PERIOD_S
+            self._look_for_dead(now_s)
+        for give_up_s, cause, session in list(self._suspects.values()):
+            if give_up_s > now_s or session.id not in self._suspects:
+                continue
+            if self._goes_on(session):
+                del self._suspects[session.id]
+                self._suspect(session, now_s)  # restart the clock for its new state
+            else:
+                self._give_up(session, cause, now_s)
+
+    def _look_for_dead(self, now_s: float) -> None:
+        for _, cause, session in list(self._suspects.values()):
+            is_known = session.secret is not None or session.role == "engine"
+            if session.role not in ("engine", "client") or cause == ENDED or not is_known:
+                continue
+            if self._judge(session.peer, self._host_id) is Verdict.DEAD:
+                del self._suspects[session.id]
+                if session.is_expected and not session.has_joined:
+                    self.expect(session, now_s)
+                else:
+                    self._suspect(session, now_s)
+
+
+def _start_of(controller_id: str) -> int:
+    """Return the number from which this controller counts envelopes; see `Receiver.restart`."""
+    return zlib.crc32(controller_id.encode())

@@ -1,0 +1,535 @@
+"""Peers that return to a controller which no longer knows them.
+
+An engine reports what it had started (`EngineReturned`). A client reports which results it is
+waiting for (`ResumeTasks`) and sends again what was not acknowledged. Before the controller
+handles any of that, it looks up in the history which of these tasks have ended, so that none
+runs a second time.
+
+A result may arrive before the client has sent its task again. Such *strays* are kept until
+then.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import chain, islice
+from typing import NamedTuple
+
+import msgspec
+
+from parallelz.controller.membership import Attendance
+from parallelz.controller.recording import Recording
+from parallelz.controller.sessions import Definition, Link, Session, Sessions
+from parallelz.controller.tasks import Tasks, ids_of
+from parallelz.core.events import (
+    ClientReturned,
+    ClientReturns,
+    EndsKnown,
+    EngineLost,
+    ResultKept,
+)
+from parallelz.core.recovery import Awaited
+from parallelz.core.scheduler import Scheduler
+from parallelz.ids import (
+    NOWHERE,
+    Digest,
+    EngineId,
+    SessionId,
+    TaskId,
+    number_of,
+    session_of,
+    task_id_of,
+)
+from parallelz.protocol.answers import content_of
+from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.messages import (
+    BatchFinished,
+    EngineDied,
+    EngineInfo,
+    EngineReturned,
+    ErrorInfo,
+    Reply,
+    ResumeTasks,
+    SubmitMessage,
+    TaskEnded,
+    TaskFinished,
+    TasksDropped,
+)
+from parallelz.store.ended_record import ended_from
+from parallelz.store.restored import Ends, FindEnds, RestoredTask
+
+logger = logging.getLogger(__name__)
+
+LOOKED_UP_COUNT = 1000  # ids in one query
+ASK_AGAIN_S = 1.0
+NOBODY_KNOWS = (
+    "the controller was restarted, and neither the history nor an engine knows this task;"
+    " it may or may not have run"
+)
+NOT_SENT_AGAIN = (
+    "the controller was restarted, and the history lacks the arguments of this task, because"
+    " they are large; its client is gone or does not have them any more"
+)
+AWAITED_COUNT_MAX = 50_000_000
+NO_FUNCTION = Definition("", b"", ())
+
+CatchUp = Callable[[Session, float], None]
+
+
+class _Stray(NamedTuple):
+    message: TaskFinished
+    engine: SessionId
+    buffers: Sequence[Buffer]
+
+
+class _Missing(NamedTuple):
+    task: RestoredTask
+    definition: Definition | None  # None: the history lacks a part of the task
+
+
+class _Loss(NamedTuple):
+    """A dead engine had started tasks that the controller does not know (yet)."""
+
+    engine: EngineInfo
+    cause: str
+    clients: set[SessionId]  # which may send these tasks again
+
+
+class _Resume:
+    """The return of a client, until all tasks that it names have been looked up."""
+
+    def __init__(self, session: Session, message: ResumeTasks) -> None:
+        self.session = session
+        start = session.bulk.receiver.start
+        self.last_number = start + message.envelope_count + 1  # on `bulk`; what follows is new
+        self.has_begun = False
+        self.awaited = message.awaited
+        self.asked: list[TaskId] = []
+        self.unknown: list[TaskId] = []  # neither live nor ended, according to the history
+        self.ask_again_s = float("inf")
+        self._to_ask: Iterator[TaskId] = iter(())
+
+    def begin(self) -> None:
+        """Note that everything which the client sent again is in the backlog."""
+        self.has_begun = True
+        sent_again = {
+            task_id: None
+            for _, _, message, _ in self.session.backlog
+            if isinstance(message, SubmitMessage)
+            for task_id in ids_of(self.session.id, message)
+        }
+        self._to_ask = chain(self._awaited_ids(), sent_again)
+
+    def _awaited_ids(self) -> Iterator[TaskId]:
+        for first, last in self.awaited:
+            for number in range(first, last + 1):
+                yield task_id_of(self.session.id, number)
+
+    def next_ids(self, is_live: Callable[[TaskId], bool]) -> list[TaskId]:
+        """Return the next ids to look up, or [] if there are no more."""
+        if not self.asked:
+            ids = (task_id for task_id in self._to_ask if not is_live(task_id))
+            self.asked = list(dict.fromkeys(islice(ids, LOOKED_UP_COUNT)))
+        return self.asked
+
+
+class Returning:
+    """Reconciles returning peers with the core.
+
+    Parameters
+    ----------
+    scheduler, tasks, recording, attendance, sessions
+        The parts of the controller that it works with.
+    touch
+        Called with each link that has something to send.
+    catch_up
+        Called with a session and the time when the backlog of that session can be handled.
+    """
+
+    def __init__(
+        self,
+        scheduler: Scheduler,
+        tasks: Tasks,
+        recording: Recording,
+        attendance: Attendance,
+        sessions: Sessions,
+        touch: Callable[[Link], None],
+        catch_up: CatchUp,
+    ) -> None:
+        self._scheduler = scheduler
+        self._tasks = tasks
+        self._recording = recording
+        self._attendance = attendance
+        self._sessions = sessions
+        self._touch = touch
+        self._catch_up = catch_up
+        self._resumes: dict[SessionId, _Resume] = {}
+        self._strays: dict[SessionId, dict[TaskId, list[_Stray]]] = {}  # by client
+        self._unheard: dict[SessionId, list[TaskId]] = {}  # tasks that dead engines had started
+        self._losses: list[_Loss] = []
+        self._kept_back: list[_Stray] = []
+        # Unfinished tasks by client, which must send them again. Some have their function,
+        # because they wait only for earlier ones.
+        self._missing: dict[SessionId, dict[TaskId, _Missing]] = {}
+        self._awaited_for: set[tuple[SessionId, EngineId]] = set()  # missing direct tasks
+        self._until_s: float | None = None  # when strays are no longer kept
+        attendance.before_forgetting = self._give_up_missing
+
+    @property
+    def is_open(self) -> bool:
+        """Whether peers may still return, and results of unknown tasks may still arrive."""
+        return self._until_s is not None
+
+    @property
+    def open_count(self) -> int:
+        """How many returns of clients, strays and missing tasks are unfinished."""
+        strays_count = sum(map(len, self._strays.values()))
+        missing_count = sum(map(len, self._missing.values()))
+        return len(self._resumes) + strays_count + missing_count + len(self._kept_back)
+
+    # -- engines ---------------------------------------------------------------------------
+
+    def engine_returned(self, session: Session, message: EngineReturned, now_s: float) -> None:
+        """Handle what a returning engine had started, then its earlier messages."""
+        session.is_introduced = True
+        if not session.is_returning:
+            return  # it repeats what it told an earlier controller
+        self._until_s = now_s + self._attendance.limits.client_grace_s
+        session.is_returning = False
+        self._attendance.join(session, now_s)
+        self._tasks.handle(message, session.id, now_s)
+        self._catch_up(session, now_s)
+
+    def take(
+        self,
+        link: Link,
+        engine: SessionId,
+        message: TaskFinished | BatchFinished | TasksDropped,
+        buffers: Sequence[Buffer],
+        now_s: float,
+    ) -> None:
+        """Handle what an engine says about tasks, or keep it until its task is known."""
+        if not isinstance(message, BatchFinished):
+            if not self._keeps(link, engine, message, buffers, now_s):
+                self._tasks.handle(message, engine, now_s, buffers, places=False)
+        elif self._was_placed(message, engine):
+            self._tasks.handle(message, engine, now_s, buffers, places=False)
+        else:
+            frames = iter(buffers)
+            for each in message.singles():
+                self.take(link, engine, each, [*islice(frames, each.frame_count)], now_s)
+
+    def _was_placed(self, message: BatchFinished, source: SessionId) -> bool:
+        """Return whether this controller has placed all of these tasks on their sender."""
+        engine, numbers = self._scheduler.roster.by_session.get(source), message.each_number
+        if engine is None or not isinstance(numbers, range):
+            return False
+        return self._scheduler.tasks.are_on(engine.id, message.session_id, numbers)
+
+    def _keeps(
+        self,
+        link: Link,
+        engine: SessionId,
+        message: TaskFinished | TasksDropped,
+        buffers: Sequence[Buffer],
+        now_s: float,
+    ) -> bool:
+        """Keep a result whose task is not known yet; return whether it was kept.
+
+        The sender, which is the engine or its supervisor, keeps it as well until the end of the
+        task is recorded.
+        """
+        if isinstance(message, TasksDropped):
+            return self._is_unasked(engine)
+        if self._is_known(message.task_id):
+            return self._keeps_back(_Stray(message, engine, buffers))
+        task_id = message.task_id
+        strays = self._strays.setdefault(session_of(task_id), {})
+        strays.setdefault(task_id, []).append(_Stray(message, engine, buffers))
+        self._recording.hold_until_ended(link, [task_id])
+        self._tasks.handle(ResultKept(task_id, message.run, message.status), engine, now_s)
+        return True
+
+    def _is_unasked(self, engine: SessionId) -> bool:
+        """Return whether an engine gives back tasks that an earlier controller had recalled.
+
+        This controller may have given it the same tasks again.
+        """
+        known = self._scheduler.roster.by_session.get(engine)
+        return known is None or not known.recall_count
+
+    def _keeps_back(self, stray: _Stray) -> bool:
+        """Keep a failure that would be retried while another engine may have the task.
+
+        It is kept until all engines that were there before the restart have reported.
+        """
+        message = stray.message
+        task = self._scheduler.tasks.find(message.task_id)
+        if task is None or not self._scheduler.recovery.is_holding:
+            return False
+        if task.ends_by(message.status):
+            return False
+        self._kept_back.append(stray)
+        return True
+
+    def engine_died(
+        self, link: Link, death: EngineDied, buffers: Sequence[Buffer], now_s: float
+    ) -> None:
+        """Handle the death of an engine, perhaps an earlier one, and its last results.
+
+        The loss is recorded once all tasks that the engine had started are known. Until then
+        its supervisor keeps this report, so that the next controller would receive it, too.
+        """
+        session = self._sessions.by_id.get(death.session_id)
+        if session is not None and session.role != "engine":
+            return
+        if session is not None:
+            session.result_holder = link
+        start = 0
+        for finished in death.finished:
+            end = start + finished.frame_count
+            frames = buffers[start:end]
+            if self.is_open:
+                self.take(link, death.session_id, finished, frames, now_s)
+            else:
+                self._tasks.handle(finished, death.session_id, now_s, frames, places=False)
+            start = end
+        unknown = [t for t in death.started if self.is_open and not self._is_known(t)]
+        clients: set[SessionId] = set()
+        if unknown:
+            self._recording.hold_until_ended(link, unknown)
+        for task_id in unknown:
+            client = session_of(task_id)
+            clients.add(client)
+            self._unheard.setdefault(client, []).append(task_id)
+        if session is not None:
+            if session.engine is not None and unknown:
+                self._losses.append(_Loss(session.engine, death.cause, clients))
+            self._attendance.lose(session, death, now_s, record=not unknown)
+        elif self.is_open and death.started:
+            started = death.started
+            lost = EngineLost(death.session_id, death.cause, death.started_count, started)
+            self._tasks.handle(lost, death.session_id, now_s)
+
+    def _drop_strays(self, client: SessionId) -> None:
+        """Drop what was kept for a client that sends no more tasks from before the restart."""
+        for task_id in [*self._strays.pop(client, ()), *self._unheard.pop(client, ())]:
+            self._recording.end_not_expected(task_id)
+        for loss in self._losses:
+            loss.clients.discard(client)
+        for loss in [loss for loss in self._losses if not loss.clients]:
+            self._losses.remove(loss)
+            self._recording.engine_changed(loss.engine, loss.cause)
+
+    def _is_known(self, task_id: TaskId) -> bool:
+        board = self._scheduler.board
+        return task_id in board.tasks or board.has_ended(task_id)
+
+    def submitted(
+        self,
+        client: SessionId,
+        message: SubmitMessage,
+        now_s: float,
+    ) -> None:
+        """Match strays with tasks that have just arrived."""
+        strays = self._strays.get(client)
+        if not strays:
+            return
+        for task_id in ids_of(client, message):
+            if task_id in strays and task_id not in self._scheduler.tasks:
+                self._recording.end_not_expected(task_id)  # it had ended before
+            self._match(client, task_id, now_s)
+
+    def _match(self, client: SessionId, task_id: TaskId, now_s: float) -> None:
+        """Handle what was kept for a task that is known now."""
+        for stray in self._strays.get(client, {}).pop(task_id, ()):
+            if not self._keeps_back(stray):
+                self._tasks.handle(stray.message, stray.engine, now_s, stray.buffers)
+
+    # -- clients ---------------------------------------------------------------------------
+
+    def await_task(self, task: RestoredTask) -> None:
+        """Note an unfinished task that the history does not know completely."""
+        self._missing.setdefault(task.client, {})[task.task_id] = _Missing(task, None)
+        if task.engine_id is not None:
+            self._awaited_for.add((task.client, task.engine_id))
+
+    def keeps_behind(self, task: RestoredTask, definition: Definition | None) -> bool:
+        """Keep a direct task if an earlier one of its client for this engine is missing.
+
+        The client sends it again, too, because it was not acknowledged before the earlier one.
+        """
+        if task.engine_id is None or (task.client, task.engine_id) not in self._awaited_for:
+            return False
+        if definition is None or not task.is_whole:
+            return False
+        self._missing.setdefault(task.client, {})[task.task_id] = _Missing(task, definition)
+        return True
+
+    def _restore_missing(self, client: SessionId, now_s: float) -> None:
+        """Restore missing tasks whose client does not send them again, as far as possible.
+
+        Those that an engine has started need no arguments.
+        """
+        missing = self._missing.get(client, {})
+        for task_id, (task, definition) in list(missing.items()):
+            is_claimed = self._scheduler.recovery.is_claimed(task_id)
+            if self._is_known(task_id) or (definition is None and not is_claimed):
+                continue
+            del missing[task_id]
+            if definition is None:
+                task, definition = _without_arguments(task), NO_FUNCTION
+            self._tasks.restore(task, definition, now_s)
+            self._match(client, task_id, now_s)
+
+    def _give_up_missing(self, client: SessionId, now_s: float) -> None:
+        """Record which tasks are lost, because their client has not sent them again.
+
+        Those that an engine may have started have to wait until it has returned.
+        """
+        self._restore_missing(client, now_s)
+        if self.is_open and self._scheduler.recovery.is_holding:
+            return
+        error = ErrorInfo("TaskLost", NOT_SENT_AGAIN)
+        for task_id in self._missing.pop(client, {}):
+            if not self._is_known(task_id):
+                ended = TaskEnded(task_id, "lost", NOWHERE, error=error)
+                self._recording.ended(ended, (), None, None)
+
+    def resume(self, session: Session, message: ResumeTasks, now_s: float) -> None:
+        """Handle the list of results that a returning client is waiting for."""
+        if not session.is_returning or session.id in self._resumes:
+            return
+        if sum(max(last - first, 0) for first, last in message.awaited) > AWAITED_COUNT_MAX:
+            logger.warning(
+                "! %r claims to wait for more results than is possible; its list is ignored",
+                session,
+            )
+            message = ResumeTasks([], message.envelope_count)
+        self._tasks.handle(ClientReturns(session.id, message.awaited), session.id, now_s)
+        self._resumes[session.id] = _Resume(session, message)
+
+    def received(self, link: Link, number: int, now_s: float) -> None:
+        """Note that an envelope of a returning peer is in its backlog."""
+        resume = self._resumes.get(link.session.id)
+        if resume is None or resume.has_begun or link is not link.session.bulk:
+            return
+        if number >= resume.last_number:
+            resume.begin()
+            self._ask(resume, now_s)
+
+    def _ask(self, resume: _Resume, now_s: float) -> None:
+        resume.ask_again_s = float("inf")
+        while ids := resume.next_ids(self._scheduler.tasks.__contains__):
+            take = partial(self._take_ends, resume)
+            if self._recording.inquire("ends", FindEnds(ids), take):
+                return
+            resume.unknown += ids
+            resume.asked = []
+        resume.session.is_returning = False
+        self._catch_up(resume.session, now_s)
+
+    def _take_ends(
+        self, resume: _Resume, reply: Reply, buffers: Sequence[Buffer], now_s: float
+    ) -> None:
+        session = resume.session
+        if self._resumes.get(session.id) is not resume:
+            return  # the client left again
+        if reply.error is not None:
+            resume.ask_again_s = now_s + ASK_AGAIN_S
+            return
+        ends = msgspec.msgpack.decode(content_of(reply, buffers), type=Ends)
+        answered: dict[TaskId, None] = {}
+        for record in ends.ended:
+            ended, frames = ended_from(record)
+            answered[ended.task_id] = None
+            session.bulk.put(ended, frames)
+        self._touch(session.bulk)
+        numbers = [number_of(task_id) for task_id in answered]
+        self._tasks.handle(EndsKnown(session.id, numbers), session.id, now_s)
+        looked_up = resume.asked[: ends.looked_up_count]
+        resume.unknown += [task_id for task_id in looked_up if task_id not in answered]
+        resume.asked = resume.asked[ends.looked_up_count :]
+        self._ask(resume, now_s)
+
+    def handled(self, link: Link, number: int, now_s: float) -> None:
+        """Note that an envelope was handled; it may be the last one that was sent again."""
+        resume = self._resumes.get(link.session.id)
+        if resume is not None and link is link.session.bulk and number >= resume.last_number:
+            del self._resumes[link.session.id]
+            self._end(resume, now_s)
+
+    def _end(self, resume: _Resume, now_s: float) -> None:
+        """End the return of a client; tasks that it awaits and nobody knows end as lost."""
+        session = resume.session
+        session.known.forget_again()
+        self._restore_missing(session.id, now_s)
+        self._drop_strays(session.id)
+        self._tasks.handle(ClientReturned(session.id), session.id, now_s)
+        error = ErrorInfo("TaskLost", NOBODY_KNOWS)
+        awaited = Awaited(resume.awaited)
+        for task_id in resume.unknown:
+            if number_of(task_id) in awaited and not self._is_known(task_id):
+                ended = TaskEnded(task_id, "lost", NOWHERE, error=error)
+                session.bulk.put(ended)
+                self._recording.ended(ended, (), None, session)
+                self._missing.get(session.id, {}).pop(task_id, None)
+        self._give_up_missing(session.id, now_s)
+        self._touch(session.bulk)
+
+    # -- time ------------------------------------------------------------------------------
+
+    def begin(self) -> None:
+        """From now on, keep what peers from before the restart report."""
+        self._until_s = math.inf
+
+    def expect(self, now_s: float) -> None:
+        """Start the time in which these peers may return, because now they can."""
+        self._until_s = now_s + self._attendance.limits.client_grace_s
+
+    def next_deadline_s(self) -> float | None:
+        """Return when `see_to_timers` is due, or None."""
+        if not (self._resumes or self._kept_back):
+            return self._until_s
+        deadlines = [resume.ask_again_s for resume in self._resumes.values()]
+        if self._until_s is not None:
+            deadlines.append(self._until_s)
+        if self._kept_back and not self._scheduler.recovery.is_holding:
+            deadlines.append(0.0)  # now
+        return min(deadlines, default=None)
+
+    def see_to_timers(self, now_s: float) -> None:
+        """Repeat queries that the database did not answer; forget clients that stay away."""
+        for session_id, resume in list(self._resumes.items()):
+            if self._sessions.by_id.get(session_id) is not resume.session:
+                del self._resumes[session_id]
+            elif now_s >= resume.ask_again_s:
+                self._ask(resume, now_s)
+        if self._kept_back and not self._scheduler.recovery.is_holding:
+            kept_back, self._kept_back = self._kept_back, []
+            for stray in kept_back:
+                self._tasks.handle(stray.message, stray.engine, now_s, stray.buffers)
+        if self._until_s is None or now_s < self._until_s:
+            return
+        self._until_s = None
+        claiming = self._scheduler.recovery.claiming_clients()
+        absent = {*self._strays, *self._unheard, *self._missing, *claiming}
+        for session_id in absent - self._resumes.keys():
+            self._give_up_missing(session_id, now_s)
+            self._drop_strays(session_id)
+            self._tasks.handle(ClientReturned(session_id), session_id, now_s)
+
+
+def _without_arguments(task: RestoredTask) -> RestoredTask:
+    """Return a task that has started, and must not start again."""
+    options = task.options
+    if options is not None:
+        options = msgspec.structs.replace(
+            options, retries=0, inputs=[], after=None, follow=None
+        )
+    return msgspec.structs.replace(
+        task, digest=Digest(b""), options=options, data=b"", frames=[], is_whole=True
+    )

@@ -1,0 +1,243 @@
+"""The present state of a cluster: who is there, what runs, and what waits why.
+
+The controller is asked when a page asks, and at most once per `PERIOD_S`, however many pages
+are open. Without a page it is asked once per `IDLE_PERIOD_S`, so that a page that opens can
+show the last minutes. If there is no cluster, this looks for a new one from time to time.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from typing import Any
+
+import msgspec
+
+from parallelz import settings
+from parallelz.client.client import Client
+from parallelz.client.overview_poller import Onlooker
+from parallelz.client.performance.flame_graph import ON_CLICK
+from parallelz.client.performance.metrics import metrics_text
+from parallelz.client.performance.page import html_page
+from parallelz.client.performance.profile import profile_now
+from parallelz.client.performance.sampling import (
+    NO_USAGE,
+    Meter,
+    Moment,
+    memory_by_role,
+    rates_of,
+)
+from parallelz.client.performance.stacks import stacks_now
+from parallelz.client.wire.connection import Connection
+from parallelz.dashboard.usage import Sample, UsageHistory
+from parallelz.dashboard.watched import WatchedCluster
+from parallelz.errors import ParallelzError
+from parallelz.ids import EngineId
+from parallelz.protocol.answers import Overview
+from parallelz.protocol.messages import EngineInfo
+from parallelz.protocol.states import queued_at, task_counts
+
+PERIOD_S = 0.9
+IDLE_PERIOD_S = 5.0
+ANSWER_TIMEOUT_S = 1.0
+CONNECT_TIMEOUT_S = 5.0
+RETRY_PERIOD_S = 3.0
+PROFILE_S_MAX = 60.0
+CALM_COUNT = 100  # tasks
+DOWN_S = 5.0  # a controller that is silent for longer counts as down in metrics
+
+
+class Watch:
+    """Keeps the last two samples of a cluster, and the connection to it."""
+
+    def __init__(self, cluster: WatchedCluster) -> None:
+        self._cluster = cluster
+        self._lock = threading.Lock()
+        self._client: Client | None = None
+        self._onlooker: Onlooker | None = None
+        self._meter = Meter()
+        self._trouble = ""  # why there is no connection
+        self._retry_s = 0.0
+        self._asked_s = float("-inf")
+        self._silent_since_s: float | None = None  # not None: the controller does not answer
+        self._before: Moment | None = None
+        self._now: Moment | None = None
+        self._history = UsageHistory()
+        self._is_closed = threading.Event()
+
+    def connection(self) -> Connection | None:
+        """Return the connection to the cluster, or None if there is no cluster now."""
+        with self._lock:
+            self._connect()
+            return None if self._client is None else self._client.connection
+
+    def engines(self) -> list[EngineInfo]:
+        """Return the engines that are or were there since this process looks."""
+        connection = self.connection()
+        if connection is None:
+            return []
+        ledger = connection.ledger
+        return [*ledger.engines.values(), *ledger.past_engines.values()]
+
+    def stacks(self, engine_id: int) -> str:
+        """Return at which lines an engine is; "" if there is no such engine."""
+        connection = self.connection()
+        if connection is None or engine_id not in connection.ledger.engines:
+            return ""
+        return str(stacks_now(connection, engine_id))
+
+    def profile(self, seconds: float) -> str:
+        """Watch all engines for some seconds; return a flame graph as HTML, or "".
+
+        It is "" if there are no engines.
+        """
+        connection = self.connection()
+        if connection is None or not connection.ledger.engines:
+            return ""
+        found = profile_now(connection, "all", min(seconds, PROFILE_S_MAX))
+        # The frame that shows it may not run scripts, so the page around it handles clicks.
+        return html_page("Where the time goes", found._repr_html_().replace(ON_CLICK, ""))
+
+    def close(self) -> None:
+        """Close the connection, and end `keep_looking`."""
+        self._is_closed.set()
+        with self._lock:
+            self._disconnect("the dashboard was closed")
+
+    def keep_looking(self) -> None:
+        """Take samples until `close`. Run this in a thread of its own."""
+        while not self._is_closed.wait(IDLE_PERIOD_S):
+            with self._lock:
+                self._look_again()
+
+    def usage(self) -> list[Sample]:
+        """Return the samples of the last minutes, the oldest first."""
+        with self._lock:
+            return list(self._history.samples)
+
+    def is_calm(self) -> bool:
+        """Return whether few tasks arrive or end at present."""
+        with self._lock:
+            self._look_again()
+            before, now = self._before, self._now
+        if before is None or now is None:
+            return False
+        rate = rates_of(before, now).tasks
+        change = _unfinished_count(now.overview) - _unfinished_count(before.overview)
+        return rate is not None and rate < CALM_COUNT and abs(change) < CALM_COUNT
+
+    def state(self) -> dict[str, object]:
+        """Return what the overview shows, in the form of JSON."""
+        with self._lock:
+            self._look_again()
+            return self._described()
+
+    def metrics(self) -> str:
+        """Return the state in the text format of Prometheus."""
+        with self._lock:
+            self._look_again()
+            now = self._now
+            if now is None or self._silent_s() > DOWN_S:
+                return metrics_text(None, {})
+            return metrics_text(now.overview, memory_by_role(now.overview, now.usage))
+
+    def _silent_s(self) -> float:
+        """Return for how long the controller has not answered."""
+        return time.monotonic() - self._silent_since_s if self._silent_since_s else 0.0
+
+    def _look_again(self) -> None:
+        """Take a new sample, unless the last one is young."""
+        if time.monotonic() - self._asked_s >= PERIOD_S:
+            self._look()
+            self._asked_s = time.monotonic()
+
+    def _connect(self) -> None:
+        if (
+            self._client is not None
+            or self._is_closed.is_set()
+            or time.monotonic() < self._retry_s
+        ):
+            return
+        self._retry_s = time.monotonic() + RETRY_PERIOD_S
+        info: Any = self._cluster.connection
+        if info is None:
+            directory = self._cluster.directory
+            assert directory is not None
+            path = settings.connection_file(directory, self._cluster.cluster_id, "client")
+            if not path.exists():  # so that nobody waits for it
+                self._trouble = "no cluster is running"
+                return
+            info = str(path)
+        try:
+            self._client = Client(info, timeout=CONNECT_TIMEOUT_S)
+        except (ParallelzError, OSError) as error:
+            self._trouble = str(error)
+        else:
+            self._onlooker = Onlooker(self._client.connection)
+            self._trouble = ""
+
+    def _disconnect(self, why: str) -> None:
+        self._trouble = why
+        self._before = self._now = self._silent_since_s = self._onlooker = None
+        if self._client is not None:
+            client, self._client = self._client, None
+            client.close()
+
+    def _look(self) -> None:
+        self._connect()
+        if self._onlooker is None:
+            return
+        asked_s = time.monotonic()
+        try:
+            overview = self._onlooker.look(ANSWER_TIMEOUT_S)
+        except ParallelzError as error:
+            self._disconnect(f"the cluster has ended: {error}")
+            return
+        if overview is None:
+            self._silent_since_s = self._silent_since_s or asked_s
+            return
+        self._silent_since_s = None
+        usage = self._meter.measure(overview)
+        self._before, self._now = self._now, Moment(time.monotonic(), overview, usage)
+        self._history.add(time.time(), rates_of(self._before, self._now).tasks, usage)
+
+    def _described(self) -> dict[str, object]:
+        head: dict[str, object] = {
+            "cluster": self._cluster.title,
+            "absence": self._trouble,
+            "silent_s": self._silent_s(),
+            "now_s": time.time(),
+        }
+        now, client = self._now, self._client
+        if now is None or client is None:
+            return head
+        rates = rates_of(self._before, now)
+        infos = client.connection.ledger.engines
+        engines = []
+        for each in now.overview.engines:
+            info = infos.get(EngineId(each.engine_id))
+            resources = {} if info is None else info.resources
+            engines.append(
+                {
+                    **msgspec.to_builtins(each),
+                    **(now.usage.get(each.engine_id) or NO_USAGE)._asdict(),
+                    "tasks_per_s": rates.by_engine.get(each.engine_id),
+                    "queued_count": queued_at(each),
+                    "labels": [] if info is None else info.labels,
+                    "resources": [f"{amount:g} {name}" for name, amount in resources.items()],
+                }
+            )
+        overview = msgspec.to_builtins(now.overview)
+        del overview["usage"]  # it is with the engines
+        return {
+            **head,
+            **overview,
+            "engines": engines,
+            "counts": task_counts(now.overview)._asdict(),
+            "tasks_per_s": rates.tasks,
+        }
+
+
+def _unfinished_count(overview: Overview) -> int:
+    counts = task_counts(overview)
+    return counts.running + counts.queued + counts.waiting

@@ -1,0 +1,78 @@
+"""Finds the index of recorded tasks in their maps.
+
+The history does not name maps. The tasks of one have consecutive numbers and the same time of
+submission, function and label, so the index is the distance from the first such task.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import NamedTuple, cast
+
+import msgspec
+
+from parallelz.client.wire.history_queries import Record
+from parallelz.ids import TaskId, number_of, session_of, task_id_of
+from parallelz.serialize.preview import chunk_length
+
+CALL_KEYS = ("client_uuid", "submitted", "name", "label", "queue")
+KEYS = ("msg_id", *CALL_KEYS)
+
+Find = Callable[[Mapping[str, object], Sequence[str], int], list[Record]]
+"""Returns the first records that match a query, with these keys, up to a limit."""
+
+
+class Place(NamedTuple):
+    """Where a task is in its map."""
+
+    item: int  # the index of its item; in a map with chunks, of its first item
+    chunksize: int  # 0: unknown, and `item` counts tasks
+
+
+def places_in_maps(records: Sequence[Record], find: Find) -> dict[object, Place]:
+    """Return the places of tasks by id, for records with `KEYS`.
+
+    Tasks are left out if they are not part of a map, or if the history may have lost its start.
+    """
+    balanced = [record for record in records if record["queue"] == "balanced"]
+    # One query for all tasks finds the single calls, which need no query of their own.
+    beside = [_beside(record, step) for record in balanced for step in (-1, 1)]
+    neighbours = find({"msg_id": {"$in": beside}}, KEYS, len(beside)) if beside else []
+    calls = {record["msg_id"]: _call(record) for record in neighbours}
+    starts: dict[tuple[object, ...], tuple[int, int] | None] = {}
+    places: dict[object, Place] = {}
+    for record in balanced:
+        call = _call(record)
+        if not any(calls.get(_beside(record, step)) == call for step in (-1, 1)):
+            continue
+        if call not in starts:
+            starts[call] = _start(call, find)
+        if start := starts[call]:
+            first, size = start
+            places[record["msg_id"]] = Place((_number(record) - first) * (size or 1), size)
+    return places
+
+
+def _start(call: tuple[object, ...], find: Find) -> tuple[int, int] | None:
+    """Return the number of the first task of a map, and how many items it has."""
+    query = dict(zip(CALL_KEYS, call, strict=True))
+    for first in find(query, ("msg_id", "payload", "payload_frames"), 1):
+        if _number(first) and not find({"msg_id": _beside(first, -1)}, ("msg_id",), 1):
+            return None  # earlier tasks were deleted, perhaps some of this map
+        encoded = cast("bytes | None", first["payload_frames"])
+        frames = msgspec.msgpack.decode(encoded, type=list[bytes]) if encoded else []
+        size = chunk_length(cast("bytes", first["payload"] or b""), frames)
+        return _number(first), size or 0
+    return None
+
+
+def _call(record: Record) -> tuple[object, ...]:
+    return tuple(record[key] for key in CALL_KEYS)
+
+
+def _number(record: Record) -> int:
+    return number_of(cast("TaskId", record["msg_id"]))
+
+
+def _beside(record: Record, step: int) -> TaskId:
+    return task_id_of(session_of(cast("TaskId", record["msg_id"])), _number(record) + step)

@@ -1,0 +1,353 @@
+"""Records what an engine has started and finished, where its supervisor can read it.
+
+A killed engine cannot report what it had started, and results that had not left it would be
+lost. So the engine shares memory with its supervisor that holds the number of started tasks,
+the ids of those whose results the controller may lack, and these results.
+
+When the engine dies, the supervisor forwards the results. Only the task that was running fails
+or is retried; tasks that were waiting there run elsewhere.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import mmap
+import os
+import struct
+from array import array
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from parallelz.engine.crash_log.chunks import CHUNK_BYTES, CHUNKS_COUNT, ResultRoom
+from parallelz.engine.crash_log.plain_result import PlainResult
+from parallelz.ids import SessionId, TaskId, task_id_of
+from parallelz.protocol.buffers import SharedBuffer, SharedRef, view_of
+from parallelz.protocol.envelope import DECODE_ERRORS, Buffer, encode, with_shared
+from parallelz.protocol.messages import TaskFinished
+from parallelz.system.calls import new_memory_file
+
+SLOTS_COUNT = 65_536
+"""How many of the latest starts are remembered; an engine has at most so many open tasks."""
+RESULT_BYTES_MAX = CHUNKS_COUNT * CHUNK_BYTES // 4
+"""A larger result is lost with its engine, unless it lies in the host's shared memory."""
+
+_STARTED, _SETTLED, _PHASE = range(3)  # the counters at the beginning of the memory
+_NAME_BYTES = 64
+_NAME = struct.Struct(f"={_NAME_BYTES}s")
+# Then there is a slot for each start in several columns.
+_NAMES_START = 64  # the session of the task
+_NUMBERS_START = _NAMES_START + SLOTS_COUNT * _NAME_BYTES  # then its number; see `Columns`
+_COLUMN_BYTES = SLOTS_COUNT * 8
+_SLOTS_END = _NUMBERS_START + 4 * _COLUMN_BYTES
+# An entry for one result: number of the start; sizes of message and references; frame count.
+_HEAD = struct.Struct("=qQQQ")
+# An entry for a series of plain results, which follow it: negative number of the first start;
+# size of `PlainResult.head`, which comes first; run; when the first task started.
+_SERIES = struct.Struct("=qQQd")
+_RESULTS_START = _SLOTS_END + -_SLOTS_END % mmap.PAGESIZE
+SPARE_START = _RESULTS_START + CHUNKS_COUNT * CHUNK_BYTES
+"""From here on, the file is free for `stack_dump`."""
+MAPPED_COUNT = 16
+"""How many chunks are mapped into memory. The others are written by system calls."""
+KEPT_COUNT = 4
+"""The system gets the memory of further chunks back as soon as they are not needed."""
+_MAPPED_BYTES = _RESULTS_START + MAPPED_COUNT * CHUNK_BYTES
+
+_decode = msgspec.msgpack.Decoder(TaskFinished).decode
+_decode_refs = msgspec.msgpack.Decoder(list[tuple[int, SharedRef]]).decode
+
+Finished = tuple[TaskFinished, Sequence[Buffer]]
+
+
+class Phase(enum.IntEnum):
+    """The stages in the life of an engine."""
+
+    STARTING = 0
+    WORKING = 1
+    LEAVING = 2  # it was told to
+
+
+class Columns(NamedTuple):
+    """What the slots say about results, by `slot_of` a start. `places` must be written last."""
+
+    completed_s: memoryview[float]  # of a plain result
+    ends: memoryview  # the position after its data
+    places: memoryview  # the position of the entry of any result; 0: there is none
+
+
+def slot_of(number: int) -> int:
+    """Return the slot of a start, given its number."""
+    return (number - 1) % SLOTS_COUNT
+
+
+class StartedTasks:
+    """Ids and results in shared memory, written by an engine and read by its supervisor.
+
+    Parameters
+    ----------
+    fd
+        File descriptor of memory that another process has created; this object closes it.
+        None: create new, empty memory.
+
+    Attributes
+    ----------
+    fd
+        File descriptor of the memory, for a child process to inherit.
+    counters
+        See `expect`.
+    columns, write
+        See `finish_plain`.
+    """
+
+    def __init__(self, fd: int | None = None) -> None:
+        if fd is None:
+            fd = new_memory_file("parallelz-started")
+            # Sparse: uses no memory yet.
+            os.ftruncate(fd, SPARE_START)
+        self.fd = fd
+        self._memory = mmap.mmap(fd, _MAPPED_BYTES)
+        view = memoryview(self._memory)
+        self.counters = view[:_NAMES_START].cast("q")
+        starts = range(_NUMBERS_START, _SLOTS_END, _COLUMN_BYTES)
+        numbers, times, ends, places = (view[at : at + _COLUMN_BYTES] for at in starts)
+        self._numbers, self._places = numbers.cast("Q"), places.cast("q")
+        self.columns = Columns(times.cast("d"), ends.cast("q"), self._places)
+        self.write = self._memory.write
+        self._begin_to_write()
+
+    def _begin_to_write(self) -> None:
+        self._room = ResultRoom()
+        self._position = _RESULTS_START
+        self._end = self._mapped_end = _RESULTS_START + CHUNK_BYTES
+        self._is_in_series = False  # then the position is that of `_memory`
+
+    @property
+    def count(self) -> int:
+        """How many tasks the engine has ever started."""
+        return self.counters[_STARTED]
+
+    @property
+    def phase(self) -> Phase:
+        """The current stage of the engine; if a crash has damaged that, it was at work."""
+        try:
+            return Phase(self.counters[_PHASE])
+        except ValueError:
+            return Phase.WORKING
+
+    # -- the engine writes -----------------------------------------------------------------
+
+    def enter(self, phase: Phase) -> None:
+        """Record the stage of the engine."""
+        self.counters[_PHASE] = phase
+
+    def add(self, session_id: SessionId, number: int) -> int:
+        """Record a task before it starts; return the number of the start, for `finish`."""
+        count = self.counters[_STARTED]
+        slot = count % SLOTS_COUNT
+        _NAME.pack_into(self._memory, _NAMES_START + slot * _NAME_BYTES, session_id.encode())
+        self._numbers[slot] = number
+        self._places[slot] = 0
+        self.counters[_STARTED] = count + 1
+        return count + 1
+
+    def expect(self, session_id: SessionId, numbers: Sequence[int]) -> int:
+        """Prepare for the next starts; return for how many of them there are slots.
+
+        To start one of these tasks, add 1 to the first of the `counters`.
+        """
+        started_count = self.counters[_STARTED]
+        slot = started_count % SLOTS_COUNT
+        open_count = started_count - self.counters[_SETTLED]
+        count = max(min(len(numbers), SLOTS_COUNT - slot, SLOTS_COUNT - open_count), 1)
+        names = _NAME.pack(session_id.encode()) * count
+        start = _NAMES_START + slot * _NAME_BYTES
+        self._memory[start : start + len(names)] = names
+        self._numbers[slot : slot + count] = memoryview(array("Q", numbers[:count]))
+        self._places[slot : slot + count] = memoryview(bytes(8 * count)).cast("q")
+        return count
+
+    def finish_plain(self, number: int, run: int, result: PlainResult) -> tuple[int, int, int]:
+        """Record the result of a task without output and buffers; see `finish`.
+
+        This begins a series. Until the next call of any method, the caller may `write` the data
+        of the following starts itself and fill in their `columns`, if they have the same run
+        and head, and each started when the one before it completed.
+
+        Returns
+        -------
+        tuple of three positions
+            That of the entry, the end of the data so far, and how far the data may reach.
+        """
+        self._end_series()
+        entry = _SERIES.pack(-number, len(result.head), run, result.started_s)
+        entry += result.head + result.data
+        if self._position + len(entry) > self._end:
+            self._go_on(len(entry))
+        place, end, slot = self._position, self._position + len(entry), slot_of(number)
+        if end > self._mapped_end:
+            self._position += os.pwrite(self.fd, entry, place)
+        else:
+            self._memory.seek(place)
+            self.write(entry)
+            self._is_in_series = True
+        completed_s, ends, places = self.columns
+        completed_s[slot], ends[slot], places[slot] = result.completed_s, end, place
+        return place, end, self._mapped_end
+
+    def _end_series(self) -> None:
+        if self._is_in_series:
+            self._is_in_series, self._position = False, self._memory.tell()
+
+    def finish(self, number: int, finished: TaskFinished, buffers: Sequence[Buffer]) -> None:
+        """Record the result of a task. Tasks may finish in another order than they start."""
+        self._end_series()
+        message = encode(finished)
+        size = _HEAD.size + len(message)
+        if buffers or self._position + size > self._mapped_end:
+            self._finish_slowly(number, message, buffers)
+            return
+        place, memory = self._position, self._memory
+        self._position += size
+        _HEAD.pack_into(memory, place, number, len(message), 0, 0)
+        memory[place + _HEAD.size : self._position] = message
+        self._places[slot_of(number)] = place
+
+    def _finish_slowly(self, number: int, message: bytes, buffers: Sequence[Buffer]) -> None:
+        """Record a result that has buffers or needs more room."""
+        refs = [
+            (at, each.ref) for at, each in enumerate(buffers) if isinstance(each, SharedBuffer)
+        ]
+        frames = [
+            view_of(each).cast("B") for each in buffers if not isinstance(each, SharedBuffer)
+        ]
+        shared = encode(refs) if refs else b""
+        parts: list[bytes | memoryview] = [
+            _HEAD.pack(number, len(message), len(shared), len(frames)),
+            struct.pack(f"={len(frames)}Q", *map(len, frames)),
+            message,
+            shared,
+            *frames,
+        ]
+        self._write(number, parts)
+
+    def _write(self, number: int, parts: Sequence[bytes | memoryview]) -> None:
+        """Record a result where there is room for it, unless it is too large."""
+        size = sum(map(len, parts))
+        if size > RESULT_BYTES_MAX:
+            return
+        if self._position + size > self._end:
+            self._go_on(size)
+        place = self._position
+        for part in [b"".join(parts)] if size <= CHUNK_BYTES else parts:
+            os.pwrite(self.fd, part, self._position)  # releases the GIL
+            self._position += len(part)
+        self._places[slot_of(number)] = place
+
+    def _go_on(self, size: int) -> None:
+        for number in self._room.go_on(size, self.count, self._first_open() - 1):
+            self._places[slot_of(number)] = 0
+        chunks = self._room.chunks
+        self._position = _RESULTS_START + chunks.start * CHUNK_BYTES
+        self._end = _RESULTS_START + chunks.stop * CHUNK_BYTES
+        self._mapped_end = self._end if chunks.stop <= MAPPED_COUNT else 0
+
+    def settle(self, count: int) -> None:
+        """Record that the controller has the results of the first `count` tasks."""
+        self.counters[_SETTLED] = count
+        if count == self.count and self._room.used_count > KEPT_COUNT:
+            self._begin_to_write()
+            size = os.fstat(self.fd).st_size
+            os.ftruncate(self.fd, _RESULTS_START + KEPT_COUNT * CHUNK_BYTES)  # frees the rest
+            os.ftruncate(self.fd, size)
+
+    # -- its supervisor reads --------------------------------------------------------------
+
+    def open(self) -> list[TaskId]:
+        """Return the ids of unsettled tasks, oldest first; at most `SLOTS_COUNT`."""
+        return [task_id for _, task_id, _ in self._open_slots()]
+
+    def finished(self, take_shared: Callable[[SharedRef], Buffer]) -> list[Finished]:
+        """Return the recorded results of unsettled tasks, oldest first.
+
+        Parameters
+        ----------
+        take_shared
+            Called for each buffer that lies in the host's shared memory.
+        """
+        results: list[Finished] = []
+        for number, task_id, place in self._open_slots():
+            # A crashing engine may have written anything anywhere.
+            with contextlib.suppress(*DECODE_ERRORS, struct.error, OverflowError, OSError):
+                result = self._read(number, task_id, place, take_shared) if place else None
+                if result is not None and result[0].frame_count == len(result[1]):
+                    results.append(result)
+        return results
+
+    def _first_open(self) -> int:
+        return max(self.counters[_SETTLED], self.count - SLOTS_COUNT) + 1
+
+    def _open_slots(self) -> Iterator[tuple[int, TaskId, int]]:
+        for number in range(self._first_open(), self.count + 1):
+            slot = slot_of(number)
+            (name,) = _NAME.unpack_from(self._memory, _NAMES_START + slot * _NAME_BYTES)
+            session_id = SessionId(name.rstrip(b"\0").decode(errors="replace"))
+            yield number, task_id_of(session_id, self._numbers[slot]), self._places[slot]
+
+    def _read(
+        self,
+        number: int,
+        task_id: TaskId,
+        place: int,
+        take_shared: Callable[[SharedRef], Buffer],
+    ) -> Finished | None:
+        """Return a result; if it is damaged, return None or raise one of several errors."""
+        head = os.pread(self.fd, _HEAD.size, place)
+        found, message_size, shared_size, frames_count = _HEAD.unpack(head)
+        if -number <= found < 0:
+            return self._read_plain(number, task_id, place)
+        if found != number or 8 * frames_count > RESULT_BYTES_MAX:
+            return None
+        place += _HEAD.size
+        frame_sizes = os.pread(self.fd, 8 * frames_count, place)
+        place += len(frame_sizes)
+        sizes = (message_size, shared_size, *struct.unpack(f"={frames_count}Q", frame_sizes))
+        if sum(sizes) > RESULT_BYTES_MAX:
+            return None
+        parts: list[bytes] = []
+        for size in sizes:
+            parts.append(os.pread(self.fd, size, place))
+            place += size
+        message, shared, *frames = parts
+        refs = _decode_refs(shared) if shared else ()
+        return _decode(message), with_shared(frames, refs, take_shared)
+
+    def _read_plain(self, number: int, task_id: TaskId, place: int) -> Finished | None:
+        first, head_size, run, started_s = _SERIES.unpack(
+            os.pread(self.fd, _SERIES.size, place)
+        )
+        completed_s, ends, places = self.columns
+        slot, before, start = (
+            slot_of(number),
+            slot_of(number - 1),
+            place + _SERIES.size + head_size,
+        )
+        if number != -first:
+            if not places[before] == places[slot_of(-first)] == place:
+                return None
+            start, started_s = ends[before], completed_s[before]
+        size = ends[slot] - start
+        if not (0 < size <= RESULT_BYTES_MAX and head_size <= RESULT_BYTES_MAX):
+            return None
+        head = os.pread(self.fd, head_size, place + _SERIES.size)
+        result = PlainResult(started_s, completed_s[slot], os.pread(self.fd, size, start), head)
+        return result.message(task_id, run), ()
+
+    def close(self) -> None:
+        """Release the memory."""
+        for view in (self.counters, self._numbers, *self.columns):
+            view.release()
+        self._memory.close()
+        os.close(self.fd)

@@ -1,0 +1,1 @@
+"""Breakpoints and post-mortem debugging of tasks, for a user at a client."""

@@ -1,0 +1,213 @@
+"""Stops tasks at breakpoints, and opens failed tasks, for a user who sits at a client.
+
+The debugger runs in the thread of the task. It reads and writes through a `Conversation`, which
+uses the connection of the engine. IPython is imported when the first task is debugged.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+import time
+from functools import partial
+from types import FrameType
+from typing import Any
+
+from parallelz.engine.debugger.post_mortem import KeptErrors
+from parallelz.engine.debugger.remote_io import Conversation, Say
+from parallelz.engine.runtime.namespace import Main
+from parallelz.engine.runtime.output import output
+from parallelz.engine.runtime.user_frames import users_part
+from parallelz.ids import SessionId, TaskId, number_of, session_of
+from parallelz.protocol.messages import DebuggerSaid, TellDebugger
+from parallelz.protocol.safe_strings import span_text, text_of
+from parallelz.system.after_import import call_after_import
+
+WITH_SET_TRACE = ("pdb", "IPython.core.debugger", "IPython.terminal.debugger", "ipdb")
+"""Modules whose `set_trace` does the same as `breakpoint`."""
+CLIENTS_COUNT_MAX = 1000
+
+
+class Debugging:
+    """The debuggers of this engine. There is one object per process."""
+
+    def __init__(self) -> None:
+        self.kept = KeptErrors(0, {})
+        self._say: Say | None = None
+        self._wait_s = 0.0
+        self._main: Main | None = None
+        self._talk: Conversation | None = None  # of the running task, since it stopped first
+        self._debuggers: dict[int, Any] = {}  # by thread, for the same time
+        # By client: tasks below this number pass their breakpoints, as nobody was there.
+        self._unattended: dict[SessionId, int] = {}
+
+    def install(self, main: Main, say: Say, *, wait_s: float, kept_nbytes: int) -> None:
+        """Handle breakpoints and failures from now on.
+
+        Parameters
+        ----------
+        say
+            Sends a message to the client of a task; called from any thread.
+        wait_s
+            How long a task that has stopped waits for a user. 0: tasks do not stop.
+        kept_nbytes
+            See `KeptErrors`.
+        """
+        self._main, self._say, self._wait_s = main, say, wait_s
+        self.kept = KeptErrors(kept_nbytes, main.names)
+        main.before_clear.append(self.kept.clear)
+        sys.breakpointhook = self._on_breakpoint
+        for name in WITH_SET_TRACE:
+            if name in sys.modules:
+                _replace_set_trace(name)
+            call_after_import(name, partial(_replace_set_trace, name))
+
+    def disown(self) -> None:
+        """Leave the debuggers in a process that a task has forked to that process."""
+        self._say = self._talk = None
+
+    def _on_breakpoint(self, *args: object, **kwargs: object) -> object:
+        if "PYTHONBREAKPOINT" in os.environ:  # the user wants another debugger, or none
+            return sys.__breakpointhook__(*args, **kwargs)
+        self.stop_at(sys._getframe(1))
+        return None
+
+    # -- called by the I/O thread and by signal handlers ------------------------------------
+
+    def take(self, order: TellDebugger) -> bool:
+        """Hand over what a user does; return whether to interrupt the main thread."""
+        talk = self._talk
+        if order.what == "seen" and order.text.isdecimal():
+            session_id = session_of(order.task_id)
+            if self._unattended.get(session_id) == sys.maxsize:  # it comes late
+                self._unattended[session_id] = int(order.text)
+        if talk is None or talk.task_id != order.task_id:
+            if self._say is not None and order.what in ("open", "line"):
+                self._say(DebuggerSaid(order.task_id, "closed"))  # it has ended meanwhile
+            return False
+        if order.what == "interrupt":
+            if talk.is_open:
+                talk.expect_interrupt()
+            return talk.is_open
+        talk.take(order)
+        return False
+
+    def note_interrupt(self) -> None:
+        """Close the debugger, because the task is interrupted."""
+        if self._talk is not None:
+            self._talk.note_interrupt()
+
+    # -- in the running task ---------------------------------------------------------------
+
+    def stop_at(self, frame: FrameType) -> None:
+        """Stop the running task in the debugger, in a frame that has called us."""
+        task_id = output.task_id
+        if self._say is None or task_id is None:
+            import pdb  # forked processes and attached notebooks have an input of their own
+
+            pdb.Pdb(nosigint=True).set_trace(frame)
+        elif self._is_attended(task_id):
+            # Last, because the debugger would stop in what is called next.
+            self._debugger(task_id)[0].set_trace(frame)
+
+    def look_at(self, failed_id: str, theme: str) -> str:
+        """Let a user look at a failed task; the running task is there only for that.
+
+        Parameters
+        ----------
+        failed_id
+            The failed task. "": the one that failed last.
+        theme
+            See `Conversation`.
+
+        Returns
+        -------
+        str
+            Why there is nothing to see, or "".
+        """
+        error, task_id = self.kept.find(failed_id), output.task_id
+        if isinstance(error, str) or task_id is None:
+            return str(error)
+        debugger, talk = self._debugger(task_id)
+        talk.is_open, talk.theme = True, theme
+        self._show(error, debugger, talk)
+        return ""
+
+    def stop_at_error(self, error: BaseException) -> None:
+        """Let a user look at the error that is about to end the running task."""
+        task_id = output.task_id
+        if task_id is not None and self._is_attended(task_id):
+            self._show(error, *self._debugger(task_id))
+
+    def _show(self, error: BaseException, debugger: Any, talk: Conversation) -> None:  # noqa: ANN401 - a TaskDebugger
+        if users_part(error.__traceback__) is None:
+            return
+        talk.write(f"{type(error).__name__}: {text_of(error)}\n")
+        debugger.reset()
+        debugger.interaction(None, error)
+
+    def _debugger(self, task_id: TaskId) -> tuple[Any, Conversation]:
+        """Return the debugger of this thread for the running task, and its conversation."""
+        from parallelz.engine.debugger.task_pdb import TaskDebugger  # IPython is slow to import
+
+        assert self._say is not None
+        assert self._main is not None
+        if self._end_task not in self._main.after_task:
+            self._main.after_task.append(self._end_task)
+        talk = self._talk
+        if talk is None or talk.task_id != task_id or talk.ending is not None:
+            talk = self._talk = Conversation(task_id, self._say)
+            self._debuggers.clear()
+        thread_id = threading.get_ident()
+        if thread_id not in self._debuggers:
+            self._debuggers[thread_id] = TaskDebugger(
+                stdin=talk, stdout=talk, wait_for_user=partial(self._wait_for_user, talk)
+            )
+        return self._debuggers[thread_id], talk
+
+    def _end_task(self) -> None:
+        if self._talk is None or self._talk.task_id != output.task_id:
+            return  # another task, which ran while that one waited
+        for debugger in self._debuggers.values():
+            debugger.detach()
+        self._debuggers.clear()
+        self._talk.see_out()
+        self._talk = None
+
+    # -- while nobody is there --------------------------------------------------------------
+
+    def _is_attended(self, task_id: TaskId) -> bool:
+        passed_count = self._unattended.get(session_of(task_id), 0)
+        return bool(self._wait_s) and number_of(task_id) >= passed_count
+
+    def _wait_for_user(self, talk: Conversation, where: str) -> bool:
+        """Wait until someone opens the debugger; return False if the task must go on."""
+        if not self._is_attended(talk.task_id):  # another thread has waited already
+            return False
+        began_s = time.monotonic()
+        if talk.wait_for_user(where, self._wait_s):
+            return True
+        # Otherwise each of a thousand tasks would wait.
+        self._unattended[session_of(talk.task_id)] = talk.submitted_count or sys.maxsize
+        if len(self._unattended) > CLIENTS_COUNT_MAX:
+            self._unattended.pop(next(iter(self._unattended)))
+        waited = span_text(time.monotonic() - began_s)
+        sys.stderr.write(
+            f"This task stopped in {where}, and went on after {waited}, because nobody called"
+            " rc.debug(). Tasks that were submitted before that no longer stop here.\n"
+        )
+        return False
+
+
+debugging = Debugging()
+"""The debuggers of this process."""
+
+
+def set_trace(frame: FrameType | None = None, *_: object, **__: object) -> None:
+    """Stop the calling function in the debugger, as `pdb.set_trace` does elsewhere."""
+    debugging.stop_at(frame if isinstance(frame, FrameType) else sys._getframe(1))
+
+
+def _replace_set_trace(name: str) -> None:
+    sys.modules[name].set_trace = set_trace  # type: ignore[attr-defined]

@@ -1,0 +1,195 @@
+"""The conversation between the debugger of a task and the user, who sits at a client."""
+
+from __future__ import annotations
+
+import enum
+import io
+import threading
+import time
+from collections.abc import Callable
+from queue import Empty, SimpleQueue
+from typing import Literal
+
+from parallelz.ids import TaskId
+from parallelz.protocol.messages import DebuggerSaid, TellDebugger
+from parallelz.protocol.safe_strings import clip, sendable_text
+
+TEXT_LENGTH_MAX = 1_000_000  # characters per prompt
+PROMPT_TIMEOUT_S = 3600.0
+"""A prompt that gets no answer for so long lets the task go on, whatever has happened."""
+
+Say = Callable[[DebuggerSaid], object]
+Saying = Literal["stopped", "prompt", "completions", "closed"]
+
+
+class Ending(enum.Enum):
+    """Why the user no longer answers."""
+
+    QUIT = enum.auto()
+    NOBODY_THERE = enum.auto()
+    INTERRUPTED = enum.auto()
+
+
+class Conversation(io.TextIOBase):
+    """A text stream whose other end is the user: debuggers write to it and read from it.
+
+    The thread that runs a debugger reads and writes. The I/O thread hands over what the user
+    does, and signal handlers end the conversation.
+
+    Attributes
+    ----------
+    is_open
+        Whether someone is there. `wait_for_user` changes that.
+    ending
+        Why it has ended. From then on, every read returns the end of the input, so that
+        whatever reads here finishes.
+    turn
+        Held by the thread that talks, because several threads of a task may stop.
+    complete
+        Returns the fragment at the end of a line, and how that may continue.
+    """
+
+    def __init__(self, task_id: TaskId, say: Say) -> None:
+        super().__init__()
+        self.task_id = task_id
+        self.is_open = False
+        self.ending: Ending | None = None
+        self.turn = threading.RLock()
+        self.theme = ""  # the colours that the user's IPython has
+        self.submitted_count: int | None = None  # tasks of the client when it noticed the stop
+        self.complete: Callable[[str], tuple[str, list[str]]] = lambda line: ("", [])
+        self._say_message = say
+        self._written: list[str] = []
+        self._length = 0
+        self._orders: SimpleQueue[TellDebugger | None] = SimpleQueue()
+        self._is_command_interrupted = False
+        self._is_announced = False  # the client believes that the task has stopped
+
+    # -- called by other threads and by signal handlers -------------------------------------
+
+    def take(self, order: TellDebugger) -> None:
+        """Hand over what the user does."""
+        self._orders.put(order)
+
+    def expect_interrupt(self) -> None:
+        """Note that the next interrupt concerns only the command that runs."""
+        self._is_command_interrupted = True
+
+    def note_interrupt(self) -> None:
+        """End the conversation, because the task is interrupted."""
+        if self._is_command_interrupted:
+            self._is_command_interrupted = False
+        else:
+            self._end(Ending.INTERRUPTED)
+            self._orders.put(None)  # another thread may be waiting
+
+    # -- called by the debugger ------------------------------------------------------------
+
+    def wait_for_user(self, where: str, timeout_s: float) -> bool:
+        """Tell the client where the task has stopped; return whether someone comes in time."""
+        self._is_announced = True
+        self._say("stopped", where)
+        until_s = time.monotonic() + timeout_s
+        try:
+            while not self.is_open:
+                order = self._next_order(until_s)
+                if order is None or order.what == "nobody":
+                    break
+                if order.what == "seen" and order.text.isdecimal():
+                    self.submitted_count = int(order.text)
+                elif order.what == "open":
+                    self.theme = order.text
+                    self.is_open = True
+        finally:
+            if not self.is_open:
+                self._say_closed()
+        return self.is_open
+
+    def leave(self) -> None:
+        """Tell the client that the debugger has closed, with what it wrote last."""
+        if self.is_open:
+            self.is_open = False
+            self._say_closed(self._take_written())
+
+    def see_out(self) -> None:
+        """Tell the client that the task has ended, if an interrupt kept others from it."""
+        if self._is_announced:
+            self._say_closed()
+
+    def readline(self, size: int | None = -1, /) -> str:  # type: ignore[override]
+        """Send what was written, and return the user's answer; "" at the end of the input."""
+        if self.ending is not None:
+            return ""
+        self._say("prompt", self._take_written())
+        until_s = time.monotonic() + PROMPT_TIMEOUT_S
+        while True:
+            try:
+                order = self._next_order(until_s)
+            except KeyboardInterrupt:
+                if self.ending is None:
+                    raise  # the user's, which came too late for the command
+                return ""
+            if order is None:
+                self._end(Ending.NOBODY_THERE)
+                return ""
+            match order.what:
+                case "line":
+                    return f"{order.text}\n"
+                case "end of input":
+                    return ""
+                case "complete":
+                    fragment, texts = self.complete(order.text)
+                    self._say("completions", "\n".join([fragment, *texts]))
+                case "quit" | "nobody":
+                    is_quit = order.what == "quit"
+                    self._end(Ending.QUIT if is_quit else Ending.NOBODY_THERE)
+                    return ""
+                case _:
+                    pass  # it arrived too late
+
+    def write(self, text: str) -> int:
+        """Keep a text until the next prompt."""
+        self._written.append(text)
+        self._length += len(text)
+        if self._length > 2 * TEXT_LENGTH_MAX:  # a loop that prints
+            kept = self._take_written()
+            self._written, self._length = [kept], len(kept)
+        return len(text)
+
+    def flush(self) -> None:
+        """Do nothing: the next prompt sends everything."""
+
+    def close(self) -> None:
+        """Do nothing, although ``exit()`` closes the standard input."""
+
+    def writable(self) -> bool:
+        """Return True."""
+        return True
+
+    def readable(self) -> bool:
+        """Return True."""
+        return True
+
+    # --------------------------------------------------------------------------------------
+
+    def _end(self, ending: Ending) -> None:
+        self.ending = self.ending or ending
+
+    def _next_order(self, until_s: float) -> TellDebugger | None:
+        """Wait for the user; return None if nobody answers or the task is interrupted."""
+        try:
+            return self._orders.get(timeout=max(until_s - time.monotonic(), 0.0))
+        except Empty:
+            return None
+
+    def _say_closed(self, text: str = "") -> None:
+        self._say("closed", text)
+        self._is_announced = False
+
+    def _take_written(self) -> str:
+        text = clip("".join(self._written), TEXT_LENGTH_MAX)
+        self._written, self._length = [], 0
+        return sendable_text(text)
+
+    def _say(self, what: Saying, text: str) -> None:
+        self._say_message(DebuggerSaid(self.task_id, what, text))

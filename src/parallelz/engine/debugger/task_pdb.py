@@ -1,0 +1,150 @@
+"""IPython's debugger, for a user at a client. Imported only when a task is debugged."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Callable
+from types import FrameType, TracebackType
+from typing import Any
+
+from IPython.core.completer import IPCompleter
+from IPython.core.debugger import Pdb
+
+from parallelz.engine.debugger.remote_io import Conversation, Ending
+from parallelz.engine.runtime import current_shell
+from parallelz.engine.runtime.user_frames import is_below_task, is_ours
+
+Stack = list[tuple[FrameType, int]]
+
+
+class TaskDebugger(Pdb):
+    """Debugs the code of users, which begins above the frames of the engine.
+
+    Parameters
+    ----------
+    stdin, stdout
+        The conversation with the user. (`Pdb` creates further debuggers with these arguments.)
+    wait_for_user
+        Called with the place where the task has stopped, if nobody is there; returns whether
+        someone has come.
+    """
+
+    def __init__(
+        self,
+        completekey: str | None = None,
+        stdin: Conversation | None = None,
+        stdout: Conversation | None = None,
+        *,
+        wait_for_user: Callable[[str], bool] = lambda where: False,
+        **options: Any,  # noqa: ANN401 - those of IPython
+    ) -> None:
+        assert stdout is not None
+        current_shell.shell()  # otherwise IPython creates one for a terminal
+        # SIGINT has a handler of the engine.
+        super().__init__(completekey, stdin, stdout, nosigint=True, **options)
+        self.use_rawinput = False
+        self._talk = stdout
+        self._wait_for_user = wait_for_user
+
+    def interaction(self, frame: FrameType | None, tb_or_exc: Any) -> None:  # noqa: ANN401
+        """Let the user look around; raise KeyboardInterrupt if the task is interrupted."""
+        with self._talk.turn:
+            if self._talk.is_open or self._wait_for_user(_place_of(frame, tb_or_exc)):
+                self._interact(frame, tb_or_exc)
+            else:
+                self.set_continue()
+
+    def _interact(self, frame: FrameType | None, tb_or_exc: Any) -> None:  # noqa: ANN401
+        talk = self._talk
+        self._use_theme(talk.theme)
+        talk.complete = self._completions
+        before = sys.stdin
+        try:
+            sys.stdin = talk
+            with contextlib.redirect_stdout(talk), contextlib.redirect_stderr(talk):
+                super().interaction(frame, tb_or_exc)  # type: ignore[no-untyped-call]
+        finally:
+            sys.stdin = before
+        if talk.ending is Ending.INTERRUPTED:
+            self.set_continue()
+            raise KeyboardInterrupt
+        if talk.ending is Ending.NOBODY_THERE:
+            self.set_continue()
+            sys.stderr.write("This task went on, because nobody answered its debugger.\n")
+
+    def _use_theme(self, name: str) -> None:
+        if name:
+            # The user's IPython may be newer than this one, or older.
+            with contextlib.suppress(Exception):
+                if hasattr(self, "set_theme_name"):
+                    self.set_theme_name(name.lower())  # type: ignore[no-untyped-call]
+                else:
+                    # IPython 8 accepts "nocolor" here, but later only finds "NoColor".
+                    schemes = self.color_scheme_table  # type: ignore[attr-defined]
+                    names = {each.lower(): each for each in schemes}
+                    self.set_colors(names[name.lower()])  # type: ignore[no-untyped-call]
+
+    def set_continue(self) -> None:
+        """Let the task go on without its debugger."""
+        super().set_continue()
+        self._talk.leave()
+
+    def set_quit(self) -> None:
+        """End the task, or the look at a failed one."""
+        super().set_quit()
+        self._talk.leave()
+
+    def detach(self) -> None:
+        """Forget the breakpoints of a task that has ended."""
+        self.clear_all_breaks()
+        self.set_continue()
+
+    def stop_here(self, frame: FrameType) -> bool:
+        """Return whether to stop in a frame: never in the engine's own."""
+        if is_ours(frame):
+            if is_below_task(frame):
+                self.set_continue()  # the task has returned
+            return False
+        return bool(super().stop_here(frame))  # type: ignore[no-untyped-call]
+
+    def get_stack(self, f: FrameType | None, t: TracebackType | None) -> tuple[Stack, int]:
+        """Return the stack without the frames of the engine, and the current index."""
+        stack, index = super().get_stack(f, t)  # type: ignore[no-untyped-call]
+        users = (number for number, (frame, _) in enumerate(stack) if not is_ours(frame))
+        first = next(users, 0)
+        return stack[first:], max(index - first, 0)
+
+    def do_interact(self, arg: str) -> None:
+        """Start an interactive interpreter with the names of the frame; Ctrl-D ends it."""
+        with contextlib.suppress(SystemExit):  # exit() ends only the interpreter
+            super().do_interact(arg)
+
+    def _completions(self, line: str) -> tuple[str, list[str]]:
+        frame = self.curframe
+        if frame is None:
+            return "", []
+        completer = IPCompleter(  # type: ignore[no-untyped-call]
+            shell=self.shell,
+            namespace=frame.f_locals,
+            global_namespace=frame.f_globals,
+            parent=self.shell,
+        )
+        fragment, texts = completer.complete(line_buffer=line, cursor_pos=len(line))
+        if line.isidentifier():
+            fragment = line  # IPython reports none if it has found nothing
+            names = (name[3:] for name in self.get_names() if name.startswith("do_"))
+            texts = [*sorted(name for name in names if name.startswith(line)), *texts]
+        return str(fragment), list(dict.fromkeys(map(str, texts)))
+
+
+def _place_of(frame: FrameType | None, error: BaseException | None) -> str:
+    """Return where a task has stopped, for people."""
+    trace = None if error is None else error.__traceback__
+    line, reason = 0 if frame is None else frame.f_lineno, ""
+    while trace is not None:
+        frame, line, trace = trace.tb_frame, trace.tb_lineno, trace.tb_next
+        reason = f"{type(error).__name__} in "
+    if frame is None:
+        return ""
+    return f"{reason}{frame.f_code.co_name}, {frame.f_code.co_filename}:{line}"

@@ -1,0 +1,123 @@
+"""Makes sure that engines draw different random numbers, unless the user wants equal ones.
+
+The functions of `random` share one generator, and so do those of `numpy.random` and of torch.
+Two events would make these generators equal in several processes: a fork, and a module that
+seeds them when it is imported, as many modules do for their own script.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Sequence
+from functools import partial
+from importlib.abc import MetaPathFinder
+from importlib.machinery import ModuleSpec, PathFinder
+from types import ModuleType
+from typing import Any
+
+from parallelz.serialize.modules.files import is_own_file
+from parallelz.system.after_import import call_after_import
+
+_own_seeds: list[int] = []  # torch's seed, unless the user has chosen it
+
+
+def draw_other_numbers(*, unless_seeded: bool = False) -> None:
+    """Renew the generators of numpy and torch after a fork; `random` does this by itself.
+
+    Parameters
+    ----------
+    unless_seeded
+        Keep a generator that the user has seeded, so that their program can be repeated.
+    """
+    numpy_random: Any = sys.modules.get("numpy.random")
+    if numpy_random is not None and not (unless_seeded and _is_seeded(numpy_random)):
+        _renew(numpy_random)
+    torch = _torch()
+    if torch is not None and (not unless_seeded or torch.initial_seed() in _own_seeds):
+        _own_seeds[:] = [torch.seed()]
+
+
+def _torch() -> Any:  # noqa: ANN401 - a module
+    """Return torch if its import has finished, otherwise None."""
+    torch = sys.modules.get("torch")
+    return torch if hasattr(torch, "initial_seed") else None
+
+
+def _note_torch() -> None:
+    if (torch := _torch()) is not None:
+        _own_seeds[:] = [torch.initial_seed()]
+
+
+def _is_seeded(numpy_random: Any) -> bool:  # noqa: ANN401 - a module
+    """Return whether somebody has called ``numpy.random.seed``, even without a number."""
+    generator = numpy_random.mtrand._rand._bit_generator
+    return getattr(generator, "_seed_seq", generator) is None
+
+
+def _renew(numpy_random: Any) -> None:  # noqa: ANN401 - a module
+    """Seed the generator from the system, so that `_is_seeded` returns False."""
+    if hasattr(numpy_random, "set_bit_generator"):
+        numpy_random.set_bit_generator(numpy_random.MT19937())
+    else:  # numpy before 1.24
+        numpy_random.seed()
+
+
+def keep_numbers_at_imports() -> None:
+    """Prevent the user's own modules from seeding the generators when they are imported."""
+    sys.meta_path.insert(sys.meta_path.index(PathFinder), _Finder())
+    call_after_import("torch", _note_torch)
+
+
+class _Finder(MetaPathFinder):
+    """Finds modules through later finders, and protects the generators during the import."""
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        """Return the spec of a module, or None."""
+        behind = sys.meta_path[sys.meta_path.index(self) + 1 :]
+        specs = (finder.find_spec(fullname, path, target) for finder in behind)
+        spec = next(filter(None, specs), None)
+        if spec is not None and is_own_file(spec.origin):
+            loader = spec.loader
+            if loader is not None and "exec_module" not in vars(loader):
+                loader.exec_module = partial(_execute, loader.exec_module)  # type: ignore[method-assign]
+        return spec
+
+
+def _execute(execute: Callable[[ModuleType], object], module: ModuleType) -> None:
+    """Run a module, then restore the states of the generators."""
+    modules = sys.modules
+    python_state = modules["random"].getstate() if "random" in modules else None
+    numpy_random: Any = modules.get("numpy.random")
+    numpy_state = None if numpy_random is None else numpy_random.get_state()
+    was_seeded = numpy_random is not None and _is_seeded(numpy_random)
+    torch = _torch()
+    torch_state = None if torch is None else torch.get_rng_state()
+    try:
+        execute(module)
+    finally:
+        if python_state is not None:
+            modules["random"].setstate(python_state)
+        elif "random" in modules:
+            modules["random"].seed()
+        if "numpy.random" in modules and not was_seeded:
+            _renew(modules["numpy.random"])
+        if numpy_random is not None:
+            numpy_random.set_state(numpy_state)
+        _restore_torch(torch_state)
+
+
+def _restore_torch(state: Any) -> None:  # noqa: ANN401 - a tensor
+    """Undo what an import has done to torch's generators. None: it has imported torch."""
+    torch = _torch()
+    if torch is None:
+        return
+    if state is None:
+        _own_seeds[:] = [torch.seed()]
+        return
+    seed = torch.initial_seed()
+    torch.set_rng_state(state)
+    if seed != torch.initial_seed():  # `manual_seed` has seeded the GPUs, too
+        torch.manual_seed(torch.initial_seed())
+        torch.set_rng_state(state)

@@ -1,0 +1,63 @@
+"""Keeps errors of signal handlers that tasks have left behind out of the engine's own code.
+
+Python runs a handler between any two instructions of the main thread. Many handlers raise an
+exception, as for a limit of time. In the middle of a message, that would end the engine.
+"""
+
+from __future__ import annotations
+
+import logging
+import signal
+from _signal import getsignal  # type: ignore[import-not-found]
+from collections.abc import Callable, Container
+from types import FrameType
+
+from parallelz.system.signal_errors import NUMBERS
+
+logger = logging.getLogger(__name__)
+
+Handler = Callable[[int, FrameType | None], object]
+
+
+class _Guarded:
+    """A handler whose errors only reach tasks."""
+
+    def __init__(self, handler: Handler, is_in_task: Callable[[], bool]) -> None:
+        self._handler = handler
+        self._is_in_task = is_in_task
+
+    def __call__(self, number: int, frame: FrameType | None) -> None:
+        try:
+            self._handler(number, frame)
+        except BaseException:
+            if self._is_in_task():
+                raise
+            logger.exception("! a signal handler of an earlier task has raised an error")
+
+
+class LeftHandlers:
+    """Guards the handlers that tasks install.
+
+    Parameters
+    ----------
+    own
+        The handlers of the engine, which need no guard.
+    is_in_task
+        Returns whether a task is running.
+    """
+
+    def __init__(self, own: Container[object], is_in_task: Callable[[], bool]) -> None:
+        self._own = own
+        self._is_in_task = is_in_task
+        self._seen: tuple[object, ...] = ()
+
+    def guard(self) -> None:
+        """Guard what the last tasks have installed. Only for the main thread."""
+        handlers = tuple(map(getsignal, NUMBERS))
+        if handlers == self._seen:
+            return
+        for number, handler in zip(NUMBERS, handlers, strict=True):
+            is_left = callable(handler) and handler not in self._own
+            if is_left and not isinstance(handler, _Guarded):
+                signal.signal(number, _Guarded(handler, self._is_in_task))
+        self._seen = tuple(map(getsignal, NUMBERS))

@@ -1,0 +1,57 @@
+"""`bind_kernel`, which lets notebooks and consoles attach to an engine."""
+
+from __future__ import annotations
+
+import secrets
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from parallelz.system.lending import lenders
+
+_attached: list[Any] = []  # the `AttachedKernel` of this engine, whose module is slow to import
+
+
+def bind_kernel() -> str:
+    """Let Jupyter's consoles and notebooks attach to the engine that runs this.
+
+    Call it on an engine: ``rc[0].apply_sync(bind_kernel)``. Cells run in the namespace of the
+    engine, between its tasks. Calling it again returns the same path.
+
+    Returns
+    -------
+    str
+        The connection file on the engine's host, for ``jupyter console --existing FILE``. It
+        exists until the engine ends or a frontend shuts the kernel down.
+
+    Raises
+    ------
+    RuntimeError
+        If this process is not an engine.
+    ModuleNotFoundError
+        If the engine has no ipykernel.
+    """
+    from parallelz.engine.engine import Engine  # clients import this module, too
+
+    engine = lenders[0] if lenders else None
+    if not isinstance(engine, Engine):
+        raise RuntimeError(
+            "bind_kernel must run on an engine: call it with rc[0].apply_sync(bind_kernel)"
+        )
+    if not (_attached and _attached[0].is_open):
+        try:
+            from parallelz.engine.kernel.thread import AttachedKernel
+        except ModuleNotFoundError as error:
+            error.add_note("Install it for the engines: pip install 'parallelz[notebook]'")
+            raise
+        own_directory = None
+        directory = engine.runtime_dir
+        if directory is None:
+            directory = own_directory = Path(tempfile.mkdtemp(prefix="parallelz-kernel-"))
+        # A new name, because the files of an earlier kernel may be about to be removed.
+        name = f"kernel-{secrets.token_hex(4)}"
+        kernel = AttachedKernel(engine, directory / name, own_directory)
+        kernel.start()
+        engine.at_end.append(kernel.close)
+        _attached[:] = [kernel]
+    return str(_attached[0].connection_file)

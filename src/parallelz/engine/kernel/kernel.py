@@ -1,0 +1,192 @@
+"""Speaks Jupyter's protocol for an engine."""
+
+from __future__ import annotations
+
+import asyncio
+import platform
+import time
+from collections.abc import Callable, Collection
+from functools import partial
+from importlib.metadata import version
+from typing import Any
+
+from ipykernel._version import kernel_protocol_version
+from ipykernel.jsonutil import json_clean
+from ipykernel.kernelbase import Kernel
+
+from parallelz.engine.engine import Engine
+from parallelz.engine.kernel import cells
+from parallelz.engine.kernel.cells import Reply
+from parallelz.engine.runtime import current_shell
+from parallelz.engine.runtime.cell_output import CellOutput
+from parallelz.engine.tasks.main_thread_call import Visit
+
+OUTPUT_PERIOD_S = 0.05
+BUSY_NOTICE_S = 1.0
+BUSY_TIMEOUT_S = 0.5
+"""A busy engine completes and explains no names, so that the frontend does not wait."""
+ANSWER_TIMEOUT_S = 10.0
+"""Once it has begun; the first answer imports much."""
+
+
+class EngineKernel(Kernel):  # type: ignore[misc]
+    """A kernel whose cells run in the main thread of the engine, between its tasks.
+
+    It runs in the event loop of its own thread.
+    """
+
+    implementation = "parallelz"
+    implementation_version = version("parallelz")
+    banner = "This is an engine of parallelz. Your cells run between its tasks.\n"
+    language_info = {  # noqa: RUF012 - as in the base class
+        "name": "python",
+        "version": platform.python_version(),
+        "mimetype": "text/x-python",
+        "codemirror_mode": {"name": "ipython", "version": 3},
+        "pygments_lexer": "ipython3",
+        "nbconvert_exporter": "python",
+        "file_extension": ".py",
+    }
+
+    def serve(self, engine: Engine, on_shutdown: Callable[[], object]) -> None:
+        """Start to answer; call `on_shutdown` when a frontend wants the kernel to end."""
+        self._engine = engine
+        self._on_shutdown = on_shutdown
+        self._cell: Visit[Reply] | None = None
+        self.start()
+
+    @property
+    def kernel_info(self) -> Reply:
+        """What frontends learn first. (The base class would import a debugger.)"""
+        return {
+            "protocol_version": kernel_protocol_version,
+            "implementation": self.implementation,
+            "implementation_version": self.implementation_version,
+            "language_info": self.language_info,
+            "banner": self.banner,
+            "help_links": [],
+            "supported_features": [],
+        }
+
+    # The base class would change the handlers of signals, which belong to the engine.
+    def pre_handler_hook(self) -> None:
+        """Do nothing."""
+
+    def post_handler_hook(self) -> None:
+        """Do nothing."""
+
+    async def do_execute(
+        self,
+        code: str,
+        silent: bool,  # noqa: FBT001 - the signature of the base class
+        store_history: bool = True,  # noqa: FBT001, FBT002
+        user_expressions: dict[str, str] | None = None,
+        allow_stdin: bool = False,  # noqa: FBT001, FBT002
+        **_: object,
+    ) -> Reply:
+        """Run a cell, and send its output while it runs."""
+        self._allow_stdin = allow_stdin
+        shown = CellOutput()
+        self._cell = cell = Visit(
+            partial(
+                cells.run_cell,
+                code,
+                shown,
+                silent=silent,
+                expressions=user_expressions or {},
+                ask=self.raw_input if allow_stdin else None,
+            )
+        )
+        self._engine.visit(cell)
+        reply = asyncio.wrap_future(cell.future)
+        notice_s = time.monotonic() + BUSY_NOTICE_S
+        while not reply.done():
+            await asyncio.wait([reply], timeout=OUTPUT_PERIOD_S)
+            if time.monotonic() > notice_s and not (cell.future.running() or reply.done()):
+                notice_s = float("inf")
+                shown.write("stderr", "The engine is running a task; this cell comes next.\n")
+            self._send(shown)
+        self._send(shown)  # since Python 3.14, a short cell may end before the first look
+        self._cell = None
+        error = KeyboardInterrupt() if reply.cancelled() else reply.exception()
+        if error is None:
+            content = reply.result()
+        else:
+            failure = cells.failure_of(error)
+            shown.add("error", failure)
+            self._send(shown)
+            content = {"status": "error", "execution_count": self.execution_count, **failure}
+        request = self.get_parent("shell")["content"]
+        if content["status"] == "error" and not silent and request.get("stop_on_error", True):
+            await self._abort_waiting()
+        return content
+
+    async def _abort_waiting(self) -> None:
+        """Abort the cells that have arrived, but none that is sent after the reply."""
+        self._aborting = True
+
+        async def go_on() -> None:
+            async with self._main_asyncio_lock:  # requests get it in the order of arrival
+                self._aborting = False
+
+        self._going_on = asyncio.create_task(go_on())
+        await asyncio.sleep(0)  # until it has its place in the line
+
+    def _abort_queues(self, subshell_id: str | None = None) -> None:
+        """Do nothing: the base class would also abort cells that are sent a moment later."""
+
+    def _send(self, shown: CellOutput) -> None:
+        for kind, content in shown.take():
+            self.send_response(self.iopub_socket, kind, json_clean(content), channel="shell")
+
+    def _send_interrupt_children(self) -> None:
+        """Interrupt the cell, but never a task."""
+        if self._cell is not None:
+            self._engine.interrupt_visit(self._cell)
+
+    async def do_complete(self, code: str, cursor_pos: int) -> Reply:
+        """Complete a name, unless the engine is busy."""
+        nothing = {"matches": [], "cursor_start": cursor_pos, "cursor_end": cursor_pos}
+        usual: Reply = {"status": "ok", "metadata": {}, **nothing}
+        return await self._answer(partial(cells.complete, code, cursor_pos), usual)
+
+    async def do_inspect(
+        self,
+        code: str,
+        cursor_pos: int,
+        detail_level: int = 0,
+        omit_sections: Collection[str] = (),
+    ) -> Reply:
+        """Explain a name, unless the engine is busy."""
+        usual: Reply = {"status": "ok", "found": False, "data": {}, "metadata": {}}
+        ask = partial(cells.inspect, code, cursor_pos, detail_level, omit_sections)
+        return await self._answer(ask, usual)
+
+    async def _answer(self, function: Callable[[], Reply], usual: Reply) -> Reply:
+        """Return the answer of the main thread, or the usual one if that is busy."""
+        visit = Visit(function)
+        self._engine.visit(visit)
+        answer = asyncio.wrap_future(visit.future)
+        await asyncio.wait([answer], timeout=BUSY_TIMEOUT_S)
+        if visit.future.cancel():
+            return usual
+        await asyncio.wait([answer], timeout=ANSWER_TIMEOUT_S)
+        if not answer.done():
+            self._engine.interrupt_visit(visit)
+            return usual
+        if error := answer.exception():
+            self.log.warning("! a frontend gets no help about a name", exc_info=error)
+            return usual
+        return answer.result()
+
+    async def do_is_complete(self, code: str) -> dict[str, Any]:
+        """Return whether a console should run the code or ask for another line."""
+        manager = current_shell.shell().input_transformer_manager
+        status, indent = manager.check_complete(code)
+        return {"status": status, "indent": " " * (indent or 0)}
+
+    async def shutdown_request(self, stream: object, ident: object, parent: object) -> None:
+        """Detach the frontends. The engine goes on working for its cluster."""
+        content = {"status": "ok", "restart": False}
+        self.session.send(stream, "shutdown_reply", content, parent, ident=ident)
+        self._on_shutdown()

@@ -1,0 +1,259 @@
+"""The options of engines, and the conversion of what users give for them."""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import re
+from collections.abc import Mapping, Sequence
+from typing import Annotated
+
+import msgspec
+
+from parallelz import settings
+from parallelz.errors import ClusterError
+from parallelz.options.option import Option
+from parallelz.options.values import (
+    check_labels,
+    to_allowance,
+    to_count,
+    to_gpu_share,
+    to_grace,
+    to_path,
+    to_seconds,
+    to_size,
+)
+
+STOP_MARGIN_S = 3.0
+STOP_SHARE = 0.4  # where the margin would leave less
+
+HOST_ENGINES_MAX = 2048
+CODE_BYTES_MAX = 130_000  # it travels in an environment variable, which Linux limits to 128 KiB
+
+_NAME = re.compile(r"[^\s,=]+")
+
+
+class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
+    """Engines, whatever starts them: what all engines of a set have in common.
+
+    Cluster files contain the fields in this order, so add new ones at the end.
+    """
+
+    labels: Annotated[
+        tuple[str, ...],
+        Option(
+            "words for what the engines are good for; a task can ask for engines with certain"
+            " labels",
+            to_labels,
+            accepts=Sequence[str] | str,
+            keyword="labels",
+            metavar="A,B",
+        ),
+    ] = ()
+    resources: Annotated[
+        dict[str, float],
+        Option(
+            "how much each engine has of what, such as gpu=1,mem=16; a task can ask for engines"
+            " that have enough",
+            to_resources,
+            accepts=Mapping[str, float] | str,
+            keyword="resources",
+            metavar="NAME=N,...",
+        ),
+    ] = {}
+    memory_limit: Annotated[
+        int | None,
+        Option(
+            "kill and replace an engine that uses more memory than this, such as 500MB or 2GiB",
+            to_size,
+            default_means="no limit",
+            accepts=int | str | None,
+            keyword="memory_limit",
+            metavar="SIZE",
+        ),
+    ] = None
+    restart: Annotated[
+        bool,
+        Option(
+            "replace engines that die, after longer and longer pauses if their successors die,"
+            " too",
+            keyword="restart",
+        ),
+    ] = True
+    startup_file: Annotated[
+        str,
+        Option(
+            "Python file that each engine runs first, in its namespace; an engine ends if that"
+            " fails. The path is one on the engine's host",
+            to_path,
+            accepts=str | os.PathLike[str],
+            keyword="startup_file",
+            flags=("--startup",),
+            metavar="FILE",
+        ),
+    ] = ""
+    startup_code: Annotated[
+        str,
+        Option(
+            "Python code that each engine runs first, after the startup file",
+            to_code,
+            keyword="startup_code",
+            flags=("-c",),
+            metavar="CODE",
+            is_private=True,
+        ),
+    ] = ""
+    file_wait_s: Annotated[
+        float,
+        Option(
+            "seconds that engines wait for their connection file where it may appear late: in"
+            " ipenginez, in batch jobs and in MPI programs",
+            to_seconds,
+        ),
+    ] = settings.FILE_WAIT_S
+    stop_grace_s: float = settings.STOP_GRACE_S  # of the whole set; `Cluster.stop_grace_s`
+    threads: Annotated[
+        int | None,
+        Option(
+            "how many threads numpy and other numerical libraries use on each engine",
+            to_count,
+            default_means="the engine's share of the cores, unless OMP_NUM_THREADS or a similar"
+            " variable is set",
+            keyword="threads",
+            metavar="N",
+        ),
+    ] = None
+
+    debug_memory: Annotated[
+        int,
+        Option(
+            "how much data the variables of failed tasks may take on each engine while you can"
+            " still debug these tasks; with 0 you cannot",
+            to_allowance,
+            accepts=int | str,
+            keyword="debug_memory",
+            metavar="SIZE",
+        ),
+    ] = 100_000_000
+    breakpoint_wait_s: Annotated[
+        float,
+        Option(
+            "seconds that a task which has stopped at a breakpoint waits for you to call"
+            " rc.debug(); then it goes on. With 0, tasks do not stop",
+            to_grace,
+            keyword="breakpoint_wait",
+            metavar="SECONDS",
+        ),
+    ] = 600.0
+    gpus_per_engine: Annotated[
+        float,
+        Option(
+            "how many GPUs each engine gets, out of those that its job or host has; with 0.5,"
+            " two engines share one",
+            to_gpu_share,
+            default_means="every engine sees all GPUs",
+            keyword="gpus_per_engine",
+            metavar="N",
+        ),
+    ] = 0.0
+    core_share: int = 0  # cores per engine, if the launcher knows; 0: divide the usable ones
+
+    @property
+    def engines_per_gpu(self) -> int:
+        """How many engines share a GPU."""
+        return int(1 / self.gpus_per_engine + 1e-6) if 0 < self.gpus_per_engine < 1 else 1
+
+    def gpu_count(self, engine_count: int) -> int:
+        """Return how many GPUs this many engines on one host need."""
+        return math.ceil(engine_count / self.engines_per_gpu) * math.ceil(self.gpus_per_engine)
+
+    @property
+    def offered_resources(self) -> dict[str, float]:
+        """The resources of each engine, including its GPUs unless the user has named these."""
+        return ({"gpu": self.gpus_per_engine} if self.gpus_per_engine else {}) | self.resources
+
+    @property
+    def engine_grace_s(self) -> float:
+        """How much of `stop_grace_s` an engine gets; the rest is for killing what is left."""
+        return max(self.stop_grace_s - STOP_MARGIN_S, STOP_SHARE * self.stop_grace_s)
+
+
+NO_OPTIONS = EngineOptions()
+
+
+class IpenginezOptions(EngineOptions, frozen=True, array_like=True):
+    """Engines, whatever starts them."""
+
+    n: Annotated[
+        int, Option("how many engines ipenginez starts", to_count, flags=("-n",), metavar="N")
+    ] = 1
+
+
+def to_labels(labels: Sequence[str] | str) -> tuple[str, ...]:
+    """Return labels, each once, from a collection or a text such as ``"gpu,fast"``."""
+    given = _parts(labels) if isinstance(labels, str) else list(labels)
+    check_labels(given)
+    for label in given:
+        if not isinstance(label, str) or not _NAME.fullmatch(label):
+            raise ClusterError(
+                f"{label!r} is not a label: give words without space, comma or =,"
+                " such as gpu,fast"
+            )
+    return tuple(dict.fromkeys(map(str.__str__, given)))  # those of numpy, too
+
+
+def to_resources(resources: Mapping[str, float] | str) -> dict[str, float]:
+    """Return amounts by name, from a mapping or a text such as ``"gpu=1,mem=16"``."""
+    if isinstance(resources, str):
+        pairs = [part.partition("=")[::2] for part in _parts(resources)]
+        names = [name for name, _ in pairs]
+        check_labels(names)
+        for name in names:
+            if names.count(name) > 1:
+                raise ClusterError(f"the resource {name!r} is given twice")
+        return dict(_resource(name, amount) for name, amount in pairs)
+    check_labels(resources.keys())
+    return dict(_resource(name, amount) for name, amount in resources.items())
+
+
+def check_engine_count(count: int) -> None:
+    """Raise ClusterError if this many engines are too many for one host."""
+    if count > HOST_ENGINES_MAX:
+        raise ClusterError(
+            f"{count:,} engines are too many for one host; the limit is {HOST_ENGINES_MAX:,}."
+            " An engine runs any number of tasks, so n is usually the number of cores"
+        )
+
+
+def _resource(name: str, given: object) -> tuple[str, float]:
+    try:
+        amount = float(given)  # type: ignore[arg-type]
+    except (TypeError, ValueError):
+        amount = math.nan
+    if not _NAME.fullmatch(name) or not math.isfinite(amount) or amount < 0:
+        raise ClusterError(
+            f"{name}={given} is not a resource: give a name and a number from 0 on,"
+            " such as gpu=1,mem=16"
+        )
+    return str.__str__(name), amount
+
+
+def to_code(code: str) -> str:
+    """Return Python code, checked as far as that is possible without running it."""
+    if len(json.dumps(code)) > CODE_BYTES_MAX:
+        raise ClusterError(
+            f"the startup code is longer than the limit of {CODE_BYTES_MAX:,} bytes; put it"
+            " into a startup file"
+        )
+    try:
+        compile(code, "<startup>", "exec")
+    except SyntaxError as error:
+        raise ClusterError(
+            f"the startup code is no Python: {error.msg} (line {error.lineno})"
+        ) from error
+    return code
+
+
+def _parts(text: str) -> list[str]:
+    return [part.strip() for part in text.split(",")] if text.strip() else []

@@ -1,0 +1,76 @@
+"""Hints for users whose module, file or variable an engine does not have."""
+
+from __future__ import annotations
+
+import importlib.util
+import os
+import sys
+
+from parallelz.errors import RemoteError
+from parallelz.serialize.namespace.injected import current_supplies
+
+_replaces_another = False
+
+
+def note_replacement() -> None:
+    """Note that this engine was started because another one has ended."""
+    global _replaces_another
+    _replaces_another = True
+
+
+def add_hint(error: BaseException) -> None:
+    """Add to an error why the engine does not have something, and what to do."""
+    if isinstance(error, ModuleNotFoundError) and isinstance(error.name, str):
+        _add_module_hint(error, error.name.partition(".")[0])
+    elif (
+        isinstance(error, FileNotFoundError)
+        and isinstance(error.filename, str)
+        and not os.path.isabs(error.filename)
+    ):
+        error.add_note(
+            f"The working directory of this engine is {_directory()}; paths are relative to it."
+            " To send a file of your own, use the path that Client.upload returns for it."
+        )
+    elif type(error) is ImportError and "attempted relative import" in str(error):
+        error.add_note(
+            "Functions of a script belong to no package on an engine, also if the script does"
+            " here. Import the module by its full name."
+        )
+    elif _replaces_another and isinstance(error, NameError):
+        _add_variable_hint(error)
+
+
+def _add_variable_hint(error: NameError) -> None:
+    if not isinstance(error.name, str) or isinstance(error, UnboundLocalError | RemoteError):
+        return  # it is about something else
+    if current_supplies().hint(error.name):
+        return  # there is another reason
+    error.add_note(
+        "This engine has replaced one that ended. Variables that were set there, such as with"
+        " push or %px, are missing here; set them again."
+    )
+
+
+def _add_module_hint(error: ModuleNotFoundError, name: str) -> None:
+    if not name or _is_there(name):
+        return  # only a submodule is missing, perhaps because of another version
+    error.add_note(
+        f"This engine has no module {name!r}. It searched its working directory,"
+        f" {_directory()}, then PYTHONPATH, then the packages installed for {sys.executable}."
+        " Install the module there. If it is your own, import it in your program, or pass its"
+        " file or directory to Client.upload, and your functions bring it along."
+    )
+
+
+def _directory() -> str:
+    try:
+        return os.getcwd()
+    except FileNotFoundError:
+        return "a directory that was deleted"
+
+
+def _is_there(name: str) -> bool:
+    try:
+        return name in sys.modules or importlib.util.find_spec(name) is not None
+    except (ImportError, ValueError):  # from a custom finder, or a module without a spec
+        return True

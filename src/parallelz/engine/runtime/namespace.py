@@ -1,0 +1,154 @@
+"""The engine's namespace: the globals of tasks, in which `execute` works, too.
+
+It is the dictionary of a module named ``__main__``, so that pickle finds classes and functions
+that were defined on the engine.
+"""
+
+from __future__ import annotations
+
+import sys
+import types
+from collections.abc import Callable, Iterator, MutableMapping
+from importlib.machinery import ModuleSpec
+from typing import Any, NoReturn, Self
+
+from parallelz.engine.isolation.spawning import MainName
+from parallelz.serialize.functions.initializers import forget_steps
+from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.reducers.open_files import close_files_in
+
+Names = dict[str, object]
+
+# MutableMapping comes first, so that its methods, which use the few that a subclass defines,
+# win over those of dict. (Type checkers reject this order, because dict is a MutableMapping.)
+_Mapping: Any = type("_Mapping", (MutableMapping, dict), {"__slots__": ()})
+
+
+class Namespace(_Mapping):  # type: ignore[misc]
+    """The engine's names, as a dictionary and as attributes: ``ns.b *= 2``.
+
+    Bound functions get it as their first argument.
+
+    Notes
+    -----
+    The names live in the module's dictionary, which must be a plain dict. This class is a view
+    of it: each method works on the module's names. C code may bypass these methods. For
+    example, `exec` with this object as globals stores ``__builtins__`` here, and the code that
+    it runs stores names that it declares `global`. `Main.settle` moves such names to the
+    module.
+    """
+
+    __slots__ = ("_names",)
+    _names: dict[str, object]
+
+    def __init__(self, names: dict[str, object]) -> None:
+        object.__setattr__(self, "_names", names)
+        # If this were empty, `json` would write an empty dictionary.
+        Names.__setitem__(self, "__builtins__", names["__builtins__"])
+
+    def _settle(self) -> None:
+        """Move names that C code stored here to the module."""
+        if Names.__len__(self) > 1:
+            for name in [name for name in Names.keys(self) if name != "__builtins__"]:
+                self._names[name] = Names.pop(self, name)
+
+    def __getitem__(self, name: str) -> object:
+        self._settle()
+        return self._names[name]
+
+    def __setitem__(self, name: str, value: object) -> None:
+        self._settle()
+        self._names[name] = value
+
+    def __delitem__(self, name: str) -> None:
+        self._settle()
+        del self._names[name]
+
+    def __iter__(self) -> Iterator[str]:
+        self._settle()
+        return iter(self._names)
+
+    def __reversed__(self) -> Iterator[str]:
+        self._settle()
+        return reversed(self._names)
+
+    def __len__(self) -> int:
+        self._settle()
+        return len(self._names)
+
+    def copy(self) -> dict[str, object]:
+        """Return a plain dictionary with the same names."""
+        self._settle()
+        return self._names.copy()
+
+    def __or__(self, other: Any) -> Any:  # noqa: ANN401 - as that of a dict
+        return self.copy() | other
+
+    def __ror__(self, other: Any) -> Any:  # noqa: ANN401 - as that of a dict
+        return other | self.copy()
+
+    def __ior__(self, other: Any) -> Self:  # noqa: ANN401
+        for name, value in dict(other).items():
+            self[name] = value
+        return self
+
+    def __getattr__(self, name: str) -> object:
+        try:
+            return self[name]
+        except KeyError:
+            raise AttributeError(f"the engine has no name {name!r}") from None
+
+    def __setattr__(self, name: str, value: object) -> None:
+        self[name] = value
+
+    def __delattr__(self, name: str) -> None:
+        try:
+            del self[name]
+        except KeyError:
+            raise AttributeError(f"the engine has no name {name!r}") from None
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            "the engine's namespace cannot be sent; return or send the names that you need"
+        )
+
+    def __repr__(self) -> str:
+        names = [name for name in self if not name.startswith("_")]
+        return f"<Namespace {', '.join(names) or '(empty)'}>"
+
+
+class Main:
+    """The ``__main__`` module of this engine.
+
+    Attributes
+    ----------
+    before_clear
+        Functions that `clear` calls first.
+    after_task
+        Functions to call when a task has returned or raised, while its output is captured.
+    """
+
+    def __init__(self) -> None:
+        self.module = types.ModuleType("__main__")
+        self.module.__dict__["__builtins__"] = __builtins__
+        self.names: dict[str, object] = self.module.__dict__
+        self.module.__spec__ = ModuleSpec(MainName(self.names), None)
+        self.namespace = Namespace(self.names)
+        self.before_clear: list[Callable[[], object]] = []
+        self.after_task: list[Callable[[], object]] = []
+        close_files_in(self.after_task)
+        self._initial = dict(self.names)
+        sys.modules["__main__"] = self.module
+
+    def settle(self) -> None:
+        """Move names that C code stored in `namespace` to the module."""
+        self.namespace._settle()
+
+    def clear(self) -> None:
+        """Delete all names but those that existed at the start."""
+        for prepare in self.before_clear:
+            prepare()
+        current_supplies().forget()
+        forget_steps()
+        self.names.clear()
+        self.names.update(self._initial)

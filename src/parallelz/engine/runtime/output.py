@@ -1,0 +1,524 @@
+"""Captures what tasks print, display and publish, and returns it with their results.
+
+While a long task is running, another thread can take its recent output
+(`TaskOutput.take_live`). All of the output stays here for the result.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import sys
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import Any, Protocol, TextIO
+
+import msgspec
+
+from parallelz.engine.runtime.truncated_text import KeptText
+from parallelz.ids import TaskId
+from parallelz.protocol.buffers import view_of
+from parallelz.protocol.messages import LiveOutput
+from parallelz.protocol.outputs import Outputs, Published
+from parallelz.protocol.safe_strings import sendable_text, text_of
+from parallelz.serialize import payload
+from parallelz.system.terminal_lines import ChangingLines
+
+_NEW_LENGTH_MAX = 4096  # characters that `write` collects before it sorts them
+LIVE_LENGTH_MAX = 64 * 1024  # characters of one stream per live update
+DISPLAYS_COUNT_MAX = 1000
+DISPLAYS_BYTES_MAX = 32 * 1024 * 1024  # per task; the value of a cell may be as large again
+PUBLISHED_BYTES_MAX = 1024 * 1024  # per task
+
+
+class TaskStream(io.TextIOBase):
+    """Replaces `sys.stdout` or `sys.stderr`: captures text while a task runs.
+
+    Parameters
+    ----------
+    log
+        Receives what is written while no task runs.
+    lock
+        Held by every read and write.
+    on_news
+        Called after a write, with the lock held.
+    """
+
+    def __init__(
+        self,
+        log: TextIO,
+        lock: threading.RLock | None = None,
+        on_news: Callable[[], object] = lambda: None,
+    ) -> None:
+        super().__init__()
+        self._log = log
+        self.write_idle: Callable[[str], object] = log.write  # while no task runs
+        self._lock = threading.RLock() if lock is None else lock
+        self._on_news = on_news
+        self._begin()
+
+    def _begin(self) -> None:
+        # `print` writes each word and each space separately, so `write` must be fast.
+        self._new: list[str] = []
+        self._new_length = 0
+        self._changing = ChangingLines()
+        self._live: list[str] = []  # not yet taken by `take_live`
+        self._live_length = self._live_cut_length = 0
+        self.length = 0  # of everything that this task has written, and that stays
+        self._written = KeptText()
+        self._shown = KeptText()  # as on a terminal, with the last state of progress bars
+        self.is_catching = False
+        self.is_used = False
+
+    def suspend(self) -> dict[str, object]:
+        """Stop capturing for now; return the state for `resume`."""
+        state = vars(self).copy()
+        self._begin()
+        return state
+
+    def resume(self, state: dict[str, object]) -> None:
+        """Restore the state from before `suspend`."""
+        vars(self).update(state)
+
+    @property
+    def encoding(self) -> str:  # type: ignore[override]
+        """The encoding of the log."""
+        return self._log.encoding
+
+    def writable(self) -> bool:
+        """Return True."""
+        return True
+
+    def fileno(self) -> int:
+        """Return the file descriptor of the log, for programs that a task starts."""
+        return self._log.fileno()
+
+    @property
+    def buffer(self) -> io.BufferedIOBase:
+        """A binary stream that accepts UTF-8."""
+        return _BytesStream(self)
+
+    def flush(self) -> None:
+        """Flush the log; captured text is returned with the result anyway."""
+        if not self.is_catching and not self._log.closed:
+            self._log.flush()
+
+    def write(self, text: str) -> int:
+        """Write text, from any thread."""
+        if not isinstance(text, str):
+            raise TypeError(f"write() argument must be str, not {type(text).__name__}")
+        if not self.is_catching:
+            self.write_idle(text)
+            return len(text)
+        with self._lock:
+            self.is_used = True
+            self._on_news()
+            if text:
+                self._new.append(text)
+                self._new_length += len(text)
+                if self._new_length >= _NEW_LENGTH_MAX:
+                    self._sort_in()
+        return len(text)
+
+    def _sort_in(self) -> None:
+        """Take the collected text, except lines that may still change."""
+        text = "".join(self._new)
+        self._new.clear()
+        self._new_length = 0
+        self._written.add(text)
+        self._keep(self._changing.feed(text))
+
+    def _keep(self, text: str) -> None:
+        """Add text that can no longer change to the live output and the shown text."""
+        if not text:
+            return
+        self.length += len(text)
+        live_room = LIVE_LENGTH_MAX - self._live_length
+        if live_room > 0:
+            self._live.append(text[:live_room])
+            self._live_length += len(self._live[-1])
+        self._live_cut_length += max(len(text) - max(live_room, 0), 0)
+        self._shown.add(text)
+
+    def disown(self, lock: threading.RLock) -> None:
+        """Write to the log from now on, with a new lock."""
+        self._lock = lock
+        self.write_idle = self._log.write
+        self.is_catching = False
+
+    @property
+    def changing(self) -> str:
+        """Progress bars and other lines that the task may still overwrite."""
+        return self._changing.text
+
+    @property
+    def has_more(self) -> bool:
+        """Whether `take_live` will return more even if the task writes nothing."""
+        return self._changing.has_more
+
+    def take_live(self) -> str:
+        """Return the text written since the last call, at most `LIVE_LENGTH_MAX` of it."""
+        with self._lock:
+            self._sort_in()
+            self._keep(self._changing.settle())
+            text = "".join(self._live)
+            if self._live_cut_length:
+                text += (
+                    f"\n... {self._live_cut_length} more characters come with the result ...\n"
+                )
+            self._live.clear()
+            self._live_length = self._live_cut_length = 0
+        return text
+
+    def take(self) -> tuple[str, str, int]:
+        """Return the text as written and as shown, and the length cut from that; reset."""
+        with self._lock:
+            self._sort_in()
+            self._keep(self._changing.finish())
+            texts = self._written.text(), self._shown.text(), self._shown.cut_length
+            self._written, self._shown = KeptText(), KeptText()
+            self._live.clear()
+            self._live_length = self._live_cut_length = self.length = 0
+            self.is_used = False
+        return texts
+
+
+class _BytesStream(io.BufferedIOBase):
+    def __init__(self, stream: TaskStream) -> None:
+        super().__init__()
+        self._stream = stream
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any) -> int:  # noqa: ANN401 - any buffer
+        self._stream.write(bytes(data).decode("utf-8", "backslashreplace"))
+        return len(data)
+
+
+def _encode_shown(item: dict[str, object], room: int = DISPLAYS_BYTES_MAX) -> bytes:
+    """Encode a displayed object as msgpack, or a note if that fails or exceeds `room` bytes."""
+    try:
+        encoded = msgspec.msgpack.encode(item, enc_hook=repr)
+    except BaseException as error:  # noqa: BLE001 - the user's __repr__ may raise SystemExit
+        return _encode_note(f"<a display that cannot be sent: {text_of(error)}>", item)
+    if len(encoded) <= room:
+        return encoded
+    return _encode_note(
+        f"<a display of {len(encoded):,} bytes was left out: a task may display"
+        f" {DISPLAYS_BYTES_MAX >> 20} MiB in total. Return large data, or save it to a file>",
+        item,
+    )
+
+
+def _encode_note(text: str, item: Mapping[str, object]) -> bytes:
+    """Encode a text that replaces a displayed object."""
+    note: dict[str, object] = {"data": {"text/plain": sendable_text(text)}, "metadata": {}}
+    if "execution_count" in item:
+        note["execution_count"] = item["execution_count"]
+    return msgspec.msgpack.encode(note)
+
+
+class RunningTask(Protocol):
+    """The task whose output is captured."""
+
+    @property
+    def task_id(self) -> TaskId:
+        """The id of the task."""
+
+    @property
+    def run(self) -> int:
+        """Which run of the task it is."""
+
+
+class TaskOutput:
+    """All output of the running task.
+
+    There is one object per process. The thread that runs a task calls `begin` before it and
+    `end` after it. Other threads may write at any time.
+
+    Attributes
+    ----------
+    on_news
+        Called from any thread when there is new output after a `take_live`.
+    is_touched
+        Set whenever `is_used` may have become true; it is faster to look at. Callers reset it.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()
+        self.stdout = TaskStream(sys.stdout, self._lock, self._note_news)
+        self.stderr = TaskStream(sys.stderr, self._lock, self._note_news)
+        self.on_news: Callable[[], object] = lambda: None
+        self.is_touched = False
+        self._display_idle: Callable[[dict[str, object]], object] | None = None
+        self._clear_idle: Callable[..., object] = lambda *, wait: None
+        self._begin()
+
+    def _begin(self) -> None:
+        self.displays: list[bytes] = []  # each as msgpack
+        self._displays_bytes = 0
+        self.execute_result: dict[str, object] | None = None
+        self._task: RunningTask | None = None
+        self._has_news = False
+        self._displays_cut = 0
+        self._displays_shown = 0  # by `take_live`
+        self._display_places: dict[str, int] = {}  # of displays that may change, by their id
+        self._is_to_clear = False  # before the next display
+        self._published: list[Published] = []
+        self._published_bytes = 0
+        self._published_shown = 0
+
+    def suspend(self) -> list[dict[str, object]]:
+        """Start to capture another task; return the state for `resume`."""
+        with self._lock:
+            states = [vars(self).copy(), self.stdout.suspend(), self.stderr.suspend()]
+            self._begin()
+        return states
+
+    def resume(self, states: list[dict[str, object]]) -> None:
+        """Continue with the task that was running before `suspend`."""
+        with self._lock:
+            own, stdout, stderr = states
+            vars(self).update(own)
+            self.stdout.resume(stdout)
+            self.stderr.resume(stderr)
+
+    def install(self) -> None:
+        """Replace `sys.stdout` and `sys.stderr`."""
+        sys.stdout, sys.stderr = self.stdout, self.stderr
+
+    @contextlib.contextmanager
+    def diverted(
+        self,
+        write: Callable[[str, str], object],
+        display: Callable[[dict[str, object]], object],
+        clear: Callable[..., object],
+    ) -> Iterator[None]:
+        """Pass on what is shown in the block, except by tasks that run in it.
+
+        Parameters
+        ----------
+        write
+            Called with ``"stdout"`` or ``"stderr"`` and a text, from any thread.
+        display
+            Called with each displayed object.
+        clear
+            Called with `wait` by `clear_output`.
+        """
+        before = self.stdout.write_idle, self.stderr.write_idle, self._display_idle
+        clear_before = self._clear_idle
+        self.stdout.write_idle = partial(write, "stdout")
+        self.stderr.write_idle = partial(write, "stderr")
+        self._display_idle = display
+        self._clear_idle = clear
+        try:
+            yield
+        finally:
+            self._clear_idle = clear_before
+            self.stdout.write_idle, self.stderr.write_idle, self._display_idle = before
+
+    def disown(self) -> None:
+        """Write to the log from now on, in a process that the task has forked."""
+        # A thread that does not exist in this process may have held the lock.
+        self._lock = threading.RLock()
+        for stream in (self.stdout, self.stderr):
+            stream.disown(self._lock)
+        self._display_idle = None
+        self._task = None
+
+    def begin(self, task: RunningTask) -> None:
+        """Start to capture output for this task."""
+        self._task = task
+        self.stdout.is_catching = self.stderr.is_catching = True
+
+    def _note_news(self) -> None:
+        self.is_touched = True
+        if not self._has_news and self._task is not None:
+            self._has_news = True
+            self.on_news()
+
+    def add_display(self, item: dict[str, object], display_id: str = "") -> None:
+        """Keep a displayed object; after `DISPLAYS_COUNT_MAX` only count them.
+
+        A note replaces one that does not fit into `DISPLAYS_BYTES_MAX`.
+
+        Parameters
+        ----------
+        display_id
+            A name for `change_display`.
+        """
+        with self._lock:
+            if self._task is None and self._display_idle is not None:
+                self._display_idle(item)
+                return
+            if self._is_to_clear:
+                self._forget_displays()
+            if len(self.displays) < DISPLAYS_COUNT_MAX:
+                if display_id:
+                    self._display_places[display_id] = len(self.displays)
+                self.displays.append(b"")
+                self._put_display(item, len(self.displays) - 1)
+                self._note_news()
+            else:
+                self._displays_cut += 1
+
+    def change_display(self, item: dict[str, object], display_id: str) -> None:
+        """Replace a display, if there is one with this id."""
+        with self._lock:
+            place = self._display_places.get(display_id)
+            if place is not None:
+                self._put_display(item, place)
+                self._displays_shown = min(self._displays_shown, place)
+                self._note_news()
+
+    def _put_display(self, item: dict[str, object], place: int) -> None:
+        others_bytes = self._displays_bytes - len(self.displays[place])
+        self.displays[place] = _encode_shown(item, DISPLAYS_BYTES_MAX - others_bytes)
+        self._displays_bytes = others_bytes + len(self.displays[place])
+
+    @property
+    def task_id(self) -> TaskId | None:
+        """The task whose output is captured."""
+        task = self._task
+        return None if task is None else task.task_id
+
+    def clear_displays(self, *, wait: bool) -> None:
+        """Forget what the task has displayed; `wait`: when it displays something else."""
+        with self._lock:
+            if self._task is None:
+                self._clear_idle(wait=wait)
+                return
+            if wait:
+                self._is_to_clear = True
+            else:
+                self._forget_displays()
+                self._note_news()
+
+    def _forget_displays(self) -> None:
+        self.displays.clear()
+        self._displays_bytes = 0
+        self._displays_shown = 0
+        self._display_places.clear()
+        self._is_to_clear = False
+
+    def publish(self, data: Mapping[str, object]) -> None:
+        """See `publish_data`."""
+        data_part, buffers = payload.dump(dict(data))
+        published = Published(data_part, [bytes(view_of(buffer)) for buffer in buffers])
+        size = len(data_part) + sum(map(len, published.frames))
+        with self._lock:
+            if self._task is None:
+                raise RuntimeError("publish_data can only be called by a task on an engine")
+            if self._published_bytes + size > PUBLISHED_BYTES_MAX:
+                raise ValueError(
+                    f"a task can publish at most {PUBLISHED_BYTES_MAX // 1024} kB in total;"
+                    " return larger data as its result"
+                )
+            self._published_bytes += size
+            self._published.append(published)
+            self._note_news()
+
+    def take_live(self) -> LiveOutput | None:
+        """Return the output since the last call, or None if there is none."""
+        with self._lock:
+            task = self._task  # it may end meanwhile
+            if task is None or not self._has_news:
+                return None
+            self._has_news = False
+            displays_start = self._displays_shown
+            displays = self.displays[displays_start:]
+            data = self._published[self._published_shown :]
+            self._displays_shown = len(self.displays)
+            self._published_shown = len(self._published)
+            stdout, stderr = self.stdout, self.stderr
+            live = LiveOutput(
+                task.task_id,
+                task.run,
+                sendable_text(stdout.take_live()),
+                sendable_text(stderr.take_live()),
+                (stdout.length, stderr.length),
+                _encode_displays(displays),
+                data,
+                changing=(sendable_text(stdout.changing), sendable_text(stderr.changing)),
+                displays_start=displays_start,
+            )
+            if stdout.has_more or stderr.has_more:
+                self._note_news()
+            return live
+
+    @property
+    def is_used(self) -> bool:
+        """Whether there is any output that `end` will return."""
+        return bool(
+            self.stdout.is_used
+            or self.stderr.is_used
+            or self.displays
+            or self.execute_result
+            or self._published
+        )
+
+    def pause(self) -> None:
+        """Stop capturing."""
+        # Without the lock, which would take as long as a short task.
+        self.stdout.is_catching = self.stderr.is_catching = False
+        self._task = None
+        self._has_news = False
+
+    def end(self) -> Outputs | None:
+        """Stop capturing; return the output of the task, or None if there is none."""
+        self.pause()
+        if not self.is_used:
+            return None
+        stdout, stderr = self.stdout, self.stderr
+        with self._lock:
+            if self._displays_cut:
+                text = f"... {self._displays_cut} more displays ..."
+                self.displays.append(_encode_note(text, {}))
+            displays, self.displays = self.displays, []
+            published, self._published = self._published, []
+            self._displays_cut = 0
+            self._forget_displays()
+            self._published_shown = self._published_bytes = 0
+            result, self.execute_result = self.execute_result, None
+            out, out_shown, out_cut = stdout.take()
+            err, err_shown, err_cut = stderr.take()
+        has_changed = (out, err) != (out_shown, err_shown)
+        return Outputs(
+            sendable_text(out),
+            sendable_text(err),
+            _encode_displays(displays),
+            _encode_shown(result) if result else b"",
+            published,
+            (out_cut, err_cut),
+            (sendable_text(out_shown), sendable_text(err_shown)) if has_changed else None,
+        )
+
+
+def _encode_displays(displays: list[bytes]) -> bytes:
+    return msgspec.msgpack.encode(list(map(msgspec.Raw, displays))) if displays else b""
+
+
+output = TaskOutput()
+"""The output of this process."""
+
+
+def publish_data(data: Mapping[str, object]) -> None:
+    """Send data to the client while the task is running; it appears there in ``ar.data``.
+
+    Parameters
+    ----------
+    data
+        Values by name. A later value replaces an earlier one with the same name.
+
+    Raises
+    ------
+    SerializationError
+        If a value cannot be pickled.
+    ValueError
+        If the task has published more than 1 MiB in total.
+    RuntimeError
+        If the caller is not a task on an engine.
+    """
+    output.publish(data)

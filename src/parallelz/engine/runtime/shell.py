@@ -1,0 +1,217 @@
+"""IPython on the engine, for code that arrives as text. Imported only when needed."""
+
+from __future__ import annotations
+
+import linecache
+import sys
+import traceback
+import warnings
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, NoReturn
+
+import IPython
+from IPython.core.compilerop import CachingCompiler
+from IPython.core.displayhook import DisplayHook
+from IPython.core.displaypub import DisplayPublisher
+from IPython.core.error import UsageError
+from IPython.core.interactiveshell import InteractiveShell
+from IPython.core.profiledir import ProfileDir
+from traitlets.config import Config
+
+from parallelz.engine.runtime.figures import close_returned
+from parallelz.engine.runtime.namespace import Main
+from parallelz.engine.runtime.output import output
+
+CELLS_COUNT_MAX = 1000  # for tracebacks and `In`
+
+IPYTHON_FILES = str(Path(IPython.__file__).parent)
+
+
+class TaskDisplayPublisher(DisplayPublisher):
+    """Adds displayed objects to the output of the running task."""
+
+    def publish(
+        self,
+        data: dict[str, Any],
+        metadata: Any = None,  # noqa: ANN401 - IPython's signature
+        source: object = None,
+        *,
+        transient: dict[str, Any] | None = None,
+        update: bool = False,
+        **options: Any,  # noqa: ANN401
+    ) -> None:
+        """Keep a MIME bundle, or replace an earlier one."""
+        item = {"data": data, "metadata": metadata or {}}
+        display_id = str((transient or {}).get("display_id", ""))
+        if update:
+            output.change_display(item, display_id)
+        else:
+            output.add_display(item, display_id)
+
+    def clear_output(self, wait: bool = False) -> None:  # noqa: FBT001, FBT002 - IPython's signature
+        """Forget what the task has displayed."""
+        output.clear_displays(wait=wait)
+
+
+class TaskDisplayHook(DisplayHook):
+    """Adds the value of the last expression to the output of the running task."""
+
+    def write_output_prompt(self) -> None:
+        """Write no prompt, because the client does."""
+
+    def write_format_data(self, format_dict: Any, md_dict: Any = None) -> None:  # noqa: ANN401 - IPython's signature
+        """Keep the formatted value."""
+        output.is_touched = True
+        output.execute_result = {
+            "data": format_dict,
+            "metadata": md_dict or {},
+            "execution_count": self.prompt_count,
+        }
+
+    def finish_displayhook(self) -> None:
+        """Write nothing."""
+
+
+class Forgetful(dict[int, Any]):
+    """A dictionary that keeps nothing.
+
+    IPython remembers everything that every cell has printed, displayed and raised. An engine
+    may live for weeks, and the client has all of it already.
+    """
+
+    def __missing__(self, key: int) -> list[object]:
+        return []
+
+    def __setitem__(self, key: int, value: Any) -> None:  # noqa: ANN401 - any object
+        pass
+
+
+class RecentCells(CachingCompiler):
+    """Keeps the source lines of the latest cells only, for tracebacks."""
+
+    def cache(self, transformed_code: str, number: int = 0, raw_code: str | None = None) -> str:
+        """Return the file name of a cell and keep its source lines."""
+        name = super().cache(transformed_code, number, raw_code)
+        self._filename_map[name] = self._filename_map.pop(name)  # moves it to the end
+        if len(self._filename_map) > CELLS_COUNT_MAX:
+            oldest = next(iter(self._filename_map))
+            del self._filename_map[oldest]
+            linecache.cache.pop(oldest, None)
+        return name
+
+
+class EngineShell(InteractiveShell):
+    """A shell that raises the error of a cell to its caller instead of printing it."""
+
+    compiler_class = RecentCells
+
+    displayhook_class = TaskDisplayHook
+    display_pub_class = TaskDisplayPublisher
+
+    def __init__(self, **options: Any) -> None:  # noqa: ANN401 - IPython's signature
+        self._errors: list[BaseException | None] = []  # errors that IPython wanted to print
+        super().__init__(**options)  # type: ignore[no-untyped-call]
+
+    def init_profile_dir(self, profile_dir: ProfileDir | None) -> None:
+        """Use a temporary directory if IPython's profile cannot be created at home."""
+        try:
+            super().init_profile_dir(profile_dir)  # type: ignore[no-untyped-call]
+        except OSError:
+            # Lives as long as the shell.
+            self._own_dir = TemporaryDirectory(prefix="parallelz-ipython-")
+            self.profile_dir = ProfileDir(location=self._own_dir.name)
+
+    def init_user_ns(self) -> None:
+        """Leave `open` alone, because that of IPython would appear in tracebacks."""
+        before = self.user_ns.get("open")
+        super().init_user_ns()  # type: ignore[no-untyped-call]
+        if before is None:
+            self.user_ns.pop("open", None)
+        else:
+            self.user_ns["open"] = before
+
+    def run(self, code: str, *, silent: bool = False) -> None:
+        """Run a cell and raise its error; a `silent` cell does not keep its value."""
+        if "_oh" not in self.user_ns:  # the namespace was cleared
+            self.init_user_ns()
+        result = self.run_cell(code, store_history=not silent, silent=silent)  # type: ignore[no-untyped-call]
+        self.forget_old_inputs()
+        error = result.error_before_exec or result.error_in_exec
+        self.print_errors(error)
+        if error is not None:
+            raise error
+
+    def end_task(self) -> None:
+        """Do what IPython does after a cell, such as displaying open figures."""
+        close_returned()
+        self.events.trigger("post_execute")
+        self.print_errors(None)
+
+    def showtraceback(
+        self,
+        exc_tuple: tuple[Any, BaseException, Any] | None = None,
+        *args: Any,  # noqa: ANN401 - IPython's signature
+        **kwargs: Any,  # noqa: ANN401
+    ) -> None:
+        """Keep the error, because it may be the one that ends the cell."""
+        self._errors.append(sys.exc_info()[1] if exc_tuple is None else exc_tuple[1])
+
+    def _format_exception_for_storage(self, *args: Any, **kwargs: Any) -> dict[str, Any]:  # noqa: ANN401 - IPython's signature
+        """Format nothing: it would parse the source of each frame, only to be forgotten."""
+        return {}
+
+    def print_errors(self, raised: BaseException | None) -> None:
+        """Print errors that did not end the cell, such as those of ``%run``."""
+        errors, self._errors = self._errors, []
+        for error in errors:
+            if error is not None and error is not raised:
+                traceback.print_exception(error)
+
+    def enable_gui(self, gui: str | None = None) -> None:
+        """Refuse to open windows, because engines have no screen."""
+        if gui not in (None, "inline"):  # older versions of IPython pass the latter
+            raise UsageError(f"engines have no screen for {gui}: use %matplotlib inline")
+
+    def ask_exit(self) -> NoReturn:
+        """End the cell with SystemExit, which does not end the engine."""
+        raise SystemExit
+
+    def forget(self) -> None:
+        """Forget what earlier cells displayed and raised."""
+        self.displayhook.flush()  # type: ignore[no-untyped-call]
+        if self.history_manager is not None:
+            self.history_manager.reset(new_session=False)
+
+    def forget_old_inputs(self) -> None:
+        """Forget the text of all but the latest cells."""
+        history = self.history_manager
+        if history is not None:
+            # Would wait for a history file that is never written.
+            history.db_input_cache.clear()
+            old = len(history.input_hist_parsed) - CELLS_COUNT_MAX
+            if old > 0:
+                history.input_hist_parsed[old - 1] = history.input_hist_raw[old - 1] = ""
+                self.user_ns.pop(f"_i{old - 1}", None)
+
+    def showsyntaxerror(self, *args: Any, **kwargs: Any) -> None:  # noqa: ANN401 - IPython's signature
+        """Print nothing."""
+
+
+def make_shell(main: Main) -> EngineShell:
+    """Create a shell that works in the engine's namespace and writes no files."""
+    config = Config()
+    config.HistoryManager.enabled = False
+    config.InteractiveShell.colors = "nocolor"
+    config.IPCompleter.use_jedi = False  # slow to import, and `complete` ignores it
+    shell: EngineShell = EngineShell.instance(
+        config=config, user_module=main.module, user_ns=main.names
+    )
+    if shell.history_manager is not None:
+        shell.history_manager.outputs = Forgetful()
+        shell.history_manager.exceptions = Forgetful()
+    main.before_clear.append(shell.forget)
+    main.after_task.append(shell.end_task)
+    # IPython's advice about SystemExit is meant for people at a prompt.
+    warnings.filterwarnings("ignore", "To exit: use 'exit', 'quit', or Ctrl-D", UserWarning)
+    return shell

@@ -1,0 +1,38 @@
+"""Tells the frames of users from those of the engine and of IPython, which run their code."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from types import FrameType, TracebackType
+
+from parallelz.errors import PACKAGE_DIR
+
+RUNNER_FILE = str(Path(PACKAGE_DIR, "engine", "tasks", "runner.py"))
+
+
+def files_to_skip() -> list[str]:
+    """Return the directories, besides ours, whose frames do not interest users."""
+    ipython = sys.modules.get("IPython")
+    return [] if ipython is None else [str(Path(ipython.__file__ or "").parent)]
+
+
+def is_ours(frame: FrameType) -> bool:
+    """Return whether a frame belongs to parallelz or IPython."""
+    return frame.f_code.co_filename.startswith((PACKAGE_DIR, *files_to_skip()))
+
+
+def is_below_task(frame: FrameType | None) -> bool:
+    """Return whether a frame is among those that call the task, and not called by it."""
+    while frame is not None and is_ours(frame):
+        if frame.f_code.co_filename == RUNNER_FILE:
+            return True
+        frame = frame.f_back
+    return False
+
+
+def users_part(trace: TracebackType | None) -> TracebackType | None:
+    """Return the traceback from the first frame of the user on; None if there is none."""
+    while trace is not None and is_ours(trace.tb_frame):
+        trace = trace.tb_next
+    return trace

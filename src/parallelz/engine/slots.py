@@ -1,0 +1,176 @@
+"""Gives each engine of a cluster a number on its host, and its own GPUs.
+
+Several supervisors may start engines on one host without knowing of each other. So each locks
+one range of bytes in a common, empty file for each thing that it takes. The kernel drops these
+locks when the supervisor ends, even if it is killed, and forked engines do not inherit them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import itertools
+import math
+import os
+import zlib
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from types import MappingProxyType
+from typing import NamedTuple
+
+from parallelz.engine.options import EngineOptions
+from parallelz.system.gpus import usable_gpus
+
+SLOT_VARIABLE = "PARALLELZ_ENGINE_SLOT"
+JOB_VARIABLES = (
+    *("SLURM_JOB_ID", "SLURM_STEP_GPUS", "PBS_JOBID", "LSB_JOBID", "LSB_JOBINDEX"),
+    *("JOB_ID", "SGE_TASK_ID", "_CONDOR_SLOT"),
+)
+"""These tell jobs apart. Each job has its own cores, and may call its own first GPU 0."""
+
+COMMON_DIR = Path("/tmp")  # not TMPDIR, which differs between the jobs on a host
+
+_REGION_BYTES = 3600  # more than a host has engines, and divisible by the usual shares of a GPU
+
+
+class _Range(NamedTuple):
+    start: int
+    length: int
+
+
+class Slot(NamedTuple):
+    """What one engine has taken on its host. Its replacement inherits all of it."""
+
+    variables: Mapping[str, str] = MappingProxyType({})  # for its environment
+    ranges: tuple[_Range, ...] = ()
+
+
+class Slots:
+    """The slots of one cluster on this host, as one process sees them.
+
+    Parameters
+    ----------
+    runtime_dir
+        The private directory of the cluster; None: it is on another host.
+    cluster_key
+        Tells clusters apart on other hosts, where all clusters of a user share one file.
+    only_looks
+        Whether to lock nothing, and only find out what is free.
+    """
+
+    def __init__(
+        self, runtime_dir: Path | None, cluster_key: str = "", *, only_looks: bool = False
+    ) -> None:
+        path = (
+            runtime_dir / "slots"
+            if runtime_dir
+            else COMMON_DIR / f"parallelz-slots-{os.geteuid()}"
+        )
+        self._fd = _open_own(path, 0 if only_looks else os.O_CREAT)
+        self._cluster = "" if runtime_dir else cluster_key
+        self._job = [os.environ.get(name) for name in JOB_VARIABLES]
+        self._command = os.F_TEST if only_looks else os.F_TLOCK
+        self._taken: set[_Range] = set()  # a process does not see its own locks
+
+    def take(self, count: int, options: EngineOptions) -> list[Slot]:
+        """Take the lowest free slots.
+
+        Raises
+        ------
+        ClusterError
+            If too few GPUs are free. Then nothing is taken.
+        """
+        has_gpus = bool(options.gpus_per_engine)
+        shares = self._take_gpus(count, options) if has_gpus else [Slot()] * count
+        numbers = self._free(self._bytes("slots"))
+        cores = self._free(self._core_bytes())
+        return [
+            Slot({SLOT_VARIABLE: str(number), **share.variables}, (own, core, *share.ranges))
+            for share, (number, own), (_, core) in zip(shares, numbers, cores, strict=False)
+        ]
+
+    def give_back(self, slot: Slot) -> None:
+        """Free a slot for later engines."""
+        for each in slot.ranges:
+            self._taken.discard(each)
+            self._lockf(os.F_ULOCK, each)
+
+    def core_sharer_count(self, most: int) -> int:
+        """Count the engines that use the same cores as this process, up to `most`."""
+        ranges = itertools.islice(self._core_bytes(), most)
+        return sum(each in self._taken or not self._lockf(os.F_TEST, each) for each in ranges)
+
+    def close(self) -> None:
+        """Free all slots of this process."""
+        if self._fd is not None:
+            os.close(self._fd)
+            self._fd = None
+
+    def _take_gpus(self, count: int, options: EngineOptions) -> list[Slot]:
+        gpus = usable_gpus()
+        each_count, length = options.gpu_count(1), _REGION_BYTES // options.engines_per_gpu
+        shares = [
+            _Range(self._region(self._job, device) + index * length, length)
+            for device in gpus.devices
+            for index in range(options.engines_per_gpu)
+        ]
+        found = list(itertools.islice(self._free(shares), count * each_count))
+        if len(found) < count * each_count:
+            self.give_back(Slot(ranges=tuple(share for _, share in found)))
+            busy_count = math.ceil((len(shares) - len(found)) / options.engines_per_gpu)
+            raise gpus.shortage(count, options.gpus_per_engine, busy_count)
+        groups = [found[start:][:each_count] for start in range(0, len(found), each_count)]
+        return [
+            Slot(
+                gpus.only([gpus.devices[i // options.engines_per_gpu] for i, _ in group]),
+                tuple(share for _, share in group),
+            )
+            for group in groups
+        ]
+
+    def _free(self, ranges: Iterable[_Range]) -> Iterator[tuple[int, _Range]]:
+        """Take the next free range at each step; yield it with its index."""
+        for index, each in enumerate(ranges):
+            if each not in self._taken and self._lockf(self._command, each):
+                self._taken.add(each)
+                yield index, each
+
+    def _core_bytes(self) -> Iterator[_Range]:
+        affinity = sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else []
+        return self._bytes(self._job, affinity)
+
+    def _bytes(self, *name: object) -> Iterator[_Range]:
+        return (_Range(start, 1) for start in itertools.count(self._region(*name)))
+
+    def _region(self, *name: object) -> int:
+        return (zlib.crc32(ascii((self._cluster, name)).encode()) >> 2) * _REGION_BYTES
+
+    def _lockf(self, command: int, where: _Range) -> bool:
+        """Return False if another process has locked these bytes.
+
+        If the file cannot be locked at all, this process only knows its own engines.
+        """
+        try:
+            if self._fd is not None:
+                os.lseek(self._fd, where.start, os.SEEK_SET)
+                os.lockf(self._fd, command, where.length)
+        except OSError as error:
+            return error.errno not in (errno.EACCES, errno.EAGAIN)
+        return True
+
+
+def _open_own(path: Path, flags: int) -> int | None:
+    """Open a file that belongs to this user; return None if that is impossible.
+
+    Anybody can take a name in /tmp. Then all processes of this user choose the same later one.
+    """
+    numbered = (Path(f"{path}.{number}") for number in itertools.count(1))
+    for each in itertools.chain([path], numbered):
+        with contextlib.suppress(OSError):
+            fd = os.open(each, flags | os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)
+            if os.fstat(fd).st_uid == os.geteuid():
+                return fd
+            os.close(fd)
+        if not os.path.lexists(each):
+            break
+    return None

@@ -1,0 +1,325 @@
+"""The engine processes of a supervisor: how to start and end them, and why they ended.
+
+The first engines are forked, which takes milliseconds, before the supervisor has any socket or
+thread. Later a fork would not be safe, and on macOS it never is, because system libraries such
+as Metal crash in the child. Such engines are started as programs, with the hidden options of
+`engine.process`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+import psutil
+
+from parallelz.engine.crash_log.log import Phase, StartedTasks
+from parallelz.engine.engine import Engine
+from parallelz.engine.isolation.randomness import draw_other_numbers
+from parallelz.engine.options import EngineOptions
+from parallelz.engine.runtime.startup import EXIT_STARTUP, StartupFailed
+from parallelz.engine.slots import Slot, Slots
+from parallelz.ids import SessionId
+from parallelz.options.option import as_arguments, as_variables
+from parallelz.protocol.connection import ConnectionInfo
+from parallelz.protocol.messages import Usage
+from parallelz.sidecars import start as guests
+from parallelz.system.cores import thread_variables, usable_core_count
+from parallelz.system.joblib_hook import backend_of_engines, introduce_to_joblib
+from parallelz.transport.endpoint import endpoint_for
+from parallelz.transport.sockets import new_session_id
+
+logger = logging.getLogger(__name__)
+
+PASSED_ON = [
+    getattr(signal, name)
+    for name in ("SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGCONT")
+    if hasattr(signal, name)  # Windows lacks most
+]
+
+
+class Plan(NamedTuple):
+    """What every engine of a supervisor is started with."""
+
+    info: ConnectionInfo
+    log_dir: Path | None = None  # for a log per engine; None: they use the supervisor's output
+    options: EngineOptions = EngineOptions()
+    # Whether each engine leads its own process group. Then `os.killpg` in a task reaches
+    # neither other engines nor the supervisor.
+    has_groups: bool = True
+    log_file: Path | None = None  # takes up the events of all engines, too
+    engine_count: int = 1  # how many engines share the cores, at least
+
+    def slots(self, *, only_looks: bool = False) -> Slots:
+        """Open the slots of the cluster on this host."""
+        runtime_dir = endpoint_for(self.info).runtime_dir
+        return Slots(runtime_dir, self.info.server_key, only_looks=only_looks)
+
+
+class Child:
+    """One engine process, until the supervisor has handled its end.
+
+    Attributes
+    ----------
+    end_reason
+        Why the supervisor ends it; "" if it does not.
+    kill_due_s
+        When to send SIGKILL (`time.monotonic`).
+    started
+        What the engine has started and finished. The supervisor closes it after the end.
+    """
+
+    def __init__(
+        self,
+        session_id: SessionId,
+        pid: int,
+        started: StartedTasks,
+        process: subprocess.Popen[bytes] | None = None,
+    ) -> None:
+        self.session_id = session_id
+        self.pid = pid
+        self.started = started
+        self.slot = Slot()
+        self.end_reason = ""
+        self.pause_s = 0.0  # before its start, after its predecessor had died
+        self.kill_due_s = math.inf
+        self._process = process
+        self._measured: psutil.Process | None = None
+        self._sent: list[int] = []
+
+    def poll(self) -> int | None:
+        """Return the exit code (negative: a signal), or None while it is running.
+
+        This waits for one pid, because `waitpid(-1)` would also reap children of `subprocess`.
+        """
+        if self._process is not None:
+            return self._process.poll()
+        pid, status = os.waitpid(self.pid, os.WNOHANG)
+        return os.waitstatus_to_exitcode(status) if pid else None
+
+    def wait(self) -> None:
+        """Wait for the process to end."""
+        if self._process is not None:
+            self._process.wait()
+        else:
+            os.waitpid(self.pid, 0)
+
+    def end(self, reason: str, now_s: float, grace_s: float = 0.0) -> None:
+        """Send SIGTERM, and SIGKILL after `grace_s`; with 0, send SIGKILL now.
+
+        If this is called again, the first reason and the earliest deadline count.
+        """
+        self.end_reason = self.end_reason or reason
+        self.kill_due_s = min(self.kill_due_s, now_s + grace_s)
+        if grace_s > 0 and not self._sent:
+            self.ask_to_end()
+        self.kill_if_due(now_s)
+
+    def ask_to_end(self) -> None:
+        """Send SIGTERM, marked so that the engine knows that it is not from a task."""
+        self.started.enter(Phase.LEAVING)
+        self.signal(signal.SIGTERM)
+
+    def kill_if_due(self, now_s: float) -> None:
+        """Send SIGKILL if the grace period is over."""
+        if now_s >= self.kill_due_s:
+            self.kill_due_s = math.inf
+            self.signal(signal.SIGKILL)
+
+    def signal(self, number: int) -> None:
+        """Send a signal. The pid is safe to use, because the process was not reaped yet."""
+        self._sent.append(number)
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(self.pid, number)
+
+    def memory_used(self) -> int:
+        """Return its resident memory in bytes, including shared memory; 0 if it has ended."""
+        try:
+            return int(psutil.Process(self.pid).memory_info().rss)
+        except (psutil.Error, OSError):  # or no more files can be opened
+            return 0
+
+    def usage(self) -> Usage:
+        """Return its memory, and its CPU time since the last call."""
+        try:
+            is_first = self._measured is None
+            self._measured = self._measured or psutil.Process(self.pid)
+            cpu_percent = self._measured.cpu_percent()  # 0 at first
+            memory_bytes = self._measured.memory_info().rss
+        except (psutil.Error, OSError):  # or no more files can be opened
+            return Usage(None, None)
+        return Usage(None if is_first else cpu_percent, memory_bytes)
+
+    def cause(self, code: int) -> str:
+        """Return why it ended, given its exit code."""
+        if not self.end_reason:
+            return cause_of(code)
+        if code == -signal.SIGKILL and signal.SIGTERM in self._sent:
+            return f"{self.end_reason}; killed, because it did not end when asked to"
+        if code == 0 or -code in self._sent:
+            return self.end_reason
+        return f"{self.end_reason}; {cause_of(code)}"
+
+
+def cause_of(code: int) -> str:
+    """Describe an exit code from `os.waitstatus_to_exitcode` in words.
+
+    >>> cause_of(-9)
+    'killed by signal 9 (SIGKILL); was the memory used up?'
+    """
+    if code == EXIT_STARTUP:
+        return "its startup failed"
+    if code >= 0:
+        return f"exit code {code}"
+    try:
+        name = signal.Signals(-code).name
+    except ValueError:
+        name = "unknown"
+    hint = "; was the memory used up?" if name == "SIGKILL" else ""
+    return f"killed by signal {-code} ({name}){hint}"
+
+
+def fork(plan: Plan, slot: Slot, alive_fd: int, kept_fd: int) -> Child:
+    """Fork an engine from this process, which must have no socket or thread yet.
+
+    Parameters
+    ----------
+    alive_fd, kept_fd
+        Both ends of the pipe that breaks when this process ends.
+    """
+    session_id = new_session_id()
+    started = StartedTasks()
+    sys.stdout.flush()
+    sys.stderr.flush()
+    pid = os.fork()
+    if pid:
+        return Child(session_id, pid, started)
+    code = 1
+    try:
+        for number in (signal.SIGCHLD, signal.SIGTERM, *PASSED_ON):
+            signal.signal(number, signal.SIG_DFL)  # until the engine installs its own
+        os.close(kept_fd)
+        os.environ.update(slot.variables)
+        draw_other_numbers()  # a site's configuration may import numpy at the start of Python
+        if plan.has_groups:
+            os.setpgid(0, 0)
+            # Reading from a terminal would stop the engine.
+            os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+        code = run_engine(plan, session_id, alive_fd, started)
+    finally:
+        logging.shutdown()
+        with contextlib.suppress(OSError, ValueError):
+            sys.stdout.flush()
+            sys.stderr.flush()
+        os._exit(code)  # skip the supervisor's cleanup
+
+
+def spawn(plan: Plan, slot: Slot, alive_fd: int, *, is_replacement: bool = True) -> Child:
+    """Start an engine as a program, with this environment and working directory.
+
+    Raises
+    ------
+    OSError
+        If the system refuses, for example because there are too many processes.
+    """
+    session_id = new_session_id()
+    command = [sys.executable, "-m", "parallelz.engine.process", "--orders"]
+    command += ["--session-id", session_id, "--alive-fd", str(alive_fd)]
+    command += ["-n", str(plan.engine_count), *(["--replacement"] if is_replacement else [])]
+    started = StartedTasks()
+    command += ["--started-fd", str(started.fd), *as_arguments(plan.options)]
+    if plan.log_dir is not None:
+        command += ["--log-dir", str(plan.log_dir)]
+    if plan.log_file is not None:
+        command += ["--log-file", str(plan.log_file)]
+    try:
+        process = subprocess.Popen(
+            command,
+            pass_fds=[alive_fd, started.fd],
+            stdin=subprocess.PIPE,
+            env={**os.environ, **slot.variables, **as_variables(plan.options)},
+            process_group=0 if plan.has_groups else None,
+        )
+    except OSError:
+        started.close()
+        raise
+    assert process.stdin is not None
+    with contextlib.suppress(BrokenPipeError), process.stdin as first:  # it may be dead already
+        first.write(msgspec.json.encode(plan.info) + b"\n")
+    return Child(session_id, process.pid, started, process)
+
+
+def log_path(log_dir: Path, name: str) -> Path:
+    """Return the path of an engine's log; its name is usually its pid."""
+    return log_dir / f"ipenginez-{name}.log"
+
+
+def run_engine(
+    plan: Plan,
+    session_id: SessionId,
+    alive_fd: int | None = None,
+    started: StartedTasks | None = None,
+    *,
+    log_name: str = "",
+) -> int:
+    """Run an engine in this process; return the exit status.
+
+    Parameters
+    ----------
+    alive_fd, started
+        What the supervisor uses to watch the engine. None: it has no supervisor.
+    log_name
+        Name of its log. "": its pid.
+    """
+    if plan.log_dir is not None:
+        path = log_path(plan.log_dir, log_name or str(os.getpid()))
+        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        os.dup2(descriptor, 1)
+        os.dup2(descriptor, 2)
+        os.close(descriptor)
+    share_cores = partial(
+        _share_cores, plan, dict(os.environ), has_supervisor=started is not None
+    )
+    share_cores()
+    introduce_to_joblib(backend_of_engines)
+    guests.serve(plan.info, alive_fd, plan.options.memory_limit)
+    try:
+        engine = Engine(plan.info, session_id, alive_fd, plan.options, started)
+        if not (plan.options.startup_file or plan.options.startup_code):
+            # No library has started threads by then, and more engines may have joined.
+            engine.before_first_task.append(share_cores)
+        return engine.run()
+    except StartupFailed:
+        return EXIT_STARTUP
+    except Exception:
+        logger.exception("! the engine failed")
+        raise
+
+
+def _share_cores(plan: Plan, given: Mapping[str, str], *, has_supervisor: bool) -> None:
+    """Limit the libraries that this engine will import to its share of the cores.
+
+    Parameters
+    ----------
+    given
+        The environment with which it was started.
+    """
+    options = plan.options
+    count = options.threads or options.core_share
+    if not count:
+        core_count, engine_count = usable_core_count(), plan.engine_count
+        if has_supervisor:  # an MPI rank would lose its own locks by closing their file
+            with contextlib.closing(plan.slots(only_looks=True)) as slots:
+                engine_count = max(engine_count, slots.core_sharer_count(core_count))
+        count = max(core_count // engine_count, 1)
+    os.environ.update(thread_variables(count, {} if options.threads else given))

@@ -1,0 +1,500 @@
+"""The parent of the engines on a host: starts and ends them, and finds out why each one died.
+
+It imports everything once and then forks, before it has any socket or thread. Its children
+notice its death, even by SIGKILL, because a pipe that it never writes to breaks.
+
+One loop waits for messages, for the ends of children and for deadlines. If the controller wants
+an engine ended, or an engine uses too much memory, it gets signals and a deadline. Whatever the
+cause of a death, `_bury` reports it and decides whether to replace the engine.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+import os
+import signal
+import sys
+import time
+from collections import deque
+from types import FrameType
+from typing import NamedTuple
+
+import msgspec
+
+from parallelz import settings
+from parallelz.engine.crash_log.log import Phase
+from parallelz.engine.engine import EXIT_REFUSED
+from parallelz.engine.runtime.startup import EXIT_STARTUP
+from parallelz.engine.slots import Slot
+from parallelz.engine.stack_dump import CHECK_PERIOD_S, StackDump
+from parallelz.engine.supervisor.children import PASSED_ON, Child, Plan, fork, log_path, spawn
+from parallelz.engine.supervisor.stdin_orders import Orders
+from parallelz.errors import ClusterError, SerializationError
+from parallelz.ids import SessionId
+from parallelz.options.values import signal_number, size_text
+from parallelz.protocol.buffers import Buffer, Gone, SharedBuffer, SharedRef, view_of
+from parallelz.protocol.messages import (
+    DrainChildren,
+    EndEngine,
+    EngineDied,
+    EnginesFailed,
+    EnginesMeasured,
+    Goodbye,
+    MeasureEngines,
+    Refused,
+    SendSignal,
+    SignalSent,
+    StacksTaken,
+    StopEngine,
+    Supervises,
+    TakeStacks,
+    TaskFinished,
+    Welcome,
+)
+from parallelz.protocol.roles import ToSupervisor
+from parallelz.transport.peer import PeerLink, PeerPoller, WatchedFd, endpoint_for
+from parallelz.transport.shared_memory import Leases, directory_for
+from parallelz.transport.sockets import Waker, new_session_id, term_context
+
+logger = logging.getLogger(__name__)
+
+FINAL_CODES = (0, EXIT_REFUSED, EXIT_STARTUP)  # a replacement would end in the same way
+TELL_TIMEOUT_S = 5.0  # how long to wait for a controller, to report the last death
+MEMORY_CHECK_PERIOD_S = 0.5
+DRAIN_PERIOD_S = 1.0
+PAUSE_MIN_S = 0.05  # before a dead engine is replaced
+BUSY_PAUSE_MAX_S = 1.0  # if the last engines died in their first task
+PAUSE_MAX_S = 60.0  # if they died without running a task
+
+
+class _Successor(NamedTuple):
+    """When to start the replacement of a dead engine."""
+
+    start_s: float
+    pause_s: float
+    slot: Slot
+
+
+class Supervisor:
+    """Starts engines, ends them when told to, and replaces those that die.
+
+    Parameters
+    ----------
+    plan
+        What to start each engine with. The supervisor enforces its memory limit. With `restart`
+        it replaces engines that end unasked.
+    parent_pid
+        The engines end when this process has ended. None: they do not depend on any process.
+    orders
+        Orders from a launcher on another host. The engines end when this input ends.
+    drain_after_s
+        After this time the engines get no new tasks, and end when they have finished the old
+        ones. None: never.
+    controller_wait_s
+        The engines end if no controller answers for so long.
+    passes_signals
+        Whether to pass signals such as SIGINT on to the engines. SIGTERM always ends all.
+    leaves_signals
+        Whether such signals reach the engines directly, so that they are not passed on.
+    """
+
+    def __init__(
+        self,
+        plan: Plan,
+        *,
+        parent_pid: int | None,
+        orders: Orders | None = None,
+        drain_after_s: float | None = None,
+        controller_wait_s: float = math.inf,
+        passes_signals: bool = False,
+        leaves_signals: bool = False,
+    ) -> None:
+        self._plan = plan
+        self._slots = plan.slots()
+        self._parent_pid = parent_pid
+        self._orders = orders
+        self._drain_s = math.inf if drain_after_s is None else time.monotonic() + drain_after_s
+        self._is_draining = False
+        self._controller_wait_s = controller_wait_s
+        self._answered_s = time.monotonic()  # when a controller was last there
+        self._passes_signals = passes_signals
+        self._leaves_signals = leaves_signals
+        self._to_pass: deque[int] = deque()
+        self._children: dict[SessionId, Child] = {}
+        self._to_replace: set[SessionId] = set()  # restarts that the controller asked for
+        self._gone: set[SessionId] = set()  # ended and not replaced
+        self._over_limit: set[SessionId] = set()
+        self._memory_due_s = 0.0
+        self._has_failed = False  # the last engine died and is not replaced
+        self._successors: list[_Successor] = []
+        self._dumps: dict[SessionId, StackDump] = {}  # that were asked for, by engine
+        self._can_start = False  # at least one engine has finished its startup
+        self._exit_code = 0
+        self._alive_fd, self._kept_fd = os.pipe()
+        self._stop_reason = ""
+        self._tell_by_s = 0.0  # how long to wait for a controller, to report a death
+        self._waker: Waker | None = None
+
+    def run(self, n: int) -> int:
+        """Start `n` engines and wait until the last has ended; return the exit status.
+
+        Raises
+        ------
+        ClusterError
+            If there are too few GPUs. Then no engine has started.
+        """
+        slots = self._slots.take(n, self._plan.options)
+        signal.signal(signal.SIGCHLD, self._on_signal)
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, self._on_stop)
+        if self._passes_signals or self._leaves_signals:
+            for number in PASSED_ON:
+                signal.signal(
+                    number, self._on_passed if self._passes_signals else self._on_signal
+                )
+        for slot in slots:
+            if sys.platform == "darwin":
+                child = spawn(self._plan, slot, self._alive_fd, is_replacement=False)
+            else:
+                child = fork(self._plan, slot, self._alive_fd, self._kept_fd)
+            self._add(child, slot)
+        self._waker = Waker()
+        link: PeerLink[ToSupervisor] = PeerLink(
+            endpoint_for(self._plan.info),
+            "control",
+            session_id=new_session_id(),
+            role="supervisor",
+            token=self._plan.info.token,
+            incoming=ToSupervisor,
+        )
+        try:
+            self._watch(link, self._waker)
+            if self._has_failed:
+                link.put(EnginesFailed())
+        finally:
+            self._end_children(self._waker)
+            link.put(Goodbye("its engines have ended"))
+            link.flush()
+            link.close(linger_s=0.5)
+            self._waker.close()
+            os.close(self._alive_fd)
+            os.close(self._kept_fd)
+            self._slots.close()
+            term_context()
+        return self._exit_code
+
+    def _watch(self, link: PeerLink[ToSupervisor], waker: Waker) -> None:
+        """Obey orders and report deaths, until no engine is left or the supervisor must end."""
+        heard = None if self._orders is None else WatchedFd(self._orders.fd)
+        poller = PeerPoller(link, waker, *(() if heard is None else (heard,)))
+        while True:
+            now_s = time.monotonic()
+            due_s = min(
+                self._end_what_is_due(now_s),
+                link.tick(now_s),
+                now_s + settings.PARENT_CHECK_PERIOD_S,
+            )
+            due_s = min(due_s, self._start_what_is_due(now_s, link))
+            due_s = min(due_s, self._answer_with_dumps(now_s, link))
+            self._drain_if_due(now_s, link)
+            self._pass_signals()
+            for child, code in self._reap():
+                self._bury(child, code, link)
+            link.flush()
+            if self._stop_reason or self._is_done(link, now_s):
+                return
+            ready = poller.poll(max(due_s - time.monotonic(), 0.0))
+            if waker in ready:
+                waker.drain()
+            if heard in ready:
+                self._take_orders()
+            for message, _ in link.receive():
+                self._obey(message, link)
+            if self._parent_pid is not None and os.getppid() != self._parent_pid:
+                self._stop_reason = "the process that started it is gone"
+            if link.welcome is not None:
+                self._answered_s = now_s
+            elif now_s > self._answered_s + self._controller_wait_s:
+                wait_s = self._controller_wait_s
+                self._stop_reason = f"no controller has answered for {wait_s:g} s"
+
+    def _is_done(self, link: PeerLink[ToSupervisor], now_s: float) -> bool:
+        """Return whether no engine is left and the controller, if there is one, knows why."""
+        if self._children or self._successors:
+            return False
+        return link.welcome is not None or now_s >= self._tell_by_s
+
+    def _take_orders(self) -> None:
+        assert self._orders is not None
+        signals = self._orders.receive()
+        if signals is None:
+            self._stop_reason = "the launcher closed the connection"
+            return
+        for number in signals:
+            for child in self._children.values():
+                child.signal(number)
+
+    def _obey(self, message: ToSupervisor, link: PeerLink[ToSupervisor]) -> None:
+        match message:
+            case Welcome():
+                link.put(self._described())
+                if self._is_draining:
+                    link.put(DrainChildren())
+            case EndEngine():
+                self._end(message, link)
+            case SendSignal():
+                child = self._children.get(message.session_id)
+                if child is not None:
+                    child.signal(signal_number(message.signal))
+                link.put(SignalSent(message.request_key, message.session_id))
+            case TakeStacks():
+                self._take_stack(message)
+            case MeasureEngines():
+                children = self._children.values()
+                link.put(EnginesMeasured({each.session_id: each.usage() for each in children}))
+            case StopEngine():
+                self._stop_reason = message.reason
+            case Refused():
+                self._stop_reason = message.reason
+                self._exit_code = max(self._exit_code, EXIT_REFUSED)
+            case _:
+                pass  # the link handles it
+
+    def _described(self) -> Supervises:
+        starting = [
+            session_id
+            for session_id, child in self._children.items()
+            if child.started.phase is Phase.STARTING
+        ]
+        return Supervises(list(self._children), len(self._successors), starting)
+
+    def _take_stack(self, order: TakeStacks) -> None:
+        """Begin to look at an engine. If it dies, the controller answers instead."""
+        child = self._children.get(order.session_id)
+        if child is not None:
+            dump = self._dumps.get(child.session_id)
+            if dump is None:
+                dump = StackDump(child.pid, child.started, time.monotonic())
+                self._dumps[child.session_id] = dump
+            dump.request_keys.append(order.request_key)
+
+    def _answer_with_dumps(self, now_s: float, link: PeerLink[ToSupervisor]) -> float:
+        """Send the stacks that are there; return when to look again."""
+        for session_id, dump in list(self._dumps.items()):
+            stacks = dump.look(now_s)
+            if stacks is not None:
+                del self._dumps[session_id]
+                data = msgspec.msgpack.encode(stacks)
+                for key in dump.request_keys:
+                    link.put(StacksTaken(key, data))
+        return now_s + CHECK_PERIOD_S if self._dumps else math.inf
+
+    # -- ends ------------------------------------------------------------------------------
+
+    def _end(self, order: EndEngine, link: PeerLink[ToSupervisor]) -> None:
+        child = self._children.get(order.session_id)
+        if child is not None:
+            logger.info("= ends the engine with pid %d: %s", child.pid, order.reason)
+            if order.restart:
+                self._to_replace.add(child.session_id)
+            child.end(order.reason, time.monotonic(), order.grace_s)
+        # It died before the order arrived.
+        elif order.restart and order.session_id in self._gone:
+            self._gone.discard(order.session_id)
+            try:
+                self._replace(link, self._slots.take(1, self._plan.options)[0])
+            except ClusterError as error:  # a later engine has taken its GPUs
+                logger.error("! cannot start a replacement: %s", error)
+
+    def _drain_if_due(self, now_s: float, link: PeerLink[ToSupervisor]) -> None:
+        if now_s < self._drain_s:
+            return
+        if not self._is_draining:
+            logger.info("= the time limit of the engines is near: they get no new tasks")
+            self._is_draining = True
+        # Repeated, because the controller can only drain the engines that have joined.
+        self._drain_s = now_s + DRAIN_PERIOD_S
+        if link.welcome is not None:
+            link.put(DrainChildren())
+
+    def _end_what_is_due(self, now_s: float) -> float:
+        """Kill engines whose grace period is over or that use too much memory.
+
+        Returns
+        -------
+        float
+            When to call this again.
+        """
+        limit = self._plan.options.memory_limit
+        due_s = now_s + settings.PARENT_CHECK_PERIOD_S
+        if limit:
+            if now_s >= self._memory_due_s:
+                self._memory_due_s = now_s + MEMORY_CHECK_PERIOD_S
+                self._end_who_uses_more_than(limit, now_s)
+            due_s = self._memory_due_s
+        for child in self._children.values():
+            child.kill_if_due(now_s)
+            due_s = min(due_s, child.kill_due_s)
+        return due_s
+
+    def _end_who_uses_more_than(self, limit: int, now_s: float) -> None:
+        for child in self._children.values():
+            used = 0 if child.end_reason else child.memory_used()
+            if used > limit:
+                self._over_limit.add(child.session_id)
+                reason = (
+                    f"used {size_text(used)} of memory, more than its limit of"
+                    f" {size_text(limit)} (--memory-limit)"
+                )
+                child.end(reason, now_s)
+
+    def _reap(self) -> list[tuple[Child, int]]:
+        """Return the engines that have ended since the last call, with their exit codes."""
+        ended = []
+        for child in list(self._children.values()):
+            code = child.poll()
+            if code is not None:
+                ended.append((child, code))
+                if self._plan.has_groups:
+                    with contextlib.suppress(ProcessLookupError, PermissionError):
+                        # Processes that its tasks have left behind.
+                        os.killpg(child.pid, signal.SIGTERM)
+                del self._children[child.session_id]
+                self._dumps.pop(child.session_id, None)
+        return ended
+
+    def _bury(self, child: Child, code: int, link: PeerLink[ToSupervisor]) -> None:
+        cause = child.cause(code)
+        if code == EXIT_STARTUP and self._plan.log_dir is not None:
+            path = log_path(self._plan.log_dir, str(child.pid))
+            # The log is gone, or the disk was full.
+            with contextlib.suppress(OSError, IndexError):
+                last_line = path.read_text(errors="replace").rstrip().splitlines()[-1]
+                cause = f"{cause}: {last_line} ({path})"
+        logger.info("= engine with pid %d ended: %s", child.pid, cause)
+        self._report(child, cause, link)
+        if code not in FINAL_CODES:
+            self._tell_by_s = time.monotonic() + TELL_TIMEOUT_S
+        if self._stop_reason or self._is_draining:
+            self._gone.add(child.session_id)
+        elif child.session_id in self._to_replace:
+            self._to_replace.discard(child.session_id)
+            self._replace(link, child.slot)
+        elif self._has_successor(child, code):
+            count = child.started.count
+            pause_s = child.pause_s if count <= 1 else 0.0  # otherwise it had done useful work
+            self._plan_successor(
+                child.slot, pause_s, BUSY_PAUSE_MAX_S if count else PAUSE_MAX_S
+            )
+            link.put(self._described())
+        else:
+            self._gone.add(child.session_id)
+            if not child.end_reason and child.started.phase is not Phase.LEAVING:
+                # With a batch system, which passes signals on, another job may follow.
+                self._has_failed = not (self._passes_signals or self._leaves_signals)
+            if not child.end_reason:
+                self._exit_code = max(self._exit_code, abs(code))
+        if child.session_id in self._gone:
+            self._slots.give_back(child.slot)
+        child.started.close()
+
+    def _report(self, child: Child, cause: str, link: PeerLink[ToSupervisor]) -> None:
+        """Report a death, with the results that the controller may lack."""
+        started = child.started
+        finished: list[TaskFinished] = []
+        buffers: list[Buffer] = []
+        for message, frames in started.finished(self._take_shared):
+            # A peer can only refer to its own shared memory, so send the bytes.
+            with contextlib.suppress(SerializationError):  # its shared memory is gone
+                buffers += [view_of(frame) for frame in frames]
+                finished.append(message)
+        death = EngineDied(
+            child.session_id, cause, started.count, started.open(), finished, len(buffers)
+        )
+        link.put(death, buffers)
+
+    def _take_shared(self, ref: SharedRef) -> Buffer:
+        directory = directory_for(self._plan.info)
+        if directory is None:
+            return SharedBuffer(ref, Gone("this host shares no memory with the cluster"))
+        return Leases(directory).take(ref)
+
+    def _end_children(self, waker: Waker) -> None:
+        """End all engines: with SIGTERM, and after a grace period with SIGKILL."""
+        for child in self._children.values():
+            child.ask_to_end()
+        give_up_s = time.monotonic() + self._plan.options.engine_grace_s
+        self._reap()
+        while self._children and time.monotonic() < give_up_s:
+            PeerPoller(waker).poll(0.1)
+            waker.drain()
+            self._reap()
+        for child in self._children.values():
+            child.signal(signal.SIGKILL)
+            child.wait()
+            child.started.close()
+        self._children.clear()
+
+    # -- starts ----------------------------------------------------------------------------
+
+    def _has_successor(self, child: Child, code: int) -> bool:
+        """Return whether to replace an engine that has ended."""
+        phase = child.started.phase
+        self._can_start = self._can_start or phase is not Phase.STARTING
+        if child.session_id in self._over_limit:
+            self._over_limit.discard(child.session_id)
+            return True
+        is_unasked = not child.end_reason and phase is not Phase.LEAVING
+        # Otherwise the next would end in the same way. SIGKILL says nothing about the next one.
+        can_start = (self._can_start or code == -signal.SIGKILL) and code != EXIT_REFUSED
+        return self._plan.options.restart and is_unasked and can_start
+
+    def _plan_successor(self, slot: Slot, pause_s: float, pause_max_s: float) -> None:
+        """Plan a replacement; the pause doubles with each engine that dies."""
+        pause_s = min(max(2 * pause_s, PAUSE_MIN_S), pause_max_s)
+        self._successors.append(_Successor(time.monotonic() + pause_s, pause_s, slot))
+
+    def _start_what_is_due(self, now_s: float, link: PeerLink[ToSupervisor]) -> float:
+        """Start replacements whose pause is over; return when the next one is due."""
+        for due in [due for due in self._successors if due.start_s <= now_s]:
+            self._successors.remove(due)
+            self._replace(link, due.slot, due.pause_s)
+        return min((due.start_s for due in self._successors), default=math.inf)
+
+    def _replace(self, link: PeerLink[ToSupervisor], slot: Slot, pause_s: float = 0.0) -> None:
+        try:
+            child = spawn(self._plan, slot, self._alive_fd)
+        except OSError as error:  # such as too many open files, which may pass
+            logger.error("! cannot start a replacement yet; trying again: %s", error)
+            self._plan_successor(slot, pause_s, PAUSE_MAX_S)
+            return
+        child.pause_s = pause_s
+        logger.info("= started a replacement with pid %d", child.pid)
+        self._add(child, slot)
+        link.put(self._described())
+
+    def _add(self, child: Child, slot: Slot) -> None:
+        child.slot = slot
+        self._children[child.session_id] = child
+
+    # -- signals ---------------------------------------------------------------------------
+
+    def _on_signal(self, number: int, frame: FrameType | None) -> None:
+        if self._waker is not None:
+            self._waker.wake()
+
+    def _on_passed(self, number: int, frame: FrameType | None) -> None:
+        self._to_pass.append(number)
+        self._on_signal(number, frame)
+
+    def _pass_signals(self) -> None:
+        while self._to_pass:
+            number = signal.Signals(self._to_pass.popleft())
+            for child in self._children.values():
+                child.signal(number)
+
+    def _on_stop(self, number: int, frame: FrameType | None) -> None:
+        self._stop_reason = signal.Signals(number).name
+        self._on_signal(number, frame)

@@ -1,0 +1,1 @@
+"""Queues tasks (`workqueue`), runs them (`runner`) and sends their `results`."""

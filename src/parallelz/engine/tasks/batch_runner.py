@@ -1,0 +1,245 @@
+"""Runs the tasks of a batch one after another, with as little as possible around each.
+
+A task of a map may take less than a microsecond, and what `Engine` and `Runner` do around a
+single task takes several. So the first task of each turn goes through `Runner`, which prepares
+the function, and the others call the function directly. `Runner` also reports all tasks that
+fail, print something, or return what `ItemPickler` leaves to it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import pickle
+import time
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+from typing import Any, NamedTuple
+
+from parallelz.engine.crash_log.log import StartedTasks, slot_of
+from parallelz.engine.crash_log.plain_result import PlainResult
+from parallelz.engine.runtime.output import output
+from parallelz.engine.tasks import flush_interval
+from parallelz.engine.tasks.flush_interval import PERIOD_S
+from parallelz.engine.tasks.results import ResultList, Results
+from parallelz.engine.tasks.runner import Outcome, Runner
+from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
+from parallelz.protocol.buffers import Buffer, Frame
+from parallelz.protocol.messages import TaskFinished
+from parallelz.protocol.slices import RangeCalls, payload_of, without_frames
+from parallelz.serialize.item_pickler import (
+    NUMBER_TYPES,
+    ItemPickler,
+    are_plain,
+    load_items,
+)
+from parallelz.serialize.payload import PLAIN, PLAIN_PROTOCOL, Call
+from parallelz.serialize.references import may_mention_reference
+from parallelz.serialize.writable_arrays import WRITABLE
+
+LOADED_COUNT = 32  # calls that are unpickled at once
+_NUMBER_BYTES = 100  # an integer may be as large as any other result
+
+
+class LastTask(NamedTuple):
+    """A task whose outcome is not a plain result."""
+
+    task: QueuedTask
+    number: int  # from `StartedTasks.add`
+    outcome: Outcome
+
+
+class BatchRunner:
+    """Runs many tasks that are alike.
+
+    Parameters
+    ----------
+    started
+        Where the engine notes the tasks that it starts.
+    results
+        Gets the plain results.
+    pack
+        Turns a result that is too large for a message into a frame.
+    """
+
+    def __init__(
+        self,
+        runner: Runner,
+        started: StartedTasks,
+        results: Results,
+        pack: Callable[[memoryview], Buffer] = memoryview,
+    ) -> None:
+        self._runner = runner
+        self._started = started
+        self._results = results
+        self._pack = pack
+        self._pickler = ItemPickler(has_head=True)
+        self._task_s = 0.0  # how long each task of the last turn took
+
+    def accepts(self, batch: QueuedBatch) -> bool:
+        """Return whether `run` can run these tasks."""
+        return len(batch.numbers) > 1 and not self._runner.tracing.expected
+
+    def period_s(self, queue: WorkQueue) -> float:
+        """Return for how long the next tasks may run before their results are sent."""
+        results = self._results
+        if not results:
+            results.since_s = time.monotonic()  # before the I/O thread looks
+            results.extra_s = (
+                flush_interval.period_s(queue.waiting_count, self._task_s) - PERIOD_S
+            )
+        return PERIOD_S - results.held_s
+
+    def run(self, batch: QueuedBatch, period_s: float = PERIOD_S) -> LastTask | None:
+        """Run the tasks of the first batch in the queue, for `period_s` at most.
+
+        Return the last one if its outcome is not a plain result.
+        """
+        first = len(batch.numbers) - batch.left_count
+        left = batch.numbers[first:]
+        if not left:  # the I/O thread has taken the last ones
+            return None
+        task = batch.task(first)  # is changed into each task in turn
+        places = islice(batch.places, self._started.expect(batch.session_id, left))
+        results = self._results.begin_list(
+            task, numbers=tuple(left) if isinstance(left, list) else left
+        )
+        self._pickler.reset()
+        self._runner.is_disturbed = False
+        before_count = self._started.count
+        output.begin(task)
+        output.is_touched = output.is_used
+        began_s = time.monotonic()
+        number, outcome = self._run_each(batch, task, places, results, period_s)
+        self._pickler.release()
+        self._task_s = (time.monotonic() - began_s) / max(number - before_count, 1)
+        if outcome is None:
+            output.pause()
+            return None
+        task.start += number - before_count - 1
+        return LastTask(task, number, outcome)
+
+    def _run_each(  # noqa: C901, PLR0912, PLR0915 - each further call would slow down all tasks
+        self,
+        batch: QueuedBatch,
+        task: QueuedTask,
+        places: Iterator[int],
+        results: ResultList,
+        period_s: float,
+    ) -> tuple[int, Outcome | None]:
+        """Return the number of the last start, and its outcome unless that is in `results`."""
+        runner, pickler, started = self._runner, self._pickler, self._started
+        add_start, add_end = results.started_s.append, results.completed_s.append
+        add_item, clock = results.items.append, time.time
+        dumps, protocol = pickle.dumps, PLAIN_PROTOCOL
+        counters, write = started.counters, started.write
+        times_s, ends, entries = started.columns
+        numbers, after_task, is_general = batch.numbers, runner.after_task, True
+        call, arguments = self._general_call(batch, task), range(len(numbers))
+        number, slot, head = started.count, slot_of(started.count + 1), b""
+        entry = position = limit = 0  # of the series in `started`; 0: there is none
+        began_s = started_s = clock()
+        end_s = began_s + period_s
+        data: Any
+        for place in places:
+            counters[0] = number = number + 1
+            task.number = numbers[place]
+            try:
+                try:
+                    runner.running = task
+                    if runner.to_interrupt:
+                        runner.obey_interrupt(task)
+                    value = call(arguments[place])
+                    if runner.is_disturbed:
+                        return number, runner.succeed(task, value, started_s)
+                    is_number = type(value) in NUMBER_TYPES
+                    if not is_number or len(data := dumps(value, protocol)) > _NUMBER_BYTES:
+                        if (data := pickler.dump(value)) is None:
+                            return number, runner.succeed(task, value, started_s)
+                        if pickler.head is not head:
+                            results.head, head, limit = pickler.head, pickler.head, 0
+                    if after_task:
+                        for each in after_task:
+                            each()
+                    runner.running = None
+                except BaseException as error:  # noqa: BLE001 - the user's code may raise SystemExit
+                    return number, runner.fail(task, error, started_s)
+            except BaseException as error:  # noqa: BLE001 - an interrupt hit our own code
+                return number, runner.give_up(task, error, started_s)
+            if output.is_touched or runner.is_disturbed:
+                return number, runner.conclude(task, *payload_of(data, head), started_s)
+            completed_s = clock()
+            if type(data) is not bytes:
+                data, limit = self._finish_frame(task, number, data, started_s, completed_s), 0
+            elif position + len(data) > limit:
+                result = PlainResult(started_s, completed_s, data, head)
+                entry, position, limit = started.finish_plain(number, batch.run, result)
+            else:
+                position += write(data)
+                times_s[slot], ends[slot], entries[slot] = completed_s, position, entry
+            add_start(started_s)
+            add_end(completed_s)
+            add_item(data)
+            if not began_s <= completed_s < end_s:
+                break
+            started_s, slot = completed_s, slot + 1
+            if is_general:
+                is_general = False
+                call, arguments = self._quick_call(batch, call) or (call, arguments)
+        return number, None
+
+    def _general_call(self, batch: QueuedBatch, task: QueuedTask) -> Callable[..., object]:
+        """Return a function that makes any call of a batch, given its place."""
+
+        def call(place: int, loaded: Call | None = None) -> object:
+            task.data, task.buffers = payload_of(batch.items[place])
+            return self._runner.call(task, loaded)
+
+        return call
+
+    def _quick_call(
+        self, batch: QueuedBatch, general: Callable[..., object]
+    ) -> tuple[Callable[..., object], range] | None:
+        """Return a faster function for the other calls, and its argument for each place."""
+        defined = batch.function
+        function = None if defined is None or defined.has_parts else defined.reusable
+        if function is None:
+            return None
+        if isinstance(batch.items, RangeCalls):
+            return function, batch.items.numbers
+        items, frames = without_frames(batch.items)
+        if frames:
+            return None
+        calls: list[Call | None] = []  # of the next places, the last one first
+
+        def call(place: int) -> object:
+            if not calls:
+                calls.extend(reversed(_loaded(items[place : place + LOADED_COUNT])))
+            loaded = calls.pop()
+            if loaded is None:
+                return general(place)
+            kind, args, kwargs = loaded
+            if kind != PLAIN or WRITABLE in kwargs:
+                return general(place, loaded)
+            return function(*args, **kwargs)
+
+        return call, range(len(items))
+
+    def _finish_frame(
+        self, task: QueuedTask, number: int, data: Frame, started_s: float, completed_s: float
+    ) -> Buffer:
+        """Keep a result that is too large for a message; return its frame."""
+        frame = self._pack(memoryview(data))
+        finished = TaskFinished(
+            task.task_id, "ok", started_s, completed_s, b"", 1, run=task.run
+        )
+        self._started.finish(number, finished, [frame])
+        self._results.hold_buffers = True
+        return frame
+
+
+def _loaded(items: Sequence[bytes]) -> Sequence[Call | None]:
+    """Unpickle calls; None stands for each that `Runner` must unpickle, or report as failed."""
+    if are_plain(items) or not may_mention_reference(b"".join(items)):
+        with contextlib.suppress(Exception):
+            return load_items(items)
+    return [None] * len(items)

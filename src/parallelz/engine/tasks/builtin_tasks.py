@@ -1,0 +1,94 @@
+"""The functions behind `push`, `pull`, `execute`, `clear` and completion, all bound tasks."""
+
+from __future__ import annotations
+
+import linecache
+
+from parallelz.engine.debugger.breakpoints import debugging
+from parallelz.engine.runtime.current_shell import (
+    hidden_names,
+    main_module,
+    shell,
+)
+from parallelz.engine.runtime.namespace import Namespace
+from parallelz.serialize.execute_reply import ExecuteReply
+from parallelz.serialize.namespace.injected import current_supplies
+
+
+def push(namespace: Namespace, values: dict[str, object]) -> None:
+    """Assign each value to its name, which may be dotted or indexed (``a.b``, ``x[3]``)."""
+    names = main_module().names
+    current_supplies().claim(values)
+    for name, value in values.items():
+        if name.isidentifier():
+            names[name] = value
+        else:
+            exec(compile(f"{name} = _pushed", "<push>", "exec"), names, {"_pushed": value})
+
+
+def pull(namespace: Namespace, names: str | list[str]) -> object:
+    """Return the value of a name or expression, or a list of values for a list."""
+    current_supplies().uncover()
+    if isinstance(names, str):
+        return _pull_one(names)
+    return [_pull_one(name) for name in names]
+
+
+def _pull_one(name: str) -> object:
+    names = main_module().names
+    if name.isidentifier():
+        if name in names:
+            return names[name]
+        raise NameError(f"name {name!r} is not defined", name=name)
+    return eval(name, names)
+
+
+def clear(namespace: Namespace) -> None:
+    """Delete all names that users have defined."""
+    main_module().clear()
+
+
+def execute(
+    namespace: Namespace,
+    code: str,
+    filename: str = "",
+    silent: bool = False,  # noqa: FBT001, FBT002 - passed by position
+) -> ExecuteReply:
+    """Run code as an IPython cell, or as the content of a file if `filename` is given.
+
+    A `silent` cell does not keep its value. The client fills in the reply.
+    """
+    current_supplies().uncover()
+    number = None
+    try:
+        if filename:
+            lines = code.splitlines(keepends=True)
+            linecache.cache[filename] = (len(code), None, lines, filename)
+            exec(compile(code, filename, "exec"), main_module().names)
+        else:
+            number = shell().execution_count - silent  # a silent cell gets no number of its own
+            shell().run(code, silent=silent)
+    finally:
+        current_supplies().forget_replaced()
+    return ExecuteReply(execution_count=number)
+
+
+def names(namespace: Namespace) -> list[str]:
+    """Return the names that users have defined."""
+    hidden = hidden_names()
+    return [
+        name
+        for name, value in main_module().names.items()
+        if not name.startswith("_") and (name not in hidden or value is not hidden[name])
+    ]
+
+
+def complete(namespace: Namespace, line: str, column: int) -> tuple[str, list[str]]:
+    """Return what completions replace before a column of a line, and the completions."""
+    fragment, texts = shell().complete(None, line, column)
+    return str(fragment), list(map(str, texts))
+
+
+def debug(namespace: Namespace, task_id: str, theme: str) -> str:
+    """Let the user look at a failed task; see `Debugging.look_at`."""
+    return debugging.look_at(task_id, theme)

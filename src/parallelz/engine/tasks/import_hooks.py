@@ -1,0 +1,74 @@
+"""Prepares for what engines import later, above all for IPython, matplotlib and widgets.
+
+From then on tasks can display rich output, and matplotlib draws its figures for that. Engines
+do not import these libraries at their start, because that would take longer than all the rest.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from types import FrameType
+
+from parallelz.engine.isolation.randomness import keep_numbers_at_imports
+from parallelz.engine.isolation.resource_tracker import leave_to_owners
+from parallelz.engine.runtime import current_shell
+from parallelz.engine.runtime.figures import watch_figures
+from parallelz.serialize.modules.files import is_own_file
+from parallelz.system.after_import import call_after_import
+
+PATIENCE_S = 60.0  # some packages take long, but one may also hang
+INLINE_BACKEND = "module://matplotlib_inline.backend_inline"
+
+
+def watch_imports() -> None:
+    """Prepare for what the startup code or a task imports."""
+    keep_numbers_at_imports()
+    call_after_import("IPython", current_shell.shell)
+    call_after_import("matplotlib", _draw_inline)
+    call_after_import("matplotlib.figure", watch_figures)
+    call_after_import("comm", _connect_widgets)
+    call_after_import("multiprocessing.shared_memory", leave_to_owners)
+
+
+class Imports:
+    """Tells when an interrupt would leave half an import of an installed package.
+
+    Many packages, such as numpy, cannot be imported again afterwards, so that all later tasks
+    that need them would fail.
+    """
+
+    def __init__(self) -> None:
+        self._until_s = math.inf  # how long to wait for the import
+
+    def must_end(self, frame: FrameType | None) -> bool:
+        """Return whether to wait until the import in this frame has ended."""
+        now_s = time.monotonic()
+        is_going_on = _is_importing_package(frame)
+        self._until_s = min(self._until_s, now_s + PATIENCE_S) if is_going_on else math.inf
+        return is_going_on and now_s < self._until_s
+
+
+def _is_importing_package(frame: FrameType | None) -> bool:
+    while frame is not None:
+        if frame.f_code.co_name == "<module>":
+            spec = frame.f_globals.get("__spec__")
+            is_new = getattr(spec, "_initializing", False)
+            if is_new and not is_own_file(frame.f_code.co_filename):
+                return True
+        frame = frame.f_back
+    return False
+
+
+def _draw_inline() -> None:
+    """Make `plt.show()` display figures, because engines have no screen."""
+    import matplotlib
+
+    matplotlib.use(INLINE_BACKEND)
+
+
+def _connect_widgets() -> None:
+    """Let widgets of tasks appear in the notebooks of their clients."""
+    from parallelz.engine.widgets import comms
+
+    comms.connect()

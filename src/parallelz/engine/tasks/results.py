@@ -1,0 +1,269 @@
+"""Results on their way to the controller, until it has acknowledged them.
+
+The main thread sends them on `bulk`. While it is busy, the I/O thread sends them on `control`.
+After the controller was replaced, the I/O thread immediately sends the new one all results that
+the previous one did not acknowledge.
+
+Plain results are collected in one message if their tasks were started one after another.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import deque
+from collections.abc import Sequence
+from typing import Protocol
+
+import msgspec
+
+from parallelz.engine.crash_log.plain_result import PlainResult
+from parallelz.engine.tasks.workqueue import QueuedTask, WorkQueue
+from parallelz.protocol.envelope import Buffer, Item
+from parallelz.protocol.messages import BatchFinished, LinkName, Message, TaskFinished
+from parallelz.protocol.slices import without_frames
+
+
+class _Report(msgspec.Struct, gc=False):
+    """A message with the results of tasks that were started one after another."""
+
+    start: int  # see `QueuedTask.start`
+    task_count: int
+    message: TaskFinished | BatchFinished
+    buffers: Sequence[Buffer] = ()
+
+
+class ResultList:
+    """Plain results of a client's tasks that were started one after another.
+
+    The main thread adds results without a lock. Any thread may take them out.
+
+    Parameters
+    ----------
+    numbers
+        Of the tasks from `first` on. The caller then appends their results to the columns
+        itself, `items` last because it counts. This must not be a list.
+
+    Attributes
+    ----------
+    started_s, completed_s, items
+        The columns of the results that were not taken out.
+    head
+        As in `BatchFinished`.
+    """
+
+    __slots__ = (
+        "_numbers",
+        "_run",
+        "_session_id",
+        "_start",
+        "_taken_count",
+        "completed_s",
+        "head",
+        "items",
+        "started_s",
+    )
+
+    def __init__(self, first: QueuedTask, numbers: Sequence[int] = ()) -> None:
+        self._session_id = first.session_id
+        self._run = first.run
+        self._start = first.start
+        self._numbers = numbers or []
+        self._taken_count = 0
+        self.started_s: list[float] = []
+        self.completed_s: list[float] = []
+        self.items: list[Buffer] = []
+        self.head = b""
+
+    def __bool__(self) -> bool:
+        return bool(self.items)
+
+    def add(self, task: QueuedTask, result: PlainResult) -> bool:
+        """Add the result of a task if it may come next; return whether it was added."""
+        numbers = self._numbers
+        if (
+            type(numbers) is not list
+            or task.start != self._start + len(numbers)
+            or task.run != self._run
+            or task.session_id != self._session_id
+        ):
+            return False
+        numbers.append(task.number)
+        self.started_s.append(result.started_s)
+        self.completed_s.append(result.completed_s)
+        self.items.append(result.data)
+        return True
+
+    def take(self) -> _Report:
+        """Take out all results, of which there must be some."""
+        count, before = len(self.items), self._taken_count
+        numbers = self._numbers[before : before + count]
+        first = numbers[0]
+        is_series = type(numbers) is range or [*numbers] == [*range(first, first + count)]
+        data, frames = without_frames(self.items[:count])
+        batch = BatchFinished(
+            self._session_id,
+            first,
+            self._run,
+            self.started_s[:count],
+            self.completed_s[:count],
+            data,
+            [] if is_series else [*numbers],
+            self.head,
+            len(frames),
+        )
+        self._taken_count += count
+        for values in (self.started_s, self.completed_s, self.items):
+            del values[:count]
+        message = batch if count > 1 else batch.single(0)
+        return _Report(self._start + before, count, message, frames)
+
+
+class ResultLink(Protocol):
+    """What `Results` needs from a link; see `transport.link.LinkEnd`."""
+
+    link: LinkName
+
+    @property
+    def put_count(self) -> int:
+        """Number of the envelope that holds the last message, counted from 1."""
+
+    @property
+    def acknowledged_count(self) -> int:
+        """How many envelopes the controller has acknowledged."""
+
+    def put(self, message: Message, buffers: Sequence[Buffer] = ()) -> None:
+        """Add to the next envelope."""
+
+
+class Results:
+    """Finished tasks: first in hand, then put on a link, at last acknowledged.
+
+    Parameters
+    ----------
+    queue
+        Its tasks are closed when the controller has their results.
+
+    Attributes
+    ----------
+    since_s
+        No result in hand was finished earlier, by `time.monotonic` or the clock given.
+    extra_s
+        How much longer than usual they may stay in hand; see `flush_interval`.
+    hold_buffers
+        Whether `settle` may free buffers, so that it should be called soon.
+    """
+
+    def __init__(self, queue: WorkQueue) -> None:
+        self.since_s = self.extra_s = 0.0
+        self.hold_buffers = False
+        self._queue = queue
+        self._lock = threading.Lock()
+        self._in_hand: list[_Report] = []
+        self._latest: ResultList | None = None  # also in hand, behind the others
+        self._put: dict[LinkName, deque[tuple[int, list[_Report]]]] = {
+            "bulk": deque(),
+            "control": deque(),
+        }
+
+    def add(
+        self,
+        task: QueuedTask,
+        result: PlainResult | TaskFinished,
+        buffers: Sequence[Buffer] = (),
+        now_s: float | None = None,
+    ) -> None:
+        """Add a result to those in hand."""
+        if isinstance(result, PlainResult):
+            if not self._latest or not self._latest.add(task, result):
+                self.begin_list(task, now_s).add(task, result)
+            return
+        with self._lock:
+            self._close_latest(now_s)
+            self._in_hand.append(_Report(task.start, 1, result, buffers))
+        if buffers:
+            self.hold_buffers = True
+
+    def begin_list(
+        self, task: QueuedTask, now_s: float | None = None, numbers: Sequence[int] = ()
+    ) -> ResultList:
+        """Return a new list in hand, which begins with this task; see `ResultList`."""
+        with self._lock:
+            self._close_latest(now_s)
+            self._latest = latest = ResultList(task, numbers)
+            return latest
+
+    def _close_latest(self, now_s: float | None) -> None:
+        if self._latest is not None:
+            if self._latest:
+                self._in_hand.append(self._latest.take())
+            self._latest = None
+        if not self._in_hand:
+            self.since_s = time.monotonic() if now_s is None else now_s
+
+    @property
+    def held_s(self) -> float:
+        """For how long results have been in hand, beyond `extra_s`."""
+        return time.monotonic() - self.since_s - self.extra_s
+
+    def __bool__(self) -> bool:
+        """Return whether any result is in hand."""
+        return bool(self._in_hand or self._latest)
+
+    def put_on(self, link: ResultLink) -> None:
+        """Put all results in hand on a link of the calling thread, which must flush it."""
+        with self._lock:
+            reports, self._in_hand = self._in_hand, []
+            self.extra_s = 0.0
+            if self._latest:
+                reports.append(self._latest.take())
+            if not reports:
+                return
+            for report in reports:
+                link.put(report.message, report.buffers)
+            self._put[link.link].append((link.put_count, reports))
+
+    def put_at_once(self, start: int, message: TaskFinished, link: ResultLink) -> None:
+        """Put a result without buffers on a link while no other is in hand.
+
+        Parameters
+        ----------
+        start
+            See `QueuedTask.start`.
+        """
+        report = _Report(start, 1, message)
+        with self._lock:
+            link.put(message)
+            self._put[link.link].append((link.put_count, [report]))
+
+    def settle(self, link: ResultLink) -> bool:
+        """Forget results that the controller has acknowledged; return whether any were."""
+        put = self._put[link.link]
+        count = link.acknowledged_count
+        if not put or put[0][0] > count:
+            return False
+        start = end = put[0][1][0].start
+        with self._lock:
+            while put and put[0][0] <= count:
+                for report in put.popleft()[1]:
+                    if report.start != end:
+                        self._queue.close(start, end - start)
+                        start = report.start
+                    end = report.start + report.task_count
+        self._queue.close(start, end - start)
+        if not put:
+            self.hold_buffers = False
+        return True
+
+    def unsettled(self) -> bool:
+        """Return whether the controller may lack any result."""
+        return bool(self or self._put["bulk"] or self._put["control"])
+
+    def unacknowledged(self, name: LinkName) -> list[Item]:
+        """Return the messages that were put on a link and are not acknowledged."""
+        with self._lock:
+            return [
+                (report.message, report.buffers)
+                for _, reports in self._put[name]
+                for report in reports
+            ]

@@ -1,0 +1,439 @@
+"""Run one task and return the message that reports its outcome."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from types import FrameType
+from typing import Any, NamedTuple, cast
+
+import msgspec
+
+from parallelz.engine.crash_log.plain_result import PlainResult
+from parallelz.engine.debugger.breakpoints import debugging
+from parallelz.engine.isolation import forked
+from parallelz.engine.runtime import current_shell
+from parallelz.engine.runtime.hints import add_hint
+from parallelz.engine.runtime.namespace import Main
+from parallelz.engine.runtime.output import output
+from parallelz.engine.runtime.user_frames import files_to_skip
+from parallelz.engine.tasks.import_hooks import Imports
+from parallelz.engine.tasks.main_thread_call import Visit
+from parallelz.engine.tasks.tracing import Tracing
+from parallelz.engine.tasks.workqueue import QueuedTask
+from parallelz.errors import (
+    ImpossibleDependency,
+    RemoteError,
+    UnknownFunction,
+    UnmetDependency,
+)
+from parallelz.ids import SessionId, TaskId, program_of
+from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.messages import ErrorInfo, TaskFinished
+from parallelz.protocol.safe_strings import sendable_text
+from parallelz.serialize import inputs, payload
+from parallelz.serialize.exceptions import FailedItem, describe
+from parallelz.serialize.functions.definitions import DefinedFunction
+from parallelz.serialize.modules.bundles import NO_MODULES
+from parallelz.serialize.modules.importer import importable
+from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.payload import BOUND_CHUNK, CHUNK, JOINT, PLAIN, Call
+from parallelz.serialize.reducers import memmap
+from parallelz.serialize.references import (
+    column_may_refer,
+    may_mention_reference,
+    resolve_references,
+)
+from parallelz.serialize.writable_arrays import WRITABLE, writable_call
+from parallelz.transport.sockets import belong_to
+
+INTERRUPTS_COUNT_MAX = 1000
+
+Outcome = tuple[PlainResult | TaskFinished, Sequence[Buffer]]
+"""What there is to report about a task, and the buffers of its result."""
+
+
+class Runner:
+    """Runs tasks in the main thread, one after another.
+
+    Attributes
+    ----------
+    running
+        The task whose code is running now. None: an interrupt would hit the engine's own code.
+    tracing
+        Records spans for tasks that belong to a trace.
+    to_interrupt
+        Runs of tasks that must be interrupted, also if they start later.
+    after_task
+        See `Main.after_task`.
+    is_forked
+        Whether this process is one that a task has forked.
+    is_disturbed
+        Set when the running task forks, is joint, or other tasks run inside it.
+    """
+
+    def __init__(self, main: Main) -> None:
+        self._main = main
+        self.after_task = main.after_task
+        self.running: QueuedTask | None = None
+        self.tracing = Tracing()
+        self.is_forked = self.is_disturbed = False
+        self._client_id = SessionId("")  # whose task ran last
+        self._items: Iterator[object] = iter(())  # first arguments of the running chunk
+        self._failed_item = -1  # in the chunk that has just failed
+        self.to_interrupt: dict[tuple[TaskId, int], None] = {}
+        self._imports = Imports()
+
+    def run(self, task: QueuedTask) -> Outcome:
+        """Run a task; return its outcome, including any error that the user's code raised."""
+        started_s = time.time()
+        output.begin(task)
+        try:
+            try:
+                self.running = task
+                if self.to_interrupt:
+                    self.obey_interrupt(task)
+                value = (
+                    self.tracing.call(task, self.call)
+                    if self.tracing.expected
+                    else self.call(task)
+                )
+            except BaseException as error:  # noqa: BLE001 - the user's code may raise SystemExit
+                return self.fail(task, error, started_s)
+            return self.succeed(task, value, started_s)
+        except BaseException as error:  # noqa: BLE001 - an interrupt hit our own code
+            return self.give_up(task, error, started_s)
+
+    def succeed(self, task: QueuedTask, value: object, started_s: float) -> Outcome:
+        """Return the outcome of a task whose function has returned."""
+        try:
+            if self.is_forked:
+                forked.leave()
+            data = payload.dump_small(value)
+            buffers: Sequence[Buffer] = ()
+            if data is None:
+                with memmap.copied():
+                    data, buffers = payload.dump(value)  # may run the user's code
+            for call in self.after_task:
+                call()
+            self.running = None
+        except BaseException as error:  # noqa: BLE001 - the user's code may raise SystemExit
+            return self.fail(task, error, started_s)
+        return self.conclude(task, data, buffers, started_s)
+
+    def conclude(
+        self, task: QueuedTask, data: bytes, buffers: Sequence[Buffer], started_s: float
+    ) -> Outcome:
+        """Return the outcome of a task whose result is pickled, and end its output."""
+        completed_s, outputs = time.time(), output.end()
+        if outputs is None and not buffers:
+            return PlainResult(started_s, completed_s, data), ()
+        finished = TaskFinished(
+            task.task_id,
+            "ok",
+            started_s,
+            completed_s,
+            data,
+            len(buffers),
+            None,
+            outputs,
+            run=task.run,
+        )
+        return finished, buffers
+
+    def fail(self, task: QueuedTask, error: BaseException, started_s: float) -> Outcome:
+        """Return the outcome of a task that has raised an error."""
+        if self.is_forked:
+            forked.leave(error)
+        if isinstance(error, Exception) and current_shell.stops_at_errors():
+            debugging.stop_at_error(error)
+        failure = self._failure(error)
+        self.running = None
+        if isinstance(error, Exception) and failure.retry_after_s is None:
+            debugging.kept.add(task.task_id, error)
+        return _report(task, failure, started_s)
+
+    def give_up(self, task: QueuedTask, error: BaseException, started_s: float) -> Outcome:
+        """Return the outcome of a task if an interrupt has hit the engine's own code."""
+        self.running = None
+        return _report(task, _Failure.of_name(error), started_s)
+
+    def run_visit(self, visit: Visit[Any]) -> None:
+        """Call the function of a visit, unless it was cancelled."""
+        if not visit.future.set_running_or_notify_cancel():
+            return
+        try:
+            self.running = visit.task
+            value = visit.function()
+            if self.is_forked:
+                forked.leave()
+            self.running = None
+        except BaseException as error:  # noqa: BLE001 - an interrupt, too
+            if self.is_forked:
+                forked.leave(error)
+            self.running = None
+            visit.future.set_exception(error)
+        else:
+            visit.future.set_result(value)
+
+    @contextlib.contextmanager
+    def suspended(self) -> Iterator[None]:
+        """Suspend the running task while other tasks run in the block."""
+        self.is_disturbed = True
+        before = self.running, self._items
+        modules = importable.modules or NO_MODULES
+        shown = output.suspend()
+        try:
+            yield
+        finally:
+            importable.use(modules)
+            output.resume(shown)
+            self.running, self._items = before
+        if self.running is not None:
+            if self.running.session_id != self._client_id:
+                self._serve(self.running.session_id)
+            if self.running.function is not None:
+                self.running.function.supply()
+            self.obey_interrupt(self.running)
+
+    def disown(self) -> None:
+        """Prepare a process that the running task has forked.
+
+        The process ends when it leaves the task's function. If that function runs for each item
+        of a chunk, the process does not run the remaining items.
+        """
+        self.is_forked = self.is_disturbed = True
+        deque(self._items, maxlen=0)
+
+    def interrupt(self, task_id: TaskId, run: int) -> None:
+        """Note that a run of a task must be interrupted; called from any thread."""
+        self.to_interrupt[task_id, run] = None
+        if len(self.to_interrupt) > INTERRUPTS_COUNT_MAX:  # of a task that had already ended
+            self.to_interrupt.pop(next(iter(self.to_interrupt)), None)
+
+    @property
+    def has_to_interrupt(self) -> bool:
+        """Whether the running task must be interrupted; for any thread."""
+        running = self.running
+        return running is not None and (running.task_id, running.run) in self.to_interrupt
+
+    def must_stop(self, frame: FrameType | None) -> bool:
+        """Return whether to interrupt the running task, which is in this frame, now.
+
+        Otherwise the I/O thread asks again, as long as there is an order.
+        """
+        running = self.running
+        if running is None or self._imports.must_end(frame):
+            return False
+        return self.is_to_interrupt(running)
+
+    def is_to_interrupt(self, task: QueuedTask) -> bool:
+        """Return whether this run must be interrupted, and forget the order."""
+        key = (task.task_id, task.run)
+        return self.to_interrupt.pop(key, self) is None
+
+    def obey_interrupt(self, task: QueuedTask) -> None:
+        """Raise KeyboardInterrupt if this run must be interrupted."""
+        if self.is_to_interrupt(task):
+            raise KeyboardInterrupt
+
+    def call(self, task: QueuedTask, loaded: Call | None = None) -> object:
+        """Call the function of a task, whose arguments may be `loaded`; return its value."""
+        if task.function is None:
+            raise UnknownFunction(f"the function of task {task.task_id} was never sent here")
+        if task.session_id != self._client_id:
+            self._serve(task.session_id)
+        function = task.function.resolve()  # first, because it may bring modules
+        kind, args, kwargs = loaded or load_call(task, task.function)
+        if is_joint := kind == JOINT:
+            # `resolve` has replaced the global values that came with a call loaded earlier.
+            joint: Any = load_call(task, task.function)[1] if loaded else args
+            kind, args, kwargs, function = joint
+            task.function.adopt_globals()
+            self.is_disturbed = True  # the next task needs the usual global values again
+        if kwargs and kwargs.pop(WRITABLE, False):
+            function, args, kwargs = writable_call(function, args, kwargs, is_joint=is_joint)
+        if task.inputs:  # results bring classes and variables as they were when their task ran
+            task.function.supply()
+        may_refer = (
+            not task.data
+            or bool(task.inputs)
+            or task.function.has_parts
+            or may_mention_reference(task.data)
+        )
+        if kind == PLAIN and not may_refer:
+            return function(*args, **kwargs)
+        if kind in (CHUNK, BOUND_CHUNK):
+            return self._call_chunk(function, kind, args, kwargs, may_refer=may_refer)
+        if may_refer:
+            args, kwargs = resolve_references(args, kwargs, self._main.names)
+        if kind == PLAIN:
+            return function(*args, **kwargs)
+        try:
+            return function(self._main.namespace, *args, **kwargs)
+        finally:
+            self._main.settle()
+
+    def _serve(self, client_id: SessionId) -> None:
+        """Prepare for the tasks of another client."""
+        before, self._client_id = self._client_id, client_id
+        if program_of(client_id) != program_of(before):
+            belong_to(client_id)
+            current_supplies().serve(program_of(client_id))
+            output.install()  # the earlier program may have left a closed log file there
+            importable.begin_program()
+
+    def _call_chunk(
+        self,
+        function: Callable[..., object],
+        kind: int,
+        args: tuple[object, ...],
+        kwargs: dict[str, object],
+        *,
+        may_refer: bool,
+    ) -> list[object]:
+        sequences = cast("tuple[Sequence[object], ...]", args)
+        if kind == BOUND_CHUNK:
+            namespace = self._main.namespace
+            inner = function
+
+            def function(*items: object) -> object:
+                return inner(namespace, *items)
+
+        if may_refer and any(map(column_may_refer, sequences)):
+            with_values = function
+
+            def function(*items: object) -> object:
+                return with_values(*resolve_references(items, {}, self._main.names)[0])
+
+        self._items = iter(sequences[0])
+        try:
+            columns = (self._items, *sequences[1:])
+            if kwargs.get("return_exceptions"):
+                return self._outcomes(function, columns)
+            return self._values(function, columns, len(sequences[0]))
+        finally:
+            self._items = iter(())
+            self._main.settle()
+
+    def _values(
+        self, function: Callable[..., object], columns: Sequence[Iterable[object]], count: int
+    ) -> list[object]:
+        """Call the function for each item; note which item fails."""
+        values: list[object] = []
+        try:
+            values.extend(map(function, *columns))
+            if len(values) < count and not self.is_forked:
+                raise RuntimeError("the function raised StopIteration")  # `map` swallowed it
+        except BaseException:
+            self._failed_item = len(values)  # the values before the error
+            raise
+        return values
+
+    def _outcomes(
+        self, function: Callable[..., object], columns: Sequence[Iterable[object]]
+    ) -> list[object]:
+        """Call the function for each item; return its values, with a `FailedItem` per error."""
+        results: list[object] = []
+        for items in zip(*columns, strict=False):
+            try:
+                results.append(function(*items))
+            except Exception as error:
+                if self.is_forked or _is_unmet(error):  # then the whole chunk goes elsewhere
+                    raise
+                add_hint(error)
+                results.append(FailedItem.of(error, files_to_skip()))
+        return results
+
+    def _failure(self, error: BaseException) -> _Failure:
+        """Describe an error; this may run the user's code, which can be interrupted."""
+        try:
+            for call in self.after_task:
+                call()
+            failure = _described(error)
+            item, self._failed_item = self._failed_item, -1
+            if item < 0:
+                return failure
+            return failure._replace(info=msgspec.structs.replace(failure.info, item=item))
+        except BaseException:  # noqa: BLE001 - an interrupt, or an odd exception class
+            return _Failure.of_name(error)
+
+
+class _Failure(NamedTuple):
+    """What the engine reports about a failed task."""
+
+    info: ErrorInfo
+    pickled: payload.Payload = payload.Payload(b"", ())
+    retry_after_s: float | None = None  # None: do not try another engine
+
+    @classmethod
+    def of_name(cls, error: BaseException) -> _Failure:
+        """Name the class of an error without calling any of its methods."""
+        name = type(error).__name__
+        return cls(ErrorInfo(name, "", f"{name}, which could not be described"))
+
+
+def _described(error: BaseException) -> _Failure:
+    add_hint(error)
+    info, pickled = describe(error, files_to_skip())
+    ename, evalue, text = map(sendable_text, (info.ename, info.evalue, info.traceback))
+    retry_after_s = _retry_after_s(error) if _is_unmet(error) else None
+    return _Failure(
+        ErrorInfo(ename, evalue, text), pickled or payload.Payload(b"", ()), retry_after_s
+    )
+
+
+def _report(
+    task: QueuedTask, failure: _Failure, started_s: float
+) -> tuple[TaskFinished, Sequence[Buffer]]:
+    """Return the message that reports a failed task, and end its output."""
+    info, pickled, retry_after_s = failure
+    finished = TaskFinished(
+        task.task_id,
+        "error" if retry_after_s is None else "unmet",
+        started_s,
+        time.time(),
+        pickled.data,
+        len(pickled.buffers),
+        info,
+        output.end(),
+        retry_after_s or 0.0,
+        task.run,
+    )
+    return finished, pickled.buffers
+
+
+def load_call(task: QueuedTask, function: DefinedFunction) -> Call:
+    """Unpickle the arguments of a task."""
+    call: Any  # any object that the client has pickled
+    try:
+        if not (task.buffers or task.inputs or function.has_parts):
+            call = payload.load(task.data)
+        else:
+            with inputs.providing(task.inputs):
+                call = function.load_call(task.data, task.buffers)
+    except Exception as error:
+        error.add_note("The engine raised this while it unpickled the arguments of the task.")
+        raise
+    return cast("Call", call)
+
+
+def _is_unmet(error: BaseException) -> bool:
+    """Return whether the task refuses this engine but may run on another.
+
+    An `UnmetDependency` that another task raised, and that reached this one through a client,
+    is an ordinary error.
+    """
+    return isinstance(error, UnmetDependency) and not isinstance(
+        error, ImpossibleDependency | RemoteError
+    )
+
+
+def _retry_after_s(error: BaseException) -> float:
+    told = getattr(error, "retry_after_s", None)  # the user's subclass may not set it
+    if isinstance(told, int | float) and math.isfinite(told):
+        return max(float(told), 0.0)
+    return 0.0

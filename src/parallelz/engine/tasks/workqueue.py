@@ -1,0 +1,345 @@
+"""The tasks that an engine must run, and those that it must not run any more.
+
+Two threads use the queue: the main thread adds and starts tasks, the I/O thread revokes them. A
+task is either started or revoked, never both, so a task that was given back never runs here.
+
+For a new controller the queue starts empty: tasks from the previous controller that have not
+started are dropped, also those that arrive late. A task that has started is *open* until the
+controller has its result.
+
+Tasks wait in batches and start in order, so most bookkeeping is about ranges of starts. The
+main thread takes tasks out of the first batch without a lock, which would take longer than some
+tasks. Taking one out of `QueuedBatch.places` is a single step for Python, and starts the task.
+So what the I/O thread takes out there never starts.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import OrderedDict, deque
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
+from operator import length_hint
+
+import msgspec
+
+from parallelz.engine.tasks.latest_starts import REMEMBERED_COUNT_MAX, LatestStarts, Started
+from parallelz.ids import SessionId, TaskId, number_of, session_of, task_id_of
+from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.messages import RunBatch, RunTask
+from parallelz.protocol.slices import RangeCalls, payload_of, with_frames
+from parallelz.serialize.functions.definitions import DefinedFunction
+from parallelz.serialize.inputs import PickledInput
+
+COUNTED_MAX = 16
+
+
+class QueuedTask(msgspec.Struct, gc=False):
+    """A task that starts. `function` is None if the engine never received its definition."""
+
+    session_id: SessionId
+    number: int
+    run: int
+    function: DefinedFunction | None
+    data: bytes
+    buffers: Sequence[Buffer] = ()
+    inputs: Sequence[PickledInput] = ()  # results of other tasks that are arguments of this one
+    start: int = 0  # how many tasks the engine had started before
+
+    @property
+    def task_id(self) -> TaskId:
+        """The id of the task."""
+        return task_id_of(self.session_id, self.number)
+
+
+class QueuedBatch(msgspec.Struct, gc=False):
+    """Tasks of a client that wait. Only a single task has buffers and inputs."""
+
+    session_id: SessionId
+    numbers: Sequence[int]  # of all tasks
+    run: int
+    function: DefinedFunction | None
+    items: list[Buffer] | RangeCalls  # their arguments; see `slices`
+    places: Iterator[int]  # in `numbers`, of the tasks that have not started
+    buffers: Sequence[Buffer] = ()
+    inputs: Sequence[PickledInput] = ()
+    first_start: int = 0  # `QueuedTask.start` of the first task, when that may start
+
+    @classmethod
+    def of(
+        cls,
+        session_id: SessionId,
+        first_number: int,
+        run: int,
+        function: DefinedFunction | None,
+        items: list[Buffer],
+        buffers: Sequence[Buffer] = (),
+        inputs: Sequence[PickledInput] = (),
+    ) -> QueuedBatch:
+        """Return a batch with a task for each of `items`, which is its data."""
+        numbers, places = range(first_number, first_number + len(items)), range(len(items))
+        return cls(session_id, numbers, run, function, items, iter(places), buffers, inputs)
+
+    @classmethod
+    def of_task(
+        cls, message: RunTask, function: DefinedFunction | None, buffers: Sequence[Buffer]
+    ) -> QueuedBatch:
+        """Return a batch with the task of a message."""
+        own, inputs = buffers, []
+        if message.inputs:
+            start = message.frame_count - sum(each.frame_count for each in message.inputs)
+            own = buffers[:start]
+            for each in message.inputs:
+                end = start + each.frame_count
+                inputs.append((each.data, buffers[start:end]))
+                start = end
+        session_id, number = session_of(message.task_id), number_of(message.task_id)
+        return cls.of(session_id, number, message.run, function, [message.data], own, inputs)
+
+    @classmethod
+    def of_batch(
+        cls, message: RunBatch, function: DefinedFunction | None, frames: Sequence[Buffer] = ()
+    ) -> QueuedBatch:
+        """Return a batch with all tasks of a message."""
+        numbers, sent = message.each_number, message.items
+        items = sent if isinstance(sent, RangeCalls) else with_frames(sent, frames)
+        places = iter(range(len(numbers)))
+        return cls(message.session_id, numbers, message.run, function, items, places)
+
+    @property
+    def left_count(self) -> int:
+        """How many tasks have not started."""
+        return length_hint(self.places)
+
+    def task(self, place: int) -> QueuedTask:
+        """Return a task that was taken out."""
+        data, frames = payload_of(self.items[place])
+        return QueuedTask(
+            self.session_id,
+            self.numbers[place],
+            self.run,
+            self.function,
+            data,
+            frames or self.buffers,
+            self.inputs,
+            self.first_start + place,
+        )
+
+    def part(self, places: Sequence[int]) -> QueuedBatch:
+        """Return a batch of some of its tasks, none of which have started."""
+        return msgspec.structs.replace(
+            self,
+            numbers=[self.numbers[place] for place in places],
+            items=[self.items[place] for place in places],
+            places=iter(range(len(places))),
+        )
+
+
+class WorkQueue:
+    """Tasks in the order in which they run."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._waiting: deque[QueuedBatch] = deque()  # only tasks of the first may have started
+        # Tasks that were revoked before they arrived, and the last run that was.
+        self._revoked: OrderedDict[tuple[SessionId, int], int] = OrderedDict()
+        self._latest = LatestStarts()
+        self._open: deque[Started] = deque()
+        self._noted_count = 0  # of starts, without those of the first batch
+        # Starts are closed up to `settled_count`, and in these ranges behind it (first: end).
+        self._settled_count = 0
+        self._closed: dict[int, int] = {}
+        self._closed_count = 0
+        self._controller_id = ""
+        self._sender_id = ""  # the controller that sent the waiting tasks
+
+    def extend(self, batches: Sequence[QueuedBatch], controller_id: str = "") -> None:
+        """Append tasks, unless their sender has been replaced by a newer controller."""
+        if not batches:
+            return
+        with self._lock:
+            if self._controller_id in ("", controller_id):
+                if self._revoked:
+                    batches = self._unrevoked(batches)
+                self._waiting.extend(batches)
+                self._sender_id = controller_id
+
+    def _unrevoked(self, batches: Iterable[QueuedBatch]) -> list[QueuedBatch]:
+        """Return the batches without revoked tasks."""
+        parts = (
+            batch.part(
+                [
+                    place
+                    for place in batch.places
+                    if not self._is_revoked((batch.session_id, batch.numbers[place]), batch.run)
+                ]
+            )
+            for batch in batches
+        )
+        return [part for part in parts if part.numbers]
+
+    def _is_revoked(self, key: tuple[SessionId, int], run: int) -> bool:
+        """Return whether a run that has arrived is revoked."""
+        last_run = self._revoked.get(key, 0)
+        if last_run == run:
+            del self._revoked[key]  # earlier runs have arrived, and each arrives only once
+        return last_run >= run
+
+    def begin(self, controller_id: str) -> tuple[list[TaskId], list[int]]:
+        """Accept tasks from this controller only, and drop waiting tasks from others.
+
+        Returns
+        -------
+        tuple of two lists
+            The open tasks in the order of their starts, and their runs.
+        """
+        with self._lock:
+            self._controller_id = controller_id
+            self._part_first()
+            if self._sender_id != controller_id:
+                self._waiting.clear()
+                self._revoked.clear()
+            runs = self._open_runs()
+            return list(runs), list(runs.values())
+
+    def close(self, start: int, count: int) -> None:
+        """Note that the controller has the results of `count` starts, from `start` on."""
+        end: int | None = start + count
+        with self._lock:
+            self._closed_count += count
+            if start != self._settled_count:
+                self._closed[start] = start + count
+                return
+            while end is not None:
+                self._settled_count = settled_count = end
+                end = self._closed.pop(end, None) if self._closed else None
+            started = self._open
+            while started and started[0].end <= settled_count:
+                started.popleft()
+
+    @property
+    def open_count(self) -> int:
+        """How many tasks are open, without those of the first batch."""
+        return self._noted_count - self._closed_count
+
+    def open_ids(self) -> list[TaskId]:
+        """Return the ids of the open tasks, in the order of their starts."""
+        with self._lock:
+            self._part_first()
+            return list(self._open_runs())
+
+    def _open_runs(self) -> dict[TaskId, int]:
+        """Return the last run of each open task."""
+        closed = {each for pair in self._closed.items() for each in range(*pair)}
+        runs: dict[TaskId, int] = {}
+        for started in self._open:
+            for start in range(max(started.start, self._settled_count), started.end):
+                if start not in closed:
+                    number = started.numbers[start - started.start]
+                    task_id = task_id_of(started.session_id, number)
+                    runs.pop(task_id, None)  # so that it moves to the end
+                    runs[task_id] = started.run
+        return runs
+
+    @property
+    def settled_count(self) -> int:
+        """How many tasks were started before the first open one."""
+        return self._settled_count
+
+    @property
+    def waiting_count(self) -> int:
+        """How many tasks wait, or at least how many of the first few batches."""
+        with self._lock:
+            return sum(batch.left_count for batch in islice(self._waiting, COUNTED_MAX))
+
+    def first(self) -> QueuedBatch | None:
+        """Return the batch whose tasks come next. The main thread may take them out."""
+        with self._lock:
+            return self._first()
+
+    def _first(self) -> QueuedBatch | None:
+        while self._waiting:
+            batch = self._waiting[0]
+            if batch.left_count:
+                batch.first_start = self._noted_count
+                return batch
+            self._waiting.popleft()
+            self._note_started(batch.session_id, batch.numbers, batch.run)
+        return None
+
+    def start_at_once(
+        self,
+        message: RunTask,
+        function: DefinedFunction | None,
+        buffers: Sequence[Buffer],
+        controller_id: str,
+    ) -> QueuedTask | None:
+        """Start a task without inputs that has just arrived.
+
+        Return None if others wait or it may have been revoked. Then call `extend`.
+        """
+        name, _, digits = message.task_id.rpartition("-")
+        session_id, number, run = SessionId(name), int(digits), message.run
+        with self._lock:
+            if self._waiting or self._revoked or self._controller_id not in ("", controller_id):
+                return None
+            start = self._noted_count
+            self._note_started(session_id, (number,), run)
+        return QueuedTask(session_id, number, run, function, message.data, buffers, (), start)
+
+    def start_next(self) -> QueuedTask | None:
+        """Start the next task; it cannot be revoked afterwards."""
+        with self._lock:
+            batch = self._first()
+            return None if batch is None else batch.task(next(batch.places))
+
+    def _note_started(self, session_id: SessionId, numbers: Sequence[int], run: int) -> None:
+        """Note the starts of tasks that are not in the queue any more."""
+        if numbers:
+            end = self._noted_count + len(numbers)
+            started = Started(self._noted_count, end, session_id, numbers, run)
+            self._noted_count = end
+            self._latest.add(started)
+            self._open.append(started)
+
+    def _part_first(self) -> None:
+        """Separate the started tasks of the first batch from those that wait."""
+        if self._waiting:
+            batch = self._waiting.popleft()
+            rest = list(batch.places)  # in one step, so the main thread starts none of them
+            started = batch.numbers[: len(batch.numbers) - len(rest)]
+            self._note_started(batch.session_id, started, batch.run)
+            if rest:
+                self._waiting.appendleft(batch.part(rest))
+
+    def revoke(
+        self, task_ids: Sequence[TaskId], runs: Sequence[int]
+    ) -> tuple[list[TaskId], list[TaskId]]:
+        """Prevent these runs from starting, even if they have not arrived yet.
+
+        Returns
+        -------
+        tuple of two lists
+            The tasks that will not run, and those that have already started.
+        """
+        dropped: list[TaskId] = []
+        kept: list[TaskId] = []
+        with self._lock:
+            self._part_first()
+            for task_id, run in zip(task_ids, runs, strict=False):
+                key = (session_of(task_id), number_of(task_id))
+                if self._latest.run_of(*key) >= run:
+                    kept.append(task_id)
+                else:
+                    dropped.append(task_id)
+                    self._revoked[key] = run
+            if dropped:
+                self._waiting = deque(self._unrevoked(self._waiting))
+            while len(self._revoked) > REMEMBERED_COUNT_MAX:
+                self._revoked.popitem(last=False)
+        return dropped, kept
+
+    def __bool__(self) -> bool:
+        """Return whether any task waits."""
+        waiting = self._waiting
+        return len(waiting) > 1 or bool(waiting and waiting[0].left_count)

@@ -1,0 +1,1 @@
+"""Connects the Jupyter widgets of tasks to the notebooks of their clients."""

@@ -1,0 +1,138 @@
+"""Connects widgets that tasks make to the notebooks of their clients.
+
+Jupyter's library `comm` lets each kind of kernel say how its widgets reach their views. Engines
+import this module after a task has imported that library.
+"""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+import comm
+import msgspec
+from comm.base_comm import BaseComm
+
+from parallelz.engine.runtime import current_shell
+from parallelz.engine.runtime.cell_output import CellOutput
+from parallelz.engine.runtime.output import output
+from parallelz.engine.widgets.output_widget import Captured
+from parallelz.engine.widgets.relay import relay
+from parallelz.ids import SessionId, session_of
+from parallelz.protocol.messages import CommMessage
+
+COMMS_COUNT_MAX = 2000
+"""Widgets live until somebody closes them. An engine lives long, so it keeps the latest."""
+
+
+def connect() -> None:
+    """Have `comm` create the comms of this module."""
+    comm.create_comm = EngineComm
+    relay.handle = _handle
+
+
+class EngineComm(BaseComm):
+    """The engine's end of the connection between a widget and its view.
+
+    Attributes
+    ----------
+    session_id
+        The client whose task has made the widget.
+    kernel
+        `Output` widgets look here for the message that they belong to.
+    """
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:  # noqa: ANN401 - as in the base class
+        task_id = output.task_id
+        self.session_id = session_of(task_id) if task_id else relay.guest_id
+        self.kernel = self
+        self._captured: Captured | None = None  # of an `Output` widget
+        self._guest_before = SessionId("")
+        super().__init__(*args, **kwargs)
+
+    def get_parent(self) -> dict[str, object]:
+        """Return a message whose id `Output` widgets set while they capture."""
+        return {"header": {"msg_id": self.comm_id}}
+
+    def publish_msg(
+        self,
+        msg_type: Any,  # noqa: ANN401 - as in the base class
+        data: dict[str, Any] | None = None,
+        metadata: dict[str, Any] | None = None,
+        buffers: Sequence[Any] | None = None,
+        **keys: Any,  # noqa: ANN401
+    ) -> None:
+        """Send a message to the view."""
+        data = data or {}
+        if msg_type == "comm_open":
+            _forget_oldest()
+        if data.get("method") == "echo_update":
+            return  # it tells other browsers what one has changed, which the client does
+        state = data.get("state")
+        if msg_type == "comm_msg" and isinstance(state, dict) and "msg_id" in state:
+            self._capture(is_on=bool(state["msg_id"]))
+            data = {**data, "state": {k: v for k, v in state.items() if k != "msg_id"}}
+        content = {"data": data, "metadata": metadata or {}, **keys}
+        relay.change(
+            self.session_id,
+            lambda outbox: outbox.add(msg_type, self.comm_id, content, buffers or ()),
+        )
+
+    def _capture(self, *, is_on: bool) -> None:
+        """Begin or end the block of an `Output` widget."""
+        if self._captured is None:
+            self._captured = Captured(partial(relay.ask_later, self._add_captured))
+        if is_on:
+            self._guest_before = relay.guest_id
+            relay.guest_id = self.session_id
+            self._captured.begin()
+        else:
+            current_shell.shell().print_errors(None)  # those that the block has raised
+            self._captured.end()
+            relay.guest_id = self._guest_before
+
+    def _add_captured(self) -> None:
+        """Send what the block has shown so far."""
+        assert self._captured is not None
+        outputs = self._captured.take()
+        if outputs is not None:
+            self.send({"method": "update", "state": {"outputs": outputs}})
+
+
+def _forget_oldest() -> None:
+    """Release widgets beyond `COMMS_COUNT_MAX`, whose views stay as they are."""
+    comms = comm.get_comm_manager().comms
+    while len(comms) > COMMS_COUNT_MAX:
+        oldest = comms.pop(next(iter(comms)))
+        oldest._closed = True  # so that the view is not closed
+        close = getattr(getattr(oldest._msg_callback, "__self__", None), "close", None)
+        if close is not None:
+            close()
+
+
+def _handle() -> None:
+    """Pass on to widgets what users have done with them."""
+    comms = comm.get_comm_manager().comms
+    for session_id, message in relay.used():
+        target = comms.get(message.comm_id)
+        if isinstance(target, EngineComm) and target.session_id == session_id:
+            _handle_one(target, message)
+
+
+def _handle_one(target: EngineComm, message: CommMessage) -> None:
+    content = msgspec.msgpack.decode(message.content)
+    request = {"content": {**content, "comm_id": target.comm_id}, "buffers": message.buffers}
+    shown = CellOutput()
+    relay.guest_id = target.session_id
+    try:
+        with output.diverted(shown.write, shown.display, shown.clear):
+            try:
+                target.handle_msg(request)
+                current_shell.shell().end_task()
+            except BaseException:  # noqa: BLE001 - the user's handler may raise SystemExit
+                traceback.print_exc()
+    finally:
+        relay.guest_id = SessionId("")
+        relay.show(target.session_id, shown.take())

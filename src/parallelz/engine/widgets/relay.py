@@ -1,0 +1,150 @@
+"""Carries messages between widgets that tasks have made and the notebooks of their clients.
+
+This module is imported by every engine, but `comms`, which knows Jupyter's library for widgets,
+only after a task has imported that library.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+
+import msgspec
+
+from parallelz.engine.widgets.outbox import CommOutbox
+from parallelz.ids import SessionId
+from parallelz.protocol.messages import CommMessage, WidgetsChanged, WidgetsUsed
+
+REPEAT_AFTER_S = 10.0  # if a client does not answer, it may be gone; the controller knows
+USED_COUNT_MAX = 1000  # actions of users that wait for the end of a task
+OUTPUTS_COUNT_MAX = 1000
+
+
+class _Client:
+    def __init__(self) -> None:
+        self.outbox = CommOutbox()
+        self.outputs: list[tuple[str, object]] = []  # of handlers
+        self.sent: WidgetsChanged | None = None  # and not answered
+        self.sent_s = 0.0
+        self.number = 0
+
+
+class CommRelay:
+    """Collects changes of widgets until each client is ready for them. Any thread may use it.
+
+    Attributes
+    ----------
+    guest_id
+        The client whose user causes what happens now, if no task is running.
+    on_news
+        Called when there is something to send.
+    handle
+        Called in the main thread, between two tasks, when users have done something.
+    has_news
+        Whether anything was added since the last `take`.
+    """
+
+    def __init__(self) -> None:
+        self.guest_id = SessionId("")
+        self.on_news: Callable[[], object] = lambda: None
+        self.handle: Callable[[], object] = lambda: None
+        self.has_news = False
+        self._is_disowned = False
+        self._lock = threading.RLock()
+        self._clients: dict[SessionId, _Client] = {}
+        self._without_widgets: set[SessionId] = set()
+        self._questions: dict[Callable[[], object], None] = {}
+        self._used: deque[tuple[SessionId, CommMessage]] = deque(maxlen=USED_COUNT_MAX)
+
+    def disown(self) -> None:
+        """Send nothing from now on, in a process that a task has forked."""
+        self._is_disowned = True
+
+    def can_reach(self, session_id: SessionId) -> bool:
+        """Return whether a client may be able to show widgets."""
+        return bool(session_id) and not (
+            self._is_disowned or session_id in self._without_widgets
+        )
+
+    def change(self, session_id: SessionId, add: Callable[[CommOutbox], object]) -> None:
+        """Let a function add messages for a client."""
+        if self.can_reach(session_id):
+            with self._lock:
+                add(self._clients.setdefault(session_id, _Client()).outbox)
+            self._note_news()
+
+    def ask_later(self, function: Callable[[], object]) -> None:
+        """Call a function before the next messages are taken, however often this is called."""
+        with self._lock:
+            self._questions[function] = None
+        self._note_news()
+
+    def show(self, session_id: SessionId, outputs: list[tuple[str, dict[str, object]]]) -> None:
+        """Send what a handler has printed and displayed."""
+        if outputs and self.can_reach(session_id):
+            with self._lock:
+                shown = self._clients.setdefault(session_id, _Client()).outputs
+                shown += outputs[: OUTPUTS_COUNT_MAX - len(shown)]
+            self._note_news()
+
+    def _note_news(self) -> None:
+        if not self.has_news:
+            self.has_news = True
+            self.on_news()
+
+    # -- for the thread that sends -----------------------------------------------------------
+
+    def take(self) -> list[WidgetsChanged]:
+        """Return what to send now. Clients that have not answered must do so first."""
+        now_s = time.monotonic()
+        messages = []
+        with self._lock:
+            questions, self._questions = self._questions, {}
+            for function in questions:
+                function()
+            self.has_news = False
+            for session_id, client in self._clients.items():
+                if client.sent is None and (client.outbox or client.outputs):
+                    outputs, client.outputs = client.outputs, []
+                    client.number += 1
+                    client.sent = WidgetsChanged(
+                        session_id,
+                        client.number,
+                        client.outbox.take(),
+                        msgspec.msgpack.encode(outputs, enc_hook=repr) if outputs else b"",
+                    )
+                elif client.sent is None or now_s - client.sent_s < REPEAT_AFTER_S:
+                    continue
+                client.sent_s = now_s
+                messages.append(client.sent)
+        return messages
+
+    def unanswered(self) -> list[WidgetsChanged]:
+        """Return messages that may have been lost with a controller."""
+        with self._lock:
+            return [each.sent for each in self._clients.values() if each.sent is not None]
+
+    def receive(self, message: WidgetsUsed) -> bool:
+        """Take what a client says; return whether `handle` must be called."""
+        with self._lock:
+            if not message.is_shown:
+                self._clients.pop(message.session_id, None)
+                self._without_widgets.add(message.session_id)
+            client = self._clients.get(message.session_id)
+            if client and client.sent and message.seen >= client.sent.number:
+                client.sent = None
+                if client.outbox or client.outputs:
+                    self._note_news()
+        was_idle = not self._used
+        self._used += [(message.session_id, each) for each in message.comms]
+        return was_idle and bool(self._used)
+
+    def used(self) -> list[tuple[SessionId, CommMessage]]:
+        """Return what users have done, in order, and forget it."""
+        return [self._used.popleft() for _ in range(len(self._used))]
+
+
+relay = CommRelay()
+"""The one of this engine."""

@@ -1,0 +1,252 @@
+"""The program of a batch job that runs a controller, and restarts it if it dies.
+
+It writes the connection files, because only the job knows its host. A restarted controller runs
+on the same host with the same files, so nothing is lost. When the job is cancelled or its owner
+is gone, the controller is stopped in order, and the files of the cluster are removed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import logging
+import os
+import signal
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from parallelz import settings
+from parallelz.controller.options import ControllerOptions
+from parallelz.errors import ClusterError, ParallelzError
+from parallelz.launch import cluster_file
+from parallelz.launch.cluster_file import ClusterFacts, NoCluster
+from parallelz.launch.launcher import Place
+from parallelz.launch.local.controller import LocalController
+from parallelz.options.option import as_arguments, from_json
+from parallelz.transport.security import (
+    ClusterSecrets,
+    new_secrets,
+    read_secrets,
+    read_secrets_file,
+    remove_runtime_dir,
+    renewed,
+    runtime_dir_of,
+)
+
+logger = logging.getLogger(__name__)
+
+CHECK_PERIOD_S = 1.0
+OWNER_CHECK_PERIOD_S = 5.0
+STOPPED_BY = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+"""Includes the signals that batch systems send before the walltime ends."""
+
+
+class OwnerFile:
+    """Tells whether the owner of the cluster, which touches a file regularly, is gone.
+
+    Only the clock of this host is used, because clocks of other hosts may differ.
+
+    Parameters
+    ----------
+    path
+        The file that the owner touches.
+    silence_s
+        The owner counts as gone if the file does not change for so long.
+    now_s
+        The current time of a monotonic clock.
+    """
+
+    def __init__(self, path: Path, silence_s: float, now_s: float) -> None:
+        self._path = path
+        self._silence_s = silence_s
+        self._touched_ns = -1
+        self._heard_s = now_s
+        self._check_s = now_s
+
+    def is_silent(self, now_s: float) -> bool:
+        """Return whether the owner has been silent for too long. Checks the file regularly."""
+        if now_s >= self._check_s:
+            self._check_s = now_s + min(OWNER_CHECK_PERIOD_S, self._silence_s / 4)
+            try:
+                touched_ns = self._path.stat().st_mtime_ns
+            except OSError:  # this is not a sign of life
+                touched_ns = self._touched_ns
+            if touched_ns != self._touched_ns:
+                self._touched_ns, self._heard_s = touched_ns, now_s
+        return now_s - self._heard_s > self._silence_s
+
+
+class JobController(LocalController):
+    """A controller in a job, whose cluster file belongs to the submitting host."""
+
+    def __init__(
+        self, place: Place, options: ControllerOptions, log: Path, runtime_dir: Path
+    ) -> None:
+        super().__init__(place, options, changing_facts=self._reading_facts)
+        self._log = log
+        self._runtime_dir = runtime_dir
+
+    def _command(self, *, ready_fd: int | None = None, resume: bool = False) -> list[str]:
+        place = self._place
+        command = [sys.executable, "-P", "-m", "parallelz.controller.process"]
+        command += ["--socket-dir", str(self._runtime_dir)]
+        command += ["--profile-dir", str(place.profile_dir), "--cluster-id", place.cluster_id]
+        command += as_arguments(self._options)
+        command += ["--parent-pid", str(place.parent_pid)]
+        if ready_fd is not None:
+            command += ["--ready-fd", str(ready_fd)]
+        if resume:
+            command.append("--resume")
+        return command
+
+    @contextlib.contextmanager
+    def _reading_facts(self) -> Iterator[ClusterFacts]:
+        # In the file, the controller is the job, whichever process runs in it.
+        yield facts_of(self._place)
+
+
+def facts_of(place: Place) -> ClusterFacts:
+    """Return the facts of the cluster that this job belongs to.
+
+    Raises
+    ------
+    NoCluster
+        If that cluster was stopped, even if another one has its id now.
+    """
+    facts = cluster_file.read(settings.cluster_file(place.profile_dir, place.cluster_id))
+    if facts is None or facts.socket_dir != place.socket_dir or facts.is_stopping:
+        raise NoCluster("the cluster was stopped before its controller's job had started")
+    return facts
+
+
+def serve(
+    place: Place,
+    options: ControllerOptions,
+    log: Path,
+    owner: OwnerFile | None,
+    given: ClusterSecrets | None = None,
+) -> int:
+    """Run a controller until it ends; return the exit status.
+
+    Parameters
+    ----------
+    given
+        The secrets that the launcher has made. None: make them here.
+
+    Raises
+    ------
+    ClusterError
+        If it does not become ready. The message has the end of its log. Also if this job has
+        run before, because clients and engines look for the controller on the earlier host.
+    """
+    facts_of(place)  # raises if the cluster was stopped
+    if log.exists():
+        _clear_up_after(place)
+        raise ClusterError(
+            "the controller was lost when the batch system took its job from a host; started"
+            " again, it would not be found: stop this cluster and start a new one"
+        )
+    if given is None:
+        runtime_dir = Path(cluster_file.make_socket_dir())
+    else:
+        runtime_dir = runtime_dir_of(given)
+        runtime_dir.mkdir(mode=0o700)
+    try:
+        network, heartbeat = options.network, options.heartbeat
+        if given is None:
+            secrets = new_secrets(
+                place.cluster_id, runtime_dir=runtime_dir, network=network, heartbeat=heartbeat
+            )
+        else:
+            secrets = renewed(_for_this_pod(given), network=network, heartbeat=heartbeat)
+        cluster_file.write_files(secrets, place.profile_dir, str(runtime_dir))
+        controller = JobController(place, options, log, runtime_dir)
+        try:
+            controller.start()
+            controller.wait_ready()
+            _await_end(controller, owner)
+        finally:
+            controller.stop()
+        if not controller.has_failed:
+            cluster_file.release(
+                place.profile_dir, place.cluster_id, socket_dir=place.socket_dir
+            )
+        code = controller.poll() or 0
+        return code if code >= 0 else 128 - code
+    finally:
+        remove_runtime_dir(runtime_dir)
+
+
+def _for_this_pod(given: ClusterSecrets) -> ClusterSecrets:
+    """Listen on IPv6, too, if this pod uses it. The launcher could not know that."""
+    if ":" not in os.environ.get("KUBERNETES_SERVICE_HOST", ""):
+        return given
+    urls = [url.replace("tcp://0.0.0.0:", "tcp://[::]:") for url in given.bind_urls]
+    return replace(given, bind_urls=urls)
+
+
+def _clear_up_after(place: Place) -> None:
+    """Remove what a killed controller has left on this host, if it ran here."""
+    with contextlib.suppress(ParallelzError, FileNotFoundError):
+        earlier = read_secrets(place.profile_dir, place.cluster_id)
+        remove_runtime_dir(runtime_dir_of(earlier))
+
+
+def _await_end(controller: LocalController, owner: OwnerFile | None) -> None:
+    with contextlib.suppress(KeyboardInterrupt):
+        while not controller.wait(CHECK_PERIOD_S):
+            if owner is not None and owner.is_silent(time.monotonic()):
+                logger.warning(
+                    "! stops the controller, because the process that started it is gone"
+                )
+                return
+
+
+def _stop(number: int, frame: object) -> None:
+    for each in STOPPED_BY:
+        signal.signal(each, signal.SIG_IGN)
+    raise KeyboardInterrupt
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run the job; return the exit status."""
+    parser = argparse.ArgumentParser(prog="parallelz.launch.batch.controller_job")
+    parser.add_argument("--profile-dir", type=Path, required=True)
+    parser.add_argument("--cluster-id", default="")
+    parser.add_argument("--socket-dir", required=True, help="identifies the cluster")
+    parser.add_argument("--options", default="{}", help="options of the controller, as JSON")
+    parser.add_argument("--log", type=Path, required=True, help="log file of the controller")
+    parser.add_argument(
+        "--owner-file", type=Path, help="stop when this file is no longer touched"
+    )
+    parser.add_argument(
+        "--owner-silence-s", type=float, help="how long the owner may be silent"
+    )
+    parser.add_argument(
+        "--file", type=Path, help="secrets of the cluster, if they exist already"
+    )
+    args = parser.parse_args(argv)
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(process)d %(message)s")
+    for number in STOPPED_BY:
+        signal.signal(number, _stop)
+    owner = None
+    if args.owner_file is not None:
+        owner = OwnerFile(args.owner_file, args.owner_silence_s, time.monotonic())
+    place = Place(args.profile_dir, args.cluster_id, os.getpid(), args.socket_dir)
+    options = from_json(args.options, ControllerOptions)
+    try:
+        given = None if args.file is None else read_secrets_file(args.file)
+        return serve(place, options, args.log, owner, given)
+    except ParallelzError as error:
+        logger.error("! %s", error)
+        return 1
+    except KeyboardInterrupt:
+        return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,617 @@
+"""Engines as jobs of a batch system. Each job runs the engines of one node under a supervisor.
+
+Several small jobs start earlier than one that needs many nodes at once, and no batch system
+needs its own way to start programs on further nodes. The engines of a job join when the system
+starts it. The script and the output of each job are in the log directory of its set.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import shutil
+import signal
+import socket
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, ClassVar, Self
+
+from parallelz import settings
+from parallelz.engine.options import NO_OPTIONS, EngineOptions
+from parallelz.errors import ClusterError
+from parallelz.launch.batch.environment import (
+    check_variables,
+    chosen_variables,
+    private_file,
+    write_private,
+)
+from parallelz.launch.batch.job import BatchOptions, JobNeeds, JobPlan, job_script, spread
+from parallelz.launch.batch.queue import UNSEEN, BatchQueue, QueueError
+from parallelz.launch.batch.system import BatchSystem, Job, JobSystem, to_walltime_s
+from parallelz.launch.exit_event import Ending
+from parallelz.launch.launcher import (
+    LaunchedFacts,
+    LaunchState,
+    Place,
+    describe_code,
+    last_lines,
+)
+from parallelz.launch.launcher_options import to_options
+from parallelz.launch.local.engines import NO_LAUNCHER_OPTIONS, keep_previous
+from parallelz.launch.registry import engine_launcher
+from parallelz.launch.retry_limit import Attempts
+from parallelz.options.option import as_variables
+from parallelz.system.cores import thread_variables
+
+logger = logging.getLogger(__name__)
+
+CANCEL_TIMEOUT_S = 120.0  # for a system to end what it was told to
+REFUSAL_WAIT_S = 5.0  # to learn that jobs which cannot be cancelled have ended already
+EARLY_S = 60.0  # a job that fails so soon after its submission has done nothing useful
+CLOCK_MARGIN_S = 5.0  # between our clock and that of a job
+NOT_OURS = "here these ids do not belong to this cluster"
+
+
+class BatchJobs:
+    """Jobs that one system runs, as a launcher; a subclass names the system."""
+
+    system: JobSystem
+    queue: BatchQueue
+    _batch: JobNeeds
+
+    def __init__(self, place: Place, name: str) -> None:
+        self._place = place
+        self._log = settings.log_file(place.profile_dir, place.cluster_id, name)
+        self._log_dir = self._log.with_suffix("")
+        self._variables_file = private_file(place.profile_dir, place.cluster_id, name)
+        self._jobs: dict[str, Job] = {}
+        self._planned: list[tuple[JobPlan, str]] = []
+        self._unseen: list[str] = []  # jobs that count as ended only because nothing lists them
+        self._terminated = False
+        self._ended = Ending()
+
+    @classmethod
+    def queue_for(cls, launcher_options: Mapping[str, Any]) -> BatchQueue:
+        """Return the queue of jobs that were submitted with these options."""
+        return cls.queue
+
+    @classmethod
+    def cancel_abandoned(cls, facts: LaunchedFacts, host: str) -> None:
+        """Cancel the jobs that a dead cluster has submitted on `host`; warn if that fails."""
+        queue, job_ids = cls.queue_for(facts.launcher_options), facts.details["jobs"].split()
+        log_dir, problem = Path(facts.log).with_suffix(""), ""
+        try:
+            jobs = queue.ask(job_ids).items()
+            listed = [job_id for job_id, job in jobs if job and job.state != "ended"]
+            own = [job_id for job_id in listed if queue.uses_directory(job_id, log_dir)]
+            queue.cancel(own)
+        except QueueError as error:
+            problem = str(error)
+        else:
+            is_elsewhere = cls.system.numbers_by_host and host != socket.gethostname()
+            job_ids = [
+                each for each in (job_ids if is_elsewhere else listed) if each not in own
+            ]
+        if job_ids:
+            logger.warning(
+                "! cannot cancel the %s jobs %s of a cluster that has died (%s). If they are"
+                " still queued, cancel them on %s",
+                *(cls.system.name, " ".join(job_ids), problem or NOT_OURS, host),
+            )
+
+    # -- starting and ending ---------------------------------------------------------------
+
+    def _scripts(self, variables: Path | None = None) -> list[tuple[JobPlan, str]]:
+        """Return what is to be submitted; scripts take variables from this file."""
+        raise NotImplementedError
+
+    def _private_variables(self) -> dict[str, str]:
+        """Return the variables that are for the jobs only."""
+        raise NotImplementedError
+
+    def start(self) -> None:
+        """Submit the jobs, without waiting until one starts.
+
+        Raises
+        ------
+        ClusterError
+            If one is refused. Those before are cancelled; it names them if they cannot be.
+        """
+        variables = self._private_variables()
+        # Invalid options are refused before anything is changed.
+        check_variables(variables)
+        self._planned = self._scripts(self._variables_file if variables else None)
+        if warning := self.system.walltime_warning(self._batch.walltime):
+            logger.warning("! %s", warning)
+        shutil.rmtree(self._log_dir, ignore_errors=True)
+        self._hand_over(variables)
+        job_ids: list[str] = []
+        try:
+            for plan, script in self._planned:
+                job_ids.append(self._submit(plan, script))
+        except BaseException as error:
+            if job_ids:
+                self._cancel_after(error, job_ids)
+            raise
+        self._log.write_text(f"{self.system.name} jobs: {' '.join(job_ids)}\n")
+        self._follow(job_ids)
+
+    def _submit(self, plan: JobPlan, script: str) -> str:
+        (self._log_dir / f"job-{plan.number}").mkdir(parents=True, exist_ok=True)
+        path = self._log_dir / f"job-{plan.number}{self.system.suffix}"
+        with open(path, "wb", opener=settings.open_private) as file:
+            file.write(script.encode(errors="surrogateescape"))
+        return self.queue.submit(script, str(path))
+
+    def _hand_over(self, variables: Mapping[str, str]) -> None:
+        """Store the private variables where only the jobs find them."""
+        if variables:
+            write_private(self._variables_file, variables)
+
+    def _cancel_after(self, error: BaseException, job_ids: list[str]) -> None:
+        try:
+            self.queue.cancel(job_ids)
+        except QueueError as refusal:
+            raise ClusterError(
+                f"{error}. Cancel the {self.system.name} jobs {' '.join(job_ids)} yourself:"
+                f" they had been submitted before, and {refusal}"
+            ) from error
+
+    def _follow(self, job_ids: list[str]) -> None:
+        self._jobs = {job_id: Job("waiting") for job_id in job_ids}
+        self.queue.watch(self)
+
+    @property
+    def open_jobs(self) -> list[str]:
+        """Those that have not ended, as far as is known."""
+        return [job_id for job_id, job in self._jobs.items() if job.state != "ended"]
+
+    def take(self, job_id: str, job: Job) -> None:
+        """Take in what is known of a job now."""
+        if job.state == "held" and self._jobs[job_id].state != "held":
+            logger.warning("! %s", self._why_not_running(job_id, job))
+        if UNSEEN in job.why and not self._terminated:
+            self._unseen.append(job_id)
+        self._jobs[job_id] = job
+        if job.state == "ended" and not self.open_jobs:
+            self._ended.come()
+
+    @property
+    def state(self) -> LaunchState:
+        """Whether it was started, runs (or waits to), or has ended."""
+        if not self._jobs:
+            return "before"
+        return "after" if self._ended.is_there else "running"
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether it was asked to end."""
+        return self._terminated
+
+    @property
+    def log(self) -> Path:
+        """The file that names the jobs; what they print is in the directory beside it."""
+        return self._log
+
+    def poll(self) -> int | None:
+        """Return the exit code, the first that is not 0; None while one of the jobs is left."""
+        codes = [job.exit_code for job in self._jobs.values() if job.exit_code]
+        return next(iter(codes), 0) if self._ended.is_there else None
+
+    def wait(self, timeout_s: float | None = None) -> bool:
+        """Wait until all jobs have ended; return whether they have."""
+        return self.state == "before" or self._ended.wait(timeout_s)
+
+    def on_stop(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once all have ended, from another thread or, if late, at once."""
+        self._ended.call(callback)
+
+    def signal(self, signum: int) -> None:
+        """Send a signal to each engine; SIGTERM and SIGKILL cancel the jobs.
+
+        Raises
+        ------
+        ClusterError
+            If the system cannot send signals, or does not let us.
+        """
+        if signum in (signal.SIGTERM, signal.SIGKILL):
+            self.terminate()
+            return
+        if not self.system.passes_signals:
+            raise ClusterError(
+                f"{self.system.name} cannot send signals to jobs: use interrupt() or shutdown()"
+                " of a client instead"
+            )
+        self.queue.signal(self.open_jobs, signal.Signals(signum).name.removeprefix("SIG"))
+
+    def terminate(self) -> None:
+        """Cancel the jobs, without waiting. To ask twice is to ask once.
+
+        Raises
+        ------
+        ClusterError
+            If the system does not let us; then they go on.
+        """
+        self._cancel_unseen()
+        job_ids = self.open_jobs
+        if self._terminated or not job_ids:
+            return
+        self._check_ids(job_ids)
+        self._terminated = True  # from now on jobs that are not listed have ended
+        try:
+            self.queue.cancel(job_ids)
+        except QueueError as refusal:
+            # All systems but Slurm also refuse what has ended since we last asked.
+            self.queue.hurry()
+            if not self._ended.wait(REFUSAL_WAIT_S) and self.open_jobs == job_ids:
+                self._terminated = False
+                raise ClusterError(
+                    f"{self.system.name} has not cancelled the jobs {' '.join(job_ids)}:"
+                    f" {refusal}"
+                ) from refusal
+        self.queue.hurry()
+
+    def _check_ids(self, job_ids: list[str]) -> None:
+        """Raise ClusterError if ids that another process got name other jobs for this one."""
+        template: str = getattr(self._batch, "template", "")  # its job may not name our files
+        if self._planned or template or not self.system.numbers_by_host:
+            return
+        if any(self.queue.uses_directory(each, self._log_dir) is False for each in job_ids):
+            raise ClusterError(
+                f"the {self.system.name} jobs {' '.join(job_ids)} were not cancelled, because"
+                f" {NOT_OURS}: cancel them with the submit host that accepted them"
+            )
+
+    def _cancel_unseen(self) -> None:
+        """Cancel jobs whose end was only inferred, in case they are merely hidden."""
+        job_ids, self._unseen = self._unseen, []
+        with contextlib.suppress(QueueError):  # usually they are really gone
+            self.queue.cancel(job_ids)
+
+    def stop(self, grace_s: float = settings.STOP_GRACE_S) -> None:
+        """Cancel the jobs and wait for their end: to use force is up to the system.
+
+        Raises
+        ------
+        ClusterError
+            If it does not end them in the time that such a thing takes.
+        """
+        self.terminate()
+        if not self.wait(max(grace_s, CANCEL_TIMEOUT_S)):
+            raise ClusterError(
+                f"{self.system.name} has not ended jobs {' '.join(self.open_jobs)} within"
+                f" {CANCEL_TIMEOUT_S:g} s: {self.queue.last_error or 'still listed'}"
+            )
+
+    # -- what to tell ----------------------------------------------------------------------
+
+    def explain_end(self) -> str:
+        """Return how the jobs ended and what they said last, for an error."""
+        return "\n".join(self._explained(job_id) for job_id in self._jobs)
+
+    def why_waiting(self) -> str:
+        """Return why jobs have not started, as the system tells it; "": none waits."""
+        lines = [
+            self._why_not_running(job_id, job)
+            for job_id, job in self._jobs.items()
+            if job.state in ("waiting", "held")
+        ]
+        if self.queue.last_error:
+            lines.append(f"{self.system.name} does not answer: {self.queue.last_error}")
+        return "\n".join(lines)
+
+    def _why_not_running(self, job_id: str, job: Job) -> str:
+        name = f"{self.system.name} job {job_id}"
+        why = self.queue.why_waiting(job_id, job)
+        if job.state == "held":
+            return f"{name} is held, and starts only if somebody releases it: {why}"
+        return f"{name} waits: {why}"
+
+    def _explained(self, job_id: str) -> str:
+        how = describe_job_end(self._jobs[job_id])
+        return f"{self.system.name} job {job_id} {how}. {self._last_words(job_id)}"
+
+    def _job_log(self, number: int) -> Path:
+        return self._log_dir / f"job-{number}.log"
+
+    def _last_words(self, job_id: str) -> str:
+        log = self._job_log(list(self._jobs).index(job_id) + 1)
+        said = last_lines(log)
+        shown = f"Its last words:\n\n{said}\n\n" if said else "It printed nothing. "
+        return f"{shown}Its output: {log}"
+
+
+class _Slot:
+    """The place of one job in a set, which its successors take in turn."""
+
+    def __init__(self) -> None:
+        self.attempts = Attempts()
+        self.occupy()
+
+    def occupy(self) -> None:
+        """Begin with a job that was just submitted."""
+        self.submitted_s = time.monotonic()
+        self.has_failed = False
+        self.is_lost = False  # its job has ended, and is not replaced yet
+        self.is_counted = False  # `attempts` knows of that
+        self.why_final = ""  # why its job is not replaced
+        self.refusal = ""  # of the last successor
+
+
+class JobEngines(BatchJobs):
+    """A set of engines in jobs; a subclass says what the jobs look like.
+
+    The process that has submitted the jobs can replace those that end (`Resubmitting`).
+    """
+
+    Options: ClassVar[type[JobNeeds]]
+    runs_in_jobs = True
+
+    def __init__(
+        self,
+        place: Place,
+        n: int,
+        *,
+        set_id: str = "1",
+        options: EngineOptions = NO_OPTIONS,
+        launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
+    ) -> None:
+        super().__init__(place, f"engines-{set_id}")
+        self._batch = to_options(self.Options, launcher_options, self.system.name)
+        for name in ("nodes", "engines_per_pod", "cores"):
+            if getattr(self._batch, name, 1) < 1:
+                raise ClusterError(f"the option {name} must be 1 or more")
+        if self.resubmit_limit < 0:
+            raise ClusterError("the option resubmit_limit must be 0 or more")
+        self._slots: list[_Slot] = []  # in the order of the jobs; none if they were taken up
+        self._is_unwanted = False
+        self._changing = threading.RLock()  # held while a job ends or is replaced
+        self.n = n
+        self.options = options
+        self.launcher_options = dict(launcher_options)
+        self._set_id = set_id
+
+    @staticmethod
+    def needs_network(launcher_options: Mapping[str, Any]) -> bool:
+        """Whether the controller is to listen for other hosts: jobs run there."""
+        return True
+
+    @classmethod
+    def from_facts(cls, facts: LaunchedFacts, place: Place, *, set_id: str) -> Self:
+        """Take up jobs that were submitted by another process, or see that they ended."""
+        engines = cls(
+            place,
+            facts.n,
+            set_id=set_id,
+            options=facts.options,
+            launcher_options=facts.launcher_options,
+        )
+        engines._follow(facts.details["jobs"].split())
+        return engines
+
+    def _private_variables(self) -> dict[str, str]:
+        threads: dict[str, str] = {}
+        if self.system.sets_threads:
+            threads = thread_variables(self._batch.cores, os.environ)
+        exported = chosen_variables(os.environ, self._batch.export)
+        return threads | exported | self._batch.environment | as_variables(self.options)
+
+    # -- replacing jobs --------------------------------------------------------------------
+
+    def start(self) -> None:
+        """Submit the jobs; see `BatchJobs.start`."""
+        with self._changing:
+            super().start()
+            self._slots = self._slots or [_Slot() for _ in self._jobs]
+
+    def terminate(self) -> None:
+        """Cancel the jobs, and replace none from now on; see `BatchJobs.terminate`."""
+        with self._changing:  # either a successor exists by now, or there will be none
+            self._is_unwanted = True
+        super().terminate()
+
+    def take(self, job_id: str, job: Job) -> None:
+        """Store the state of a job. If it has ended, decide whether it may be replaced."""
+        with self._changing:
+            if job.state == "ended" and self._slots:
+                slot = self._slots[list(self._jobs).index(job_id)]
+                age_s = time.monotonic() - slot.submitted_s
+                # Other codes stand for signals, as at a preemption.
+                slot.has_failed = 0 < (job.exit_code or 0) < 128 and age_s < EARLY_S
+                slot.why_final = self._why_final(job, age_s)
+                slot.is_lost = True
+            super().take(job_id, job)
+
+    def _why_final(self, job: Job, age_s: float) -> str:
+        if not self.resubmit_limit:
+            return "resubmit_limit is 0"
+        if not self.options.restart:
+            return "restart is False"
+        if any(text in job.why for text in self.system.cancelled):
+            return "somebody has cancelled it"
+        walltime_s = to_walltime_s(self._batch.walltime)
+        drain_s = walltime_s - getattr(self._batch, "drain_s", 0)
+        may_have_drained = drain_s > 0 and age_s >= drain_s - CLOCK_MARGIN_S
+        if job.exit_code == 0 and not may_have_drained:
+            return "its engines were shut down"
+        return ""
+
+    @property
+    def resubmit_limit(self) -> int:
+        """How many jobs in a row may be submitted in vain."""
+        return getattr(self._batch, "resubmit_limit", 0)
+
+    @property
+    def may_resubmit(self) -> bool:
+        """Whether a job has ended that `resubmit` would try to replace."""
+        is_any_lost = any(slot.is_lost and not slot.why_final for slot in self._slots)
+        return is_any_lost and not self._is_unwanted
+
+    @property
+    def has_failed_early(self) -> bool:
+        """Whether a job has failed soon after its submission."""
+        return any(slot.has_failed for slot in self._slots)
+
+    def is_system_up(self) -> bool:
+        """Return whether the batch system answers a query now."""
+        try:
+            self.queue.ask(list(self._jobs)[:1])
+        except QueueError:
+            return False
+        return True
+
+    def resubmit(self, finished_count: int, *, is_last_chance: bool) -> bool:
+        """Replace the jobs that have ended; see `Resubmitting.resubmit`."""
+        is_accepted = True
+        for index, slot in enumerate(self._slots):
+            with self._changing:
+                if self._is_unwanted or slot.why_final or not slot.is_lost:
+                    continue
+                if not slot.is_counted:
+                    slot.attempts.note_end(finished_count, has_failed=slot.has_failed)
+                    slot.is_counted = True
+                slot.why_final = slot.attempts.why_exhausted(self.resubmit_limit)
+                if slot.why_final:
+                    logger.warning("! %s", self._explained(list(self._jobs)[index]))
+                else:
+                    is_accepted &= self._replace(index, is_last_chance=is_last_chance)
+        return is_accepted
+
+    def _replace(self, index: int, *, is_last_chance: bool) -> bool:
+        slot, (job_id, job) = self._slots[index], list(self._jobs.items())[index]
+        loss = f"{self.system.name} job {job_id} {describe_job_end(job)}"
+        self._cancel_unseen()
+        try:
+            self._submit_successor(index)
+        except ClusterError as refusal:
+            logger.warning("! %s, and cannot be replaced yet: %s", loss, refusal)
+            slot.refusal = str(refusal)
+            if is_last_chance and self.is_system_up():
+                slot.attempts.note_refusal()
+            return False
+        slot.occupy()
+        logger.warning("= %s; job %s replaces it", loss, list(self._jobs)[index])
+        return True
+
+    def _submit_successor(self, index: int) -> None:
+        """Submit the script of a job again, and put the new job in its place."""
+        log = self._job_log(index + 1)
+        keep_previous(log)
+        try:
+            job_id = self._submit(*self._planned[index])
+        except QueueError:
+            with contextlib.suppress(FileNotFoundError):  # errors show its last words
+                log.with_suffix(".log.previous").replace(log)
+            raise
+        jobs = list(self._jobs.items())
+        jobs[index] = job_id, Job("waiting")
+        self._reopen()
+        self._jobs = dict(jobs)
+        self.queue.watch(self)
+
+    def _reopen(self) -> None:
+        if self._ended.is_there:
+            self._ended = Ending()
+
+    # -- what to tell ----------------------------------------------------------------------
+
+    def _explained(self, job_id: str) -> str:
+        text = super()._explained(job_id)
+        slot = self._slots[list(self._jobs).index(job_id)] if self._slots else None
+        if slot is None or not slot.why_final or self._is_unwanted:
+            return text
+        refusal = f". The last one was refused: {slot.refusal}" if slot.refusal else ""
+        return f"{text}\nIt is not replaced, because {slot.why_final}{refusal}"
+
+    def explain_end(self) -> str:
+        """Return how the jobs ended and what they printed last, for an error."""
+        with self._changing:
+            return super().explain_end()
+
+    def shortfall(self) -> str:
+        """Return which jobs have ended while others run; "": none."""
+        if self._terminated:
+            return ""
+        with self._changing:
+            over = [job_id for job_id, job in self._jobs.items() if job.state == "ended"]
+            return "\n".join(self._explained(job_id) for job_id in over)
+
+    def why_silent(self) -> str:
+        """Return why engines that run may not join; "": unknown."""
+        return ""
+
+    def to_facts(self) -> LaunchedFacts:
+        """Return what another process needs to know of them."""
+        return LaunchedFacts(
+            self.system.name,
+            0,
+            "",
+            str(self._log),
+            self.n,
+            self.options,
+            dict(self.launcher_options),
+            {"jobs": " ".join(self._jobs)},
+        )
+
+
+class BatchEngines(JobEngines):
+    """A set of engines that one batch system runs; a subclass names the system."""
+
+    system: BatchSystem
+    Options: ClassVar[type[BatchOptions]] = BatchOptions
+    _batch: BatchOptions
+
+    @classmethod
+    def default_count(cls, launcher_options: Mapping[str, Any]) -> int:
+        """Return how many engines to start if nobody says: one for each node."""
+        return to_options(cls.Options, launcher_options, cls.system.name).nodes
+
+    def _scripts(self, variables: Path | None = None) -> list[tuple[JobPlan, str]]:
+        return [
+            (
+                plan,
+                job_script(
+                    self.system,
+                    self._batch,
+                    self.options,
+                    plan,
+                    place=self._place,
+                    set_id=self._set_id,
+                    log_dir=self._log_dir,
+                    variables=variables,
+                ),
+            )
+            for plan in spread(self.n, self._batch.nodes)
+        ]
+
+
+def describe_job_end(job: Job) -> str:
+    """Describe how a job or a pod ended, to follow its name."""
+    how = "ended" if job.exit_code is None else describe_code(job.exit_code)
+    return f"{how} ({job.why})" if job.why else how
+
+
+def state_of_jobs(facts: LaunchedFacts) -> str:
+    """Return what a system says now of the jobs of a set, for people.
+
+    Returns
+    -------
+    str
+        A state that all of them are in, such as ``waiting`` or, if nobody can tell,
+        ``unknown``; else how many are in which, such as ``1 ended, 3 running``.
+    """
+    launcher = engine_launcher(facts.launcher)
+    assert isinstance(launcher, type)
+    assert issubclass(launcher, BatchJobs)
+    try:
+        jobs = launcher.queue_for(facts.launcher_options).ask(facts.details["jobs"].split())
+    except QueueError:
+        return "unknown"
+    counts = Counter(job.state if job else "unknown" for job in jobs.values())
+    if len(counts) == 1:
+        return next(iter(counts))
+    return ", ".join(f"{count} {state}" for state, count in sorted(counts.items()))

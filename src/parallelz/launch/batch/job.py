@@ -1,0 +1,265 @@
+"""What one job of a batch system is asked for, and its script; no I/O but for templates."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Annotated, NamedTuple
+
+import msgspec
+
+from parallelz import settings
+from parallelz.engine.options import EngineOptions
+from parallelz.errors import ClusterError
+from parallelz.launch.batch.environment import with_variables
+from parallelz.launch.batch.system import BatchSystem, Request, clock, to_walltime_s
+from parallelz.launch.batch.template import fill
+from parallelz.launch.launcher import Place
+from parallelz.options.option import Option, as_arguments
+from parallelz.options.values import to_size
+from parallelz.system.text_files import read_text
+
+OF_SYSTEM = "the default of the batch system"
+_PATH_FIELDS = ("log", "log_dir", "profile_dir")
+_GPU_REQUEST = re.compile(r"(?i)--gres|--gpus|(?-i:\s-G)|\s-gpu\s|gpu\w*\s*=")
+_WORD = re.compile(r"(?!-)[\w@*.,:/+=%-]*")  # such as gpu,long or *@@big
+
+DrainPeriod = Annotated[
+    int, Option("seconds before the end of the walltime from which engines accept no new tasks")
+]
+ResubmitLimit = Annotated[
+    int,
+    Option(
+        "a job that ends while tasks wait is replaced, until this many replacements in a row"
+        " have failed or finished no task; with 0, no job is replaced"
+    ),
+]
+
+
+class JobNeeds(msgspec.Struct, frozen=True):
+    """What a job may ask for wherever it runs."""
+
+    walltime: Annotated[
+        str | int,
+        Option(
+            "how long a job may run, in seconds or as a text such as 12:00:00. A cluster ends"
+            " with the job of its controller",
+            default_means=OF_SYSTEM,
+        ),
+    ] = ""
+    memory: Annotated[
+        str,
+        Option(
+            "memory for each engine, or for the controller, such as 4GB",
+            default_means=OF_SYSTEM,
+        ),
+    ] = ""
+    cores: Annotated[int, Option("cores for each engine, or for the controller")] = 1
+    environment: Annotated[dict[str, str], Option("environment variables for the job")] = {}
+    export: Annotated[
+        list[str],
+        Option(
+            'names of more variables to copy to the job from this process, such as ["DATA_*"]'
+        ),
+    ] = []
+    setup: Annotated[
+        str, Option("commands for a POSIX shell to run first, such as module load python")
+    ] = ""
+
+
+class JobOptions(JobNeeds, frozen=True):
+    """What a job of a batch system asks for, whether it runs engines or a controller."""
+
+    queue: Annotated[str, Option("queue or partition", default_means=OF_SYSTEM)] = ""
+    account: Annotated[str, Option("account or project that pays", default_means=OF_SYSTEM)] = (
+        ""
+    )
+    directives: Annotated[
+        list[str],
+        Option("more directives for the job script, written as the batch system expects them"),
+    ] = []
+    template: Annotated[
+        str,
+        Option(
+            "a job script of your own, or its path, with fields such as ${name} (docs/batch.md)"
+        ),
+    ] = ""
+    python: Annotated[
+        str, Option("Python interpreter in the job", default_means="the same path as here")
+    ] = ""
+    directory: Annotated[
+        str, Option("working directory of the job", default_means="that of this process")
+    ] = ""
+
+
+class BatchOptions(JobOptions, frozen=True):
+    """What each job of engines asks for."""
+
+    nodes: Annotated[int, Option("how many jobs to spread the engines over")] = 1
+    drain_s: DrainPeriod = 60
+    resubmit_limit: ResubmitLimit = 3
+
+
+class BatchControllerOptions(JobOptions, frozen=True):
+    """What the job of a controller asks for."""
+
+
+class JobPlan(NamedTuple):
+    """One job before it is submitted."""
+
+    number: int
+    n: int  # engines
+
+
+def spread(n: int, nodes: int) -> list[JobPlan]:
+    """Return how many engines each job gets, the first ones one more if it is uneven."""
+    count = min(n, nodes)
+    each, more = divmod(n, count)
+    return [JobPlan(index + 1, each + (index < more)) for index in range(count)]
+
+
+def job_script(
+    system: BatchSystem,
+    options: BatchOptions,
+    engine: EngineOptions,
+    plan: JobPlan,
+    *,
+    place: Place,
+    set_id: str,
+    log_dir: Path,
+    variables: Path | None = None,
+) -> str:
+    """Return the script of one job; for `variables` see `script_of`.
+
+    Raises
+    ------
+    ClusterError
+        If the template, or what it is to be filled with, makes no sense.
+    """
+    name = f"parallelz-{place.cluster_id or 'engines'}-{set_id}"
+    request = request_of(system, options, name, log_dir / f"job-{plan.number}.log", plan.n)
+    # Sites name their GPUs in many ways, so a request by the user replaces ours.
+    if options.template or not any(map(_GPU_REQUEST.search, options.directives)):
+        request = request._replace(gpus=engine.gpu_count(plan.n))
+    if not options.template:  # many sites do not bind a job to its cores
+        engine = msgspec.structs.replace(engine, core_share=options.cores)
+    command = _command(system, options, engine, plan, place, log_dir, request.walltime_s)
+    fields: dict[str, str | int] = {
+        "n": plan.n,
+        "log_dir": str(log_dir),
+        "profile_dir": str(place.profile_dir),
+        "cluster_id": place.cluster_id,
+    }
+    return script_of(system, options, request, command, fields, variables)
+
+
+def request_of(
+    system: BatchSystem, options: JobOptions, name: str, log: Path, count: int
+) -> Request:
+    """Return what a job with `count` engines or controllers asks for.
+
+    Raises
+    ------
+    ClusterError
+        If an option is invalid, or would be more than a name in the script.
+    """
+    words = {
+        option: getattr(options, option, "")
+        for option in ("queue", "account", "parallel_environment")
+    }
+    for option, word in words.items():
+        if not _WORD.fullmatch(word):
+            raise ClusterError(
+                f"the option {option}={word!r} is not a name: use letters, digits and"
+                " _-.,:/@*+=%. To pass anything else, use the option directives"
+            )
+    for option, path in (("python", options.python), ("directory", options.directory)):
+        if "\n" in path or "\0" in path:  # Grid Engine finds directives even inside quotes
+            raise ClusterError(f"the option {option}={path!r} must be a path on one line")
+    memory = to_size(options.memory) * count if options.memory else 0
+    return Request(
+        re.sub(r"[^\w.-]", "_", name),
+        str(log),
+        options.cores * count,
+        to_walltime_s(options.walltime),
+        -(-memory // 1_000_000),
+        words["queue"],
+        words["account"],
+        words["parallel_environment"],
+    )
+
+
+def script_of(
+    system: BatchSystem,
+    options: BatchOptions | BatchControllerOptions,
+    request: Request,
+    command: Sequence[str],
+    fields: Mapping[str, str | int],
+    variables: Path | None,
+) -> str:
+    """Return the script of a job that runs a command.
+
+    Parameters
+    ----------
+    fields
+        That templates may use, besides those of all jobs.
+    variables
+        The file of those that are nobody's business; None: there are none.
+    """
+    body = "\n".join(
+        [
+            *([shlex.join([".", str(variables)])] if variables else []),
+            *([options.setup] if options.setup else []),
+            shlex.join(["cd", options.directory or str(Path.cwd())]),
+            f"exec {shlex.join(command)}",
+        ]
+    )
+    if not options.template:
+        return system.script([*system.directives(request), *options.directives], body)
+    all_fields: dict[str, str | int] = {
+        **fields,
+        "nodes": 1,
+        "cores": request.cores,
+        "gpus": request.gpus,
+        "memory_mb": request.memory_mb,
+        "walltime": clock(request.walltime_s) if request.walltime_s else "",
+        "queue": options.queue,
+        "account": options.account,
+        "name": request.name,
+        "log": request.log,
+        "command": shlex.join(with_variables(command, variables) if variables else command),
+        "body": body,
+    }
+    return fill(template_text(options.template), all_fields, data=_PATH_FIELDS)
+
+
+def template_text(given: str) -> str:
+    """Return a template from the text itself or its path; raise ClusterError if unreadable."""
+    if "\n" in given:
+        return given
+    try:
+        return read_text(Path(given).expanduser())
+    except OSError as error:
+        raise ClusterError(f"the job template {given} cannot be read: {error}") from None
+
+
+def _command(
+    system: BatchSystem,
+    options: BatchOptions,
+    engine: EngineOptions,
+    plan: JobPlan,
+    place: Place,
+    log_dir: Path,
+    walltime_s: int,
+) -> list[str]:
+    file = settings.connection_file(place.profile_dir, place.cluster_id, "engine")
+    command = [options.python or sys.executable, "-m", "parallelz.engine.process"]
+    command += ["--file", str(file), "-n", str(plan.n), "--wait-s", f"{engine.file_wait_s:g}"]
+    command += ["--log-dir", str(log_dir / f"job-{plan.number}")]
+    command.append("--leave-signals" if system.passes_signals == "all" else "--pass-signals")
+    if walltime_s > options.drain_s:
+        command += ["--drain-after-s", str(walltime_s - options.drain_s)]
+    return [*command, *as_arguments(engine)]

@@ -1,0 +1,100 @@
+"""IBM Spectrum LSF: ``bsub``, ``bjobs``, ``bkill``."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from parallelz.launch.batch.controller import BatchController
+from parallelz.launch.batch.engines import BatchEngines
+from parallelz.launch.batch.queue import BatchQueue
+from parallelz.launch.batch.system import BatchSystem, Job, JobState, Request, job_in
+
+_STATES: dict[str, JobState] = {
+    **dict.fromkeys(("PEND", "PROV", "WAIT"), "waiting"),
+    "PSUSP": "held",
+    **dict.fromkeys(("RUN", "USUSP", "SSUSP", "UNKWN"), "running"),
+    **dict.fromkeys(("DONE", "EXIT", "ZOMBI"), "ended"),
+}
+
+
+class LSF(BatchSystem):
+    """LSF. Its projects are the accounts."""
+
+    name = "lsf"
+    submit = ("bsub",)
+    reads_stdin = True
+    submitted = r"Job <(\d+)> is submitted .*"
+    cancel = ("bkill",)
+    passes_signals = "all"
+    gone = ("is not found",)
+    cancelled = ("TERM_OWNER", "TERM_ADMIN", "TERM_FORCE_", "TERM_BUCKET_KILL")
+
+    def walltime_warning(self, given: str | int) -> str:
+        """Return a warning for a walltime such as ``12:00``, which is 12 hours for bsub."""
+        if not re.fullmatch(r"\d+:\d\d", text := str(given).strip()):
+            return ""
+        return (
+            f"walltime={text!r} means minutes and seconds, unlike in `bsub -W`: write"
+            f" '{text}:00' for hours and minutes, or '0:{text}' to keep it without this warning"
+        )
+
+    def directives(self, request: Request) -> list[str]:
+        """Return the lines of a script that request resources."""
+        lines = [
+            f"-J {request.name}",
+            f"-oo {self.quoted(request.log)}",
+            f"-n {request.cores}",
+            '-R "span[hosts=1]"',
+            "-rn",
+        ]
+        if request.walltime_s:
+            minutes = -(-request.walltime_s // 60)
+            lines.append(f"-W {minutes // 60}:{minutes % 60:02}")
+        if request.memory_mb:
+            lines.append(f"-M {request.memory_mb}MB")
+        if request.queue:
+            lines.append(f"-q {request.queue}")
+        if request.account:
+            lines.append(f"-P {request.account}")
+        if request.gpus:
+            lines.append(f'-gpu "num={request.gpus}"')
+        return [f"#BSUB {line}" for line in lines]
+
+    def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
+        """Return the command that lists the states of jobs."""
+        columns = "jobid stat exit_code exit_reason pend_reason delimiter='|'"
+        return ["bjobs", "-a", "-noheader", "-o", columns, *job_ids]
+
+    def states(self, output: str) -> dict[str, Job]:
+        """Return the states of jobs from the output of that command."""
+        found: dict[str, Job] = {}
+        for line in output.splitlines():
+            job_id, state, code, exit_reason, pend_reason = line.strip().split("|", 4)
+            why = next((each for each in (exit_reason, pend_reason) if each != "-"), "")
+            unstated = {"DONE": 0, "EXIT": 1}.get(state)  # bjobs prints "-" instead of 0
+            exit_code = int(code) if code.isdecimal() else unstated
+            found[job_id] = job_in(_STATES, state, why, exit_code)
+        return found
+
+    def describe_command(self, job_id: str) -> list[str]:
+        """Return the command that shows the files of a job."""
+        return ["bjobs", "-l", job_id]
+
+    def signal_command(self, job_ids: Sequence[str], signame: str) -> list[str]:
+        """Return the command that sends a signal, such as ``INT``, to all processes."""
+        return ["bkill", "-s", signame, *job_ids]
+
+
+class LSFEngines(BatchEngines):
+    """Engines as jobs of LSF."""
+
+    system = LSF()
+    queue = BatchQueue(system)
+
+
+class LSFController(BatchController):
+    """A controller as a job of LSF."""
+
+    system = LSFEngines.system
+    queue = LSFEngines.queue

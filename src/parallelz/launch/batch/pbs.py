@@ -1,0 +1,128 @@
+"""PBS Professional and OpenPBS: ``qsub``, ``qstat``, ``qdel``, ``qsig``."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+
+from parallelz.launch.batch.controller import BatchController
+from parallelz.launch.batch.engines import BatchEngines
+from parallelz.launch.batch.queue import BatchQueue
+from parallelz.launch.batch.system import (
+    BatchSystem,
+    Job,
+    JobState,
+    Request,
+    attributes,
+    clock,
+    job_in,
+)
+
+_STATES: dict[str, JobState] = {
+    **dict.fromkeys("QWT", "waiting"),
+    "H": "held",
+    **dict.fromkeys("RESUB", "running"),
+    **dict.fromkeys("CFX", "ended"),
+}
+
+
+class PBS(BatchSystem):
+    """PBS. A job is one chunk on one node.
+
+    ``qsig`` cannot be used for engines, because it also signals the shell above the script.
+    When that shell dies, PBS considers the job finished while its engines are still running.
+    """
+
+    name = "pbs"
+    submit = ("qsub",)
+    submitted = r"(\d+(?:\.\S+)?)"
+    cancel = ("qdel",)
+    sets_threads = True
+    gone = ("Unknown Job", "has finished")
+
+    def directives(self, request: Request) -> list[str]:
+        """Return the lines of a script that request resources."""
+        chunk = f"select=1:ncpus={request.cores}"
+        if request.memory_mb:
+            chunk += f":mem={request.memory_mb}mb"
+        if request.gpus:
+            chunk += f":ngpus={request.gpus}"
+        lines = [
+            f"-N {request.name[:15]}",
+            "-V",
+            "-j oe",
+            f"-o {self.quoted(request.log)}",
+            "-r n",
+        ]
+        lines.append(f"-l {chunk}")
+        if request.walltime_s:
+            lines.append(f"-l walltime={clock(request.walltime_s)}")
+        if request.queue:
+            lines.append(f"-q {request.queue}")
+        if request.account:
+            lines.append(f"-A {request.account}")
+        return [f"#PBS {line}" for line in lines]
+
+    def advice(self, refusal: str) -> str:
+        """Return advice for a refused job, or ""."""
+        if "select" not in refusal:
+            return ""
+        return "If this is Torque, which has no `-l select`, use the template in docs/batch.md."
+
+    def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
+        """Return the command that lists the states of jobs."""
+        return ["qstat", "-f", *job_ids]
+
+    def states(self, output: str) -> dict[str, Job]:
+        """Return the states of jobs from the output of that command."""
+        found: dict[str, Job] = {}
+        # A value continues on the next line if that starts with a tab.
+        blocks = re.split(r"(?m)^Job Id:\s*", output.replace("\n\t", ""))
+        if blocks[0].strip():
+            raise ValueError(f"not what qstat prints: {blocks[0][:200]!r}")
+        for block in blocks[1:]:
+            job_id, _, rest = block.partition("\n")
+            facts = attributes(rest)
+            found[job_id.strip()] = _job(facts)
+        return found
+
+    def describe_command(self, job_id: str) -> list[str]:
+        """Return the command that shows the files of a job."""
+        return ["qstat", "-f", job_id]
+
+    def end_commands(self, job_id: str) -> list[list[str]]:
+        """Return the command that tells how a job ended, if the server keeps a history."""
+        return [["qstat", "-x", "-f", job_id]]
+
+    def end(self, output: str) -> Job | None:
+        """Return the end of a job from the output of that command, or None if unknown."""
+        try:
+            found = list(self.states(output).values())
+        except (ValueError, KeyError):
+            return None
+        return found[0] if found and found[0].state == "ended" else None
+
+
+def _job(facts: Mapping[str, str]) -> Job:
+    why = facts.get("comment", "")
+    told = facts.get("Exit_status", facts.get("exit_status", ""))
+    code = int(told) if told.lstrip("-").isdecimal() else None
+    if code is not None and code > 256:
+        code = 256 - code  # it was killed by a signal
+    elif code is not None and code < 0:
+        why, code = "; ".join(filter(None, (why, f"Exit_status {code} of PBS itself"))), 1
+    return job_in(_STATES, facts["job_state"], why, code)
+
+
+class PBSEngines(BatchEngines):
+    """Engines as jobs of PBS."""
+
+    system = PBS()
+    queue = BatchQueue(system)
+
+
+class PBSController(BatchController):
+    """A controller as a job of PBS."""
+
+    system = PBSEngines.system
+    queue = PBSEngines.queue

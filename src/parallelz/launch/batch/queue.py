@@ -1,0 +1,377 @@
+"""Runs the commands of a batch system sparingly, because its daemons serve all users.
+
+All launchers in this process share one queue per system. One query at a time asks about all
+their jobs, and the queries become rarer while nothing changes. There is a pause between
+submissions. If several queries in a row fail, nothing is submitted until one succeeds, and jobs
+keep their last known state. A refused submission does not count as a failure of the system,
+because the cause is usually the request itself.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import pwd
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Protocol, TypeVar
+
+from parallelz.errors import ClusterError
+from parallelz.launch.batch.environment import public_variables, without_variables
+from parallelz.launch.batch.system import Job, JobSystem
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+COMMAND_TIMEOUT_S = 30.0
+SUBMIT_PERIOD_S = 0.1
+PERIOD_FIRST_S, PERIOD_MAX_S, PERIOD_GROWTH = 0.25, 15.0, 2.0  # between queries
+FAILURES_MAX = 3  # in a row; beyond this, nothing is submitted
+UNSEEN_GRACE_S = 30.0  # a job that is missing from the list for longer has ended
+
+UNSEEN = "no longer knows it"
+
+
+class QueueError(ClusterError):
+    """A command of a batch system failed. The message has the command and its output."""
+
+
+class JobHolder(Protocol):
+    """A launcher that must know the states of its jobs."""
+
+    @property
+    def open_jobs(self) -> Sequence[str]:
+        """Ids of the jobs that have not ended, as far as known."""
+        ...
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the jobs were cancelled."""
+        ...
+
+    def take(self, job_id: str, job: Job) -> None:
+        """Store the current state of a job."""
+        ...
+
+
+class BatchQueue:
+    """All submissions and queries of this process to one batch system."""
+
+    def __init__(self, system: JobSystem) -> None:
+        self.system = system
+        self._holders: list[JobHolder] = []
+        self._seen_s: dict[str, float] = {}  # when a job was last listed, or first missed
+        self._failure_count = 0  # failed queries since the last answer
+        self._last_error = ""
+        self._period_s = PERIOD_FIRST_S
+        self._submitted_s = 0.0
+        self._changed = threading.Condition()  # guards the attributes above
+        self._thread: threading.Thread | None = None
+
+    @property
+    def is_open(self) -> bool:
+        """Whether so many queries have failed that nothing is submitted."""
+        return self._failure_count >= FAILURES_MAX
+
+    @property
+    def last_error(self) -> str:
+        """Why the last query failed, or "" if it did not."""
+        return self._last_error
+
+    def run(
+        self,
+        command: Sequence[str],
+        *,
+        script: str | None = None,
+        environment: Mapping[str, str] | None = None,
+    ) -> str:
+        """Run a command and return its output.
+
+        By default, it gets all variables but those that would make it miss our jobs.
+
+        Raises
+        ------
+        QueueError
+            If the command does not exist, fails, or takes too long.
+        """
+        done = self._done(command, script, environment)
+        if done.returncode:
+            said = (done.stderr or done.stdout).strip() or "it printed nothing"
+            raise QueueError(f"{command[0]} failed with exit code {done.returncode}: {said}")
+        return done.stdout
+
+    def query(self, command: Sequence[str], read: Callable[[str], T]) -> T:
+        """Run a command, and return what `read` makes of its output.
+
+        Raises
+        ------
+        QueueError
+            As `run` does, or if the output has an unexpected format.
+        """
+        return _read(command, self.run(command), read)
+
+    def cancel(self, job_ids: Sequence[str]) -> None:
+        """Cancel jobs without waiting; raise QueueError if that is refused for some."""
+        refusals = []
+        for group in self.system.by_server(job_ids):
+            try:
+                self.run(self.system.cancel_command(group))
+            except QueueError as refusal:  # another server may answer
+                refusals.append(refusal)
+        if refusals:
+            raise refusals[0]
+
+    def signal(self, job_ids: Sequence[str], signame: str) -> None:
+        """Send a signal to those of the jobs that run now; raise QueueError if that fails."""
+        # For a job that has not started, the command would hang, or end the job.
+        jobs = self.ask(job_ids)
+        running = [job_id for job_id, job in jobs.items() if job and job.state == "running"]
+        for group in self.system.by_server(running):
+            self.run(self.system.signal_command(group, signame))
+
+    def _done(
+        self,
+        command: Sequence[str],
+        script: str | None = None,
+        environment: Mapping[str, str] | None = None,
+    ) -> subprocess.CompletedProcess[str]:
+        if environment is None:
+            environment = without_variables(os.environ, self.system.ignored_variables)
+        try:
+            return subprocess.run(
+                command,
+                input="" if script is None else script,
+                capture_output=True,
+                text=True,
+                errors="replace",
+                timeout=COMMAND_TIMEOUT_S,
+                check=False,
+                env=environment,
+                start_new_session=True,  # a Ctrl-C must not reach it
+            )
+        except FileNotFoundError:
+            raise QueueError(
+                f"there is no program {command[0]!r} on this host: start the cluster on one"
+                f" that can submit jobs to {self.system.name}, such as a login node"
+            ) from None
+        except OSError as error:
+            raise QueueError(f"cannot run {command[0]}: {error}") from error
+        except subprocess.TimeoutExpired:
+            text = f"{command[0]} did not end within {COMMAND_TIMEOUT_S:g} s"
+            raise QueueError(text) from None
+
+    def _failed(self, text: str) -> None:
+        with self._changed:
+            self._failure_count += 1
+            self._last_error = text
+            if self._failure_count == FAILURES_MAX:
+                logger.warning(
+                    "! %s does not answer, so no jobs are submitted: %s", self.system.name, text
+                )
+
+    def _succeeded(self) -> None:
+        with self._changed:
+            if self.is_open:
+                logger.warning("= %s answers again", self.system.name)
+            self._failure_count, self._last_error = 0, ""
+
+    def submit(self, script: str, path: str) -> str:
+        """Submit a job; return its id. `path` is a file with the same script.
+
+        Raises
+        ------
+        QueueError
+            If the system refuses the job, or recent queries have failed.
+        """
+        if self.is_open:
+            raise QueueError(f"{self.system.name} does not answer: {self._last_error}")
+        with self._changed:  # also prevents submissions by other threads
+            pause_s = self._submitted_s + SUBMIT_PERIOD_S - time.monotonic()
+            if pause_s > 0:
+                time.sleep(pause_s)
+            self._submitted_s = time.monotonic()
+        command = list(self.system.submit)
+        environment = None
+        if self.system.copies_environment:  # then everybody can see it
+            environment = public_variables(os.environ, self.system.credentials)
+            for name in self.system.overriding_variables(script):
+                environment.pop(name, None)
+        try:
+            if self.system.reads_stdin:
+                output = self.run(command, script=script, environment=environment)
+            else:
+                output = self.run([*command, path], environment=environment)
+        except QueueError as error:
+            if advice := self.system.advice(str(error)):
+                raise QueueError(f"{error}\n{advice}") from error
+            raise
+        job_id = self.system.job_id(output)
+        if job_id is None:
+            raise QueueError(f"{command[0]} printed no job id: {output.strip()[:500]!r}")
+        return job_id
+
+    # -- asking ----------------------------------------------------------------------------
+
+    def watch(self, holder: JobHolder) -> None:
+        """Report the states of jobs to their launcher, until all have ended."""
+        with self._changed:
+            if holder not in self._holders:
+                self._holders.append(holder)
+            if self._thread is None:
+                name = f"asks {self.system.name}"
+                self._thread = threading.Thread(target=self._ask_on, name=name, daemon=True)
+                self._thread.start()
+        self.hurry()
+
+    def hurry(self) -> None:
+        """Query soon, because something is about to change."""
+        with self._changed:
+            self._period_s = PERIOD_FIRST_S
+            self._changed.notify_all()
+
+    def _ask_on(self) -> None:
+        """Query in a separate thread, until all jobs have ended."""
+        while True:
+            with self._changed:
+                self._holders = [each for each in self._holders if each.open_jobs]
+                if not self._holders:
+                    self._thread = None
+                    return
+                self._changed.wait(self._period_s)
+                holders = list(self._holders)
+                self._period_s = min(self._period_s * PERIOD_GROWTH, PERIOD_MAX_S)
+            job_ids = [job_id for each in holders for job_id in each.open_jobs]
+            try:
+                states = self._states(job_ids)
+            except QueueError as error:  # reported on request
+                self._failed(str(error))
+                continue
+            self._succeeded()
+            for holder in holders:
+                self._tell(holder, states)
+
+    def _tell(self, holder: JobHolder, states: Mapping[str, Job]) -> None:
+        for job_id in holder.open_jobs:
+            now_s = time.monotonic()
+            job = states.get(job_id)
+            if job is None:
+                unseen_s = now_s - self._seen_s.setdefault(job_id, now_s)
+                is_over = holder.is_stopping or unseen_s >= UNSEEN_GRACE_S
+                job = self._unlisted_job(job_id, is_over=is_over)
+            elif job.state == "ended" and job.exit_code is None:
+                # Otherwise the exit code stays unknown.
+                with contextlib.suppress(QueueError):
+                    job = self._details(job_id) or job
+            if job is not None:
+                self._seen_s[job_id] = now_s
+                if job.state == "ended":
+                    self._seen_s.pop(job_id, None)
+                holder.take(job_id, job)
+
+    def ask(self, job_ids: Sequence[str]) -> dict[str, Job | None]:
+        """Return the current states of jobs; None if a job is unknown.
+
+        Raises
+        ------
+        QueueError
+            If the system does not answer.
+        """
+        states = self._states(job_ids)
+        return {
+            job_id: states.get(job_id) or self._unlisted_job(job_id, is_over=False)
+            for job_id in job_ids
+        }
+
+    def uses_directory(self, job_id: str, directory: Path) -> bool | None:
+        """Return whether a job has files in a directory; None if there is no such job.
+
+        This tells our job from another with its number, as on a site's second cluster.
+
+        Raises
+        ------
+        QueueError
+            If the command does not exist, or takes too long.
+        """
+        if not (command := self.system.describe_command(job_id)):
+            return True
+        done = self._done(command)
+        told = "".join(done.stdout.split())  # PBS and LSF wrap long lines
+        if done.returncode or not told:
+            return None
+        return "".join(f"{directory}/".split()) in told
+
+    def _states(self, job_ids: Sequence[str]) -> dict[str, Job]:
+        found: dict[str, Job] = {}
+        for group in self.system.by_server(job_ids):
+            listed = self._listed(group)
+            keys = {job_id: self.system.listed_id(job_id) for job_id in group}
+            found |= {job_id: listed[key] for job_id, key in keys.items() if key in listed}
+        return found
+
+    def _listed(self, job_ids: Sequence[str]) -> dict[str, Job]:
+        command = self.system.status_command(job_ids, _user())
+        done = self._done(command)
+        knows_none = done.returncode and self.system.knows_none(done.stderr)
+        if done.returncode and not knows_none:
+            said = (done.stderr or done.stdout).strip()
+            raise QueueError(f"{command[0]} failed with exit code {done.returncode}: {said}")
+        return _read(command, done.stdout, self.system.states)
+
+    def _unlisted_job(self, job_id: str, *, is_over: bool) -> Job | None:
+        """Return the state of a job that is not listed, or None if it may still run."""
+        why = f"{self.system.name} {UNSEEN}"
+        try:
+            job = self._details(job_id)
+        except QueueError as error:  # for example, the site has no accounting
+            job, why = None, f"{why}, and {error}"
+        return job or (Job("ended", why) if is_over else None)
+
+    def _details(self, job_id: str) -> Job | None:
+        refusal: QueueError | None = None
+        for command in self.system.end_commands(job_id):
+            try:
+                done = self._done(command)
+                job = None if done.returncode else _read(command, done.stdout, self.system.end)
+            except QueueError as error:  # another command may know
+                refusal = error
+                continue
+            if job is not None:
+                return job
+        if refusal is not None:
+            raise refusal
+        return None
+
+    def why_waiting(self, job_id: str, job: Job) -> str:
+        """Return why a job has not started, according to the system."""
+        more = ""
+        for command in self.system.why_commands(job_id):
+            try:
+                more = self.query(command, self.system.why)
+            except QueueError as error:
+                more = str(error)
+            if more:
+                break
+        return "; ".join(filter(None, (job.why, more))) or f"{self.system.name} gives no reason"
+
+
+def _read(command: Sequence[str], output: str, read: Callable[[str], T]) -> T:
+    """Return what a command has printed, as read by its system; QueueError if that fails."""
+    try:
+        return read(output)
+    except (ValueError, KeyError, IndexError) as error:
+        shown = repr(output[:500])
+        text = f"{command[0]} printed something unexpected ({error!r}): {shown}"
+        raise QueueError(text) from error
+
+
+def _user() -> str:
+    """Return the name of this user in the system, because the environment may be wrong."""
+    try:
+        return pwd.getpwuid(os.getuid()).pw_name
+    except KeyError:  # in a container
+        return str(os.getuid())

@@ -1,0 +1,136 @@
+"""Grid Engine and its descendants: ``qsub``, ``qstat``, ``qacct``, ``qdel``."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Annotated
+
+from parallelz.launch.batch.controller import BatchController
+from parallelz.launch.batch.engines import BatchEngines
+from parallelz.launch.batch.job import BatchControllerOptions, BatchOptions
+from parallelz.launch.batch.queue import BatchQueue
+from parallelz.launch.batch.system import BatchSystem, Job, JobState, Request, clock
+from parallelz.options.option import Option
+
+PARALLEL_ENVIRONMENT = Option(
+    "parallel environment whose slots are cores of one host; only for jobs that need several"
+)
+
+
+class SGEOptions(BatchOptions, frozen=True):
+    """What each job of engines asks Grid Engine for."""
+
+    parallel_environment: Annotated[str, PARALLEL_ENVIRONMENT] = "smp"
+
+
+class SGEControllerOptions(BatchControllerOptions, frozen=True):
+    """What the job of a controller asks Grid Engine for."""
+
+    parallel_environment: Annotated[str, PARALLEL_ENVIRONMENT] = "smp"
+
+
+class SGE(BatchSystem):
+    """Cores are slots of a parallel environment, whose name differs from site to site."""
+
+    name = "sge"
+    submit = ("qsub", "-terse")
+    submitted = r"(\d+)"
+    cancel = ("qdel",)
+
+    def directives(self, request: Request) -> list[str]:
+        """Return the lines of a script that request resources."""
+        # The colon ends the name of a host that there may be: paths may have colons too.
+        log = self.quoted(f":{request.log}")
+        lines = [f"-N {request.name}", "-V", "-S /bin/sh", "-j y", f"-o {log}", "-r n"]
+        if request.cores > 1:
+            lines.append(f"-pe {request.parallel_environment} {request.cores}")
+        if request.walltime_s:
+            lines.append(f"-l h_rt={clock(request.walltime_s)}")
+        if request.memory_mb:  # which it counts for each slot
+            lines.append(f"-l h_vmem={-(-request.memory_mb // request.cores)}M")
+        if request.queue:
+            lines.append(f"-q {request.queue}")
+        if request.account:
+            lines.append(f"-P {request.account}")
+        if request.gpus:
+            lines.append(f"-l gpu={request.gpus}")
+        return [f"#$ {line}" for line in lines]
+
+    def advice(self, refusal: str) -> str:
+        """Return advice for a refused job, or ""."""
+        if 'unknown resource "gpu"' in refusal:
+            return "Ask for GPUs in the option directives, by the name that `qconf -sc` lists."
+        if "parallel environment" not in refusal:
+            return ""
+        return "The option parallel_environment is to be one that `qconf -spl` lists."
+
+    def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
+        """Return the command that lists the states of jobs."""
+        # Name all states, because the file .sge_qstat of a user or site may select fewer.
+        return ["qstat", "-u", user, "-s", "prs"]
+
+    def states(self, output: str) -> dict[str, Job]:
+        """Return the states of jobs from the output of that command."""
+        found: dict[str, Job] = {}
+        lines = output.splitlines()
+        if lines and not lines[0].startswith("job-ID"):
+            raise ValueError(f"not what qstat prints: {lines[0][:200]!r}")
+        for line in lines[2:]:
+            job_id, _, _, _, state, *_ = line.split()
+            found[job_id] = Job(_state(state), "in the state " + state)
+        return found
+
+    def describe_command(self, job_id: str) -> list[str]:
+        """Return the command that shows the files of a job."""
+        return ["qstat", "-j", job_id]
+
+    def end_commands(self, job_id: str) -> list[list[str]]:
+        """Return the command that tells how a job ended, a few seconds after its end."""
+        return [["qacct", "-j", job_id]]
+
+    def end(self, output: str) -> Job | None:
+        """Return the end of a job from the output of that command, or None if unknown."""
+        facts = {
+            name: value
+            for name, _, value in (line.partition(" ") for line in output.splitlines())
+        }
+        code = facts.get("exit_status", "").strip().split(" ")[0]
+        if not code.isdecimal():
+            return None
+        failed = facts.get("failed", "").strip()
+        return Job("ended", "" if failed == "0" else failed, int(code))
+
+    def why_commands(self, job_id: str) -> list[list[str]]:
+        """Return the command that explains why a job waits."""
+        return [["qstat", "-j", job_id]]
+
+    def why(self, output: str) -> str:
+        """Return the reason from the output of that command."""
+        found = re.search(r"(?ms)^scheduling info:(.*?)(?=^\S|\Z)", output)
+        lines = [line.strip() for line in (found[1] if found else "").splitlines()]
+        errors = re.findall(r"(?m)^error reason.*?:\s*(.*)$", output)
+        return "; ".join(filter(None, [*errors, *lines]))
+
+
+def _state(code: str) -> JobState:
+    # A code combines letters: "Eqw" waits with an error, "dr" runs and is being deleted.
+    if "w" not in code:
+        return "running"
+    return "held" if "E" in code or "h" in code else "waiting"
+
+
+class SGEEngines(BatchEngines):
+    """Engines as jobs of Grid Engine."""
+
+    system = SGE()
+    queue = BatchQueue(system)
+    Options = SGEOptions
+
+
+class SGEController(BatchController):
+    """A controller as a job of Grid Engine."""
+
+    system = SGEEngines.system
+    queue = SGEEngines.queue
+    Options = SGEControllerOptions

@@ -1,0 +1,219 @@
+"""Slurm: ``sbatch``, ``squeue``, ``scontrol``, ``scancel``."""
+
+from __future__ import annotations
+
+import re
+import signal
+from collections.abc import Sequence
+
+from parallelz.launch.batch.controller import BatchController
+from parallelz.launch.batch.engines import BatchEngines
+from parallelz.launch.batch.queue import BatchQueue
+from parallelz.launch.batch.system import BatchSystem, Job, JobState, Request, clock, job_in
+
+# States of jobs that Slurm ended, with SIGTERM or before their start.
+_STOPPED = ("CANCELLED", "DEADLINE", "PREEMPTED", "REVOKED", "TIMEOUT")
+_STATES: dict[str, JobState] = {
+    **dict.fromkeys(
+        ("PENDING", "CONFIGURING", "REQUEUED", "REQUEUE_HOLD", "REQUEUE_FED", "SPECIAL_EXIT"),
+        "waiting",
+    ),
+    **dict.fromkeys(
+        ("RUNNING", "COMPLETING", "SUSPENDED", "STOPPED", "RESIZING", "SIGNALING", "STAGE_OUT"),
+        "running",
+    ),
+    **dict.fromkeys(
+        ("COMPLETED", "FAILED", "BOOT_FAIL", "LAUNCH_FAILED", "NODE_FAIL", "OUT_OF_MEMORY"),
+        "ended",
+    ),
+    **dict.fromkeys(_STOPPED, "ended"),
+}
+
+_HOLDS = ("JobHeldUser", "JobHeldAdmin", "requeued held", "requeued_held")
+
+_OPTION = re.compile(r"(?<!\S)(?:--([a-z-]+)(?:=\S|\s|$)|-([A-Za-z]))")
+_LONG_OPTIONS = {
+    **{"A": "account", "C": "constraint", "e": "error", "G": "gpus", "J": "job-name"},
+    **{"M": "clusters", "o": "output", "p": "partition", "q": "qos", "t": "time"},
+}
+_MEMORY = ("SBATCH_MEM_PER_NODE", "SBATCH_MEM_PER_CPU", "SBATCH_MEM_PER_GPU")
+_GPUS = ("SBATCH_GRES", "SBATCH_GPUS", "SBATCH_GPUS_PER_NODE", "SBATCH_GPUS_PER_TASK")
+# The variable of any other option is its name in capitals, such as SBATCH_JOB_NAME.
+_VARIABLES = {
+    "time": ("SBATCH_TIMELIMIT",),
+    "output": ("SBATCH_OUTPUT", "SBATCH_ERROR"),
+    "clusters": ("SBATCH_CLUSTERS", "SLURM_CLUSTERS"),
+    "bb": ("SBATCH_BURST_BUFFER",),
+    "switches": ("SBATCH_REQ_SWITCH", "SBATCH_WAIT4SWITCH"),
+    "cpus-per-task": ("SBATCH_CPUS_PER_GPU",),
+    **dict.fromkeys(("requeue", "no-requeue"), ("SBATCH_REQUEUE", "SBATCH_NO_REQUEUE")),
+    **dict.fromkeys(("mem", "mem-per-cpu", "mem-per-gpu"), _MEMORY),
+    **dict.fromkeys(("gres", "gpus", "gpus-per-node", "gpus-per-task"), _GPUS),
+}
+
+
+class Slurm(BatchSystem):
+    """Slurm. Its partitions are the queues.
+
+    The id of a job on another cluster than the default one includes its name, as in ``77;gpu``,
+    because each cluster has its own numbers.
+    """
+
+    name = "slurm"
+    submit = ("sbatch", "--parsable")
+    submitted = r"(\d+(?:;\S+)?)"
+    # With --full, the shell of the script gets the signal, too.
+    cancel = ("scancel", "--full")
+    credentials = ("SLURM_JWT",)
+    passes_signals = "supervisor"
+    cancelled = ("CANCELLED",)
+    ignored_variables = ("SQUEUE_*", "SCANCEL_*", "SACCT_*", "SCONTROL_*", "SLURM_CLUSTERS")
+
+    def directives(self, request: Request) -> list[str]:
+        """Return the lines of a script that request resources."""
+        lines = [
+            f"--job-name={request.name}",
+            f"--output={self.quoted(request.log.replace('%', '%%'))}",
+            "--nodes=1",
+            "--ntasks=1",
+            f"--cpus-per-task={request.cores}",
+            "--no-requeue",
+        ]
+        if request.walltime_s:
+            lines.append(f"--time={clock(request.walltime_s)}")
+        if request.memory_mb:
+            lines.append(f"--mem={request.memory_mb}M")
+        if request.queue:
+            lines.append(f"--partition={request.queue}")
+        if request.account:
+            lines.append(f"--account={request.account}")
+        if request.gpus:
+            lines.append(f"--gres=gpu:{request.gpus}")
+        return [f"#SBATCH {line}" for line in lines]
+
+    def overriding_variables(self, script: str) -> set[str]:
+        """Return the variables of the options in a script, because sbatch prefers these."""
+        names = {"SBATCH_WAIT", "SBATCH_ARRAY_INX"}  # sbatch must submit one job, and return
+        for line in re.findall(r"(?m)^#SBATCH(.*)$", script):
+            for long, short in _OPTION.findall(line):
+                option = long or _LONG_OPTIONS.get(short, short)
+                usual = f"SBATCH_{option.upper().replace('-', '_')}"
+                names.update(_VARIABLES.get(option, [usual]))
+        return names
+
+    def by_server(self, job_ids: Sequence[str]) -> list[list[str]]:
+        """Divide jobs by their clusters."""
+        groups: dict[str, list[str]] = {}
+        for job_id in job_ids:
+            groups.setdefault(job_id.partition(";")[2], []).append(job_id)
+        return list(groups.values())
+
+    def listed_id(self, job_id: str) -> str:
+        """Return the number of a job."""
+        return job_id.partition(";")[0]
+
+    def cancel_command(self, job_ids: Sequence[str]) -> list[str]:
+        """Return the command that cancels jobs."""
+        return [*self.cancel, *_cluster_of(job_ids[0]), *map(self.listed_id, job_ids)]
+
+    def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
+        """Return the command that lists the states of jobs."""
+        # By user: for a single job that it has forgotten squeue fails. Without --all, it leaves
+        # out hidden partitions.
+        which = ["--all", "--states=all", f"--user={user}", *_cluster_of(job_ids[0])]
+        return ["squeue", "--noheader", *which, "--format=%i|%T|%r"]
+
+    def states(self, output: str) -> dict[str, Job]:
+        """Return the states of jobs from the output of that command."""
+        found: dict[str, Job] = {}
+        for line in output.splitlines():
+            if line.startswith("CLUSTER: "):  # some versions print this despite --noheader
+                continue
+            job_id, state, reason = line.strip().split("|", 2)
+            found[job_id] = _job(state, reason)
+        return found
+
+    def describe_command(self, job_id: str) -> list[str]:
+        """Return the command that shows the files of a job."""
+        return [
+            "scontrol",
+            *_cluster_of(job_id),
+            "show",
+            "job",
+            "--oneliner",
+            self.listed_id(job_id),
+        ]
+
+    def end_commands(self, job_id: str) -> list[list[str]]:
+        """Return what tells how a job ended; each is asked if those before do not know."""
+        # The controller forgets after some minutes; not every site has accounts.
+        asked = "--allocations --noheader --parsable2 --format=State,ExitCode --jobs"
+        accounting = ["sacct", *_cluster_of(job_id), *asked.split(), self.listed_id(job_id)]
+        return [self.describe_command(job_id), accounting]
+
+    def end(self, output: str) -> Job | None:
+        """Return the state of a job from the output of that command, or None if unknown."""
+        is_current = "JobState=" in output
+        if is_current:
+            facts = dict(re.findall(r"(\w+)=(\S*)", output))
+            state, reason, code = (
+                facts.get(name, "") for name in ("JobState", "Reason", "ExitCode")
+            )
+        else:
+            state, _, code = output.strip().partition("|")
+            reason = ""
+        job = _job(state, reason) if state else None
+        if job is not None and job.state == "ended":
+            return job._replace(exit_code=_exit_code(state, code))
+        return job if is_current else None  # sacct shows some lost jobs as running for ever
+
+    def signal_command(self, job_ids: Sequence[str], signame: str) -> list[str]:
+        """Return what sends a signal, such as ``INT``, to what the script has become."""
+        which = [*_cluster_of(job_ids[0]), *map(self.listed_id, job_ids)]
+        return ["scancel", "--batch", f"--signal={signame}", *which]
+
+
+def _cluster_of(job_id: str) -> list[str]:
+    """Return the arguments that direct a command to the cluster of a job."""
+    name = job_id.partition(";")[2]
+    return [f"--clusters={name}"] if name else []
+
+
+def _job(state: str, reason: str) -> Job:
+    state = _bare(state)
+    reason = "" if reason in ("None", "(null)") else reason
+    job = job_in(_STATES, state, reason)
+    if job.state == "waiting":
+        return job._replace(state="held") if reason.endswith(_HOLDS) else job
+    return job._replace(why=" ".join(filter(None, (state, reason))))
+
+
+def _exit_code(state: str, told: str) -> int | None:
+    """Return the exit code of a job, from a text such as ``0:15``; None: it is not told."""
+    code, _, signum = told.partition(":")
+    if not code.isdecimal() or not signum.isdecimal():
+        return None
+    # 125 stands for memory that ran out, and is no signal.
+    exit_code = int(code) if int(signum) in (0, 125) else -int(signum)
+    if exit_code == 0 and _bare(state) != "COMPLETED":  # as of a job that has not started
+        return -signal.SIGTERM if _bare(state) in _STOPPED else 1
+    return exit_code
+
+
+def _bare(state: str) -> str:
+    """Return a state without more words, such as ``CANCELLED by 1000``."""
+    return state.split("+")[0].split(" ")[0]
+
+
+class SlurmEngines(BatchEngines):
+    """Engines as jobs of Slurm."""
+
+    system = Slurm()
+    queue = BatchQueue(system)
+
+
+class SlurmController(BatchController):
+    """A controller as a job of Slurm."""
+
+    system = SlurmEngines.system
+    queue = SlurmEngines.queue

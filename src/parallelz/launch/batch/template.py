@@ -1,0 +1,92 @@
+"""Fills in the fields of templates for batch jobs, such as ``${n}``. Does no I/O."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping
+
+from parallelz.errors import ClusterError
+from parallelz.former_names import advice_on
+from parallelz.options.values import nearest
+
+_FIELD = re.compile(
+    r"""
+    (?P<dollar>\$\$)
+    | \$\{ (?P<braced>[^{}]*) \}
+    | (?<!\$) \{ (?P<plain>[A-Za-z_]\w*) \}
+    """,
+    re.VERBOSE,
+)
+_SUM = re.compile(r"\s*([A-Za-z_]\w*)\s*(?:([*/+-])\s*(\d+)\s*)?")
+_CODE_IN_QUOTES = re.compile(r'[$`"\\\x00-\x1f]')
+_CODE = re.compile(rf"{_CODE_IN_QUOTES.pattern}|[';&|<>]")
+
+
+def fill(template: str, fields: Mapping[str, str | int], *, data: Collection[str] = ()) -> str:
+    """Return a template with its fields filled in.
+
+    Parameters
+    ----------
+    template
+        ``${name}`` and ``{name}`` stand for a field. ``${n/4}`` computes with a numeric field:
+        one of ``* / + -`` and an integer; quotients are rounded up. ``$$`` is a dollar sign, so
+        the shell sees ``$${HOME}`` as its own variable. Other braces are not changed.
+    data
+        Names of fields whose values a shell must not take for code.
+
+    Raises
+    ------
+    ClusterError
+        If a field in ``${}`` is unknown or not numeric, or if data would become code.
+    """
+
+    def filled(found: re.Match[str]) -> str:
+        if found["dollar"]:
+            return "$"
+        name = found["plain"] or found["braced"].strip()
+        if name in data:
+            line_start = template.rfind("\n", 0, found.start()) + 1
+            is_quoted = template.count('"', line_start, found.start()) % 2 == 1
+            _check_data(name, str(fields[name]), _CODE_IN_QUOTES if is_quoted else _CODE)
+        if found["plain"] is not None:
+            return str(fields.get(found["plain"], found[0]))
+        return _computed(found["braced"], fields)
+
+    return _FIELD.sub(filled, template)
+
+
+def _check_data(name: str, value: str, code: re.Pattern[str]) -> None:
+    if found := code.search(value):
+        advice = "choose a path without it"
+        if not _CODE_IN_QUOTES.search(value):
+            advice = "put the field in double quotes"
+        raise ClusterError(
+            f"the template of the job cannot use ${{{name}}}, which is {value!r}, because a"
+            f" shell would interpret {found[0]!r}: {advice}"
+        )
+
+
+def _computed(text: str, fields: Mapping[str, str | int]) -> str:
+    parts = _SUM.fullmatch(text)
+    name = parts[1] if parts else text.strip()
+    if parts is None or name not in fields:
+        hint = advice_on(name) or nearest(name, fields)
+        raise ClusterError(
+            f"the template of the job has ${{{text}}}, which is not a field;"
+            f" {hint}{'' if hint.endswith('?') else '.'} For a variable of the shell, write"
+            f" $${{{text}}}"
+        )
+    value, operator, number = fields[name], parts[2], int(parts[3] or 0)
+    if not operator:
+        return str(value)
+    if not isinstance(value, int) or (operator == "/" and number == 0):
+        raise ClusterError(f"the template of the job cannot compute ${{{text}}}")
+    match operator:
+        case "*":
+            return str(value * number)
+        case "/":
+            return str(-(-value // number))
+        case "+":
+            return str(value + number)
+        case _:
+            return str(value - number)

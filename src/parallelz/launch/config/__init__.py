@@ -1,0 +1,1 @@
+"""Reads configuration files and options such as ``--Cluster.n=4``; start with `files`."""

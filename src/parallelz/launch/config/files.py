@@ -1,0 +1,113 @@
+"""Reads configuration files, and options such as ``--Cluster.n=4``.
+
+As in IPython, files contain Python, such as ``c.Cluster.n = 4``, or JSON. traitlets reads them,
+and is imported only if there is something to read, because most profiles have no such files.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from parallelz.launch.config.sections import (
+    COMMANDS,
+    Command,
+    Configuration,
+    MisusedOption,
+    Setting,
+)
+from parallelz.settings import config_file
+
+ENDINGS = (".py", ".json")  # in the order in which they are read
+
+NOTHING: Mapping[str, Mapping[str, Any]] = {}
+
+_TRAIT = re.compile(
+    r"--(?P<section>[A-Za-z]\w*)\.(?P<option>\w+)(?:=(?P<value>.*))?", re.DOTALL
+)
+
+
+def config_files(profile_dir: Path, commands: Sequence[Command]) -> list[tuple[Path, Command]]:
+    """Return the existing files of these commands, in the order in which they are read."""
+    return [
+        (path, command)
+        for command in commands
+        for ending in ENDINGS
+        if (path := config_file(profile_dir, command).with_suffix(ending)).exists()
+    ]
+
+
+def read_configuration(
+    profile_dir: Path | None,
+    commands: Sequence[Command] = COMMANDS,
+    *,
+    more_files: Sequence[Path] = (),
+    given: Mapping[str, Mapping[str, Any]] = NOTHING,
+    settings: Sequence[Setting] = (),
+) -> Configuration:
+    """Return the configuration of some commands. Later parameters override earlier ones.
+
+    Parameters
+    ----------
+    profile_dir
+        Read the existing files of this profile. None: read none.
+    commands
+        Read the files of these commands. The last one defines which sections are allowed.
+    more_files
+        Further files, which must exist.
+    given
+        Values by section and option, from a program.
+    settings
+        Options from a command line.
+
+    Raises
+    ------
+    ConfigurationError
+        If a file cannot be read or raises an error, or contains an invalid value. An unknown
+        option in a file is only a warning, because it may be for another version.
+    MisusedOption
+        If `given` or `settings` contain an unknown option or an invalid value.
+    """
+    files = [] if profile_dir is None else config_files(profile_dir, commands)
+    files += [(path, commands[-1]) for path in more_files]
+    if not (files or given or settings):
+        return {}
+    from parallelz.launch.config import loading
+
+    parts = [loading.read_file(path, command) for path, command in files]
+    parts.append(loading.read_given(given, commands[-1]))
+    parts.append(loading.read_settings(settings, commands[-1]))
+    whole: Configuration = {}
+    for part in parts:
+        for section, values in part.items():
+            whole.setdefault(section, {}).update(values)
+    return whole
+
+
+def split_settings(argv: Sequence[str]) -> tuple[list[str], list[Setting]]:
+    """Separate options such as ``--Cluster.n=4`` from a command line.
+
+    Raises
+    ------
+    MisusedOption
+        If such an option has no value.
+    """
+    others: list[str] = []
+    found: list[Setting] = []
+    rest = iter(argv)
+    for text in rest:
+        if text == "--":
+            return [*others, text, *rest], found
+        matched = _TRAIT.fullmatch(text)
+        if matched is None:
+            others.append(text)
+            continue
+        value = matched["value"]
+        if value is None:
+            value = next(rest, None)
+        if value is None:
+            raise MisusedOption(f"{text} needs a value: {text}=...")
+        found.append(Setting(matched["section"], matched["option"], value))
+    return others, found

@@ -1,0 +1,259 @@
+"""Reads configuration with traitlets, and reports errors with file and line."""
+
+from __future__ import annotations
+
+import json
+import logging
+import re
+import traceback
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from traitlets import TraitError
+from traitlets.config.loader import (
+    Config,
+    DeferredConfigList,
+    DeferredConfigString,
+    LazyConfigValue,
+)
+
+from parallelz.errors import ClusterError
+from parallelz.launch.config.classes import classes_of
+from parallelz.launch.config.former_settings import name_today
+from parallelz.launch.config.sections import (
+    Command,
+    Configuration,
+    ConfigurationError,
+    MisusedOption,
+    Setting,
+    sections_of,
+)
+from parallelz.launch.launcher_options import to_options
+from parallelz.launch.registry import launcher_sections
+from parallelz.options.option import options_of
+from parallelz.options.values import nearest
+from parallelz.system.text_files import read_text
+
+logger = logging.getLogger(__name__)
+
+Complain = Callable[[str, str, str], None]
+"""Reports a problem with a section and one of its options, or ""."""
+
+
+def read_file(path: Path, command: Command) -> Configuration:
+    """Return the settings in a file, and warn about unknown ones.
+
+    An unknown setting of a launcher raises `ConfigurationError`, because without it the engines
+    would start on this host.
+    """
+    config = _load(path)
+
+    def warn(section: str, option: str, what: str) -> None:
+        if "launcher" in f"{section}.{option}".lower():
+            raise ConfigurationError(
+                f"{_place(path, section, option)}: {what}. To choose a launcher, write for"
+                " example c.Cluster.engines = 'ssh' and c.SSH.hosts = {'node1': 4}"
+            )
+        logger.warning("%s: %s", _place(path, section, option), what)
+
+    def refuse(section: str, option: str, what: str) -> None:
+        raise ConfigurationError(f"{_place(path, section, option)}: {section}.{option}: {what}")
+
+    return _values(config, command, warn, refuse)
+
+
+def read_given(given: Mapping[str, Mapping[str, Any]], command: Command) -> Configuration:
+    """Check and return the settings of a program."""
+    return _values(Config(given), command, _refuse_given, _refuse_given)
+
+
+def read_settings(settings: Sequence[Setting], command: Command) -> Configuration:
+    """Return the settings of a command line. Repeated options become a list."""
+    texts_of: dict[tuple[str, str], list[str]] = {}
+    for setting in settings:
+        texts_of.setdefault((setting.section, setting.option), []).append(setting.value)
+
+    def refuse(section: str, option: str, what: str) -> None:
+        raise MisusedOption(f"--{section}.{option}: {what}")
+
+    config = Config()
+    for (section, option), texts in texts_of.items():
+        trait = _find(section, option, command, refuse)
+        if len(texts) > 1 and not hasattr(trait, "from_string_list"):
+            refuse(section, option, f"given {len(texts)} times, but has one value")
+        is_literal = len(texts) == 1 and texts[0].startswith(("{", "["))
+        config[section][option] = (
+            DeferredConfigString(texts[0]) if is_literal else DeferredConfigList(texts)
+        )
+    return _values(config, command, refuse, refuse)
+
+
+def _refuse_given(section: str, option: str, what: str) -> None:
+    raise MisusedOption(f"{section}{option and f'.{option}'}: {what}")
+
+
+def _find(section: str, option: str, command: Command, complain: Complain) -> object:
+    """Return the trait of an option. If it does not exist, complain and return None."""
+    classes = classes_of(command)
+    today = _instead(name_today(section, option), command)
+    if section not in classes:
+        elsewhere = "" if command == "ipclusterz" else _elsewhere(section, command)
+        hint = today or elsewhere or nearest(section, classes)
+        complain(section, option, f"there is no section {section!r}; {hint}")
+        return None
+    traits = classes[section].class_traits(config=True)
+    if option not in traits:
+        hint = today or nearest(option, sorted(traits))
+        complain(section, option, f"section {section} has no option {option!r}; {hint}")
+        return None
+    return traits[option]
+
+
+def _instead(name: str, command: Command) -> str:
+    if not name or name.partition(".")[0] in classes_of(command):
+        return name and f"use {name} instead"
+    return f"use {name} instead, in ipclusterz_config.py"
+
+
+def _elsewhere(section: str, command: Command) -> str:
+    if section not in classes_of("ipclusterz"):
+        return ""
+    return f"{command} does not know it, but ipclusterz does"
+
+
+def _values(
+    config: Config, command: Command, unknown: Complain, refuse: Complain
+) -> Configuration:
+    """Return the settings of known sections, converted to the types of their options."""
+    found: Configuration = {}
+    for section, options in config.items():
+        # Such as c.cluster.n, because sections start with a capital.
+        if not isinstance(options, Config):
+            what = (
+                f"there is no section {section!r}; {nearest(section, classes_of('ipclusterz'))}"
+            )
+            if section in classes_of(command):
+                what = (
+                    f"set the options of this section by name; its value cannot be {options!r}"
+                )
+            unknown(section, "", what)
+            continue
+        known = Config()
+        for option, value in options.items():
+            if _find(section, option, command, unknown) is not None:
+                known[option] = value
+        if not known:
+            continue
+        found[section] = _converted(section, known, command, refuse)
+    return found
+
+
+def _converted(
+    section: str, known: Config, command: Command, refuse: Complain
+) -> dict[str, Any]:
+    section_class = classes_of(command)[section]
+    values: dict[str, Any] = {}
+    for option, value in known.items():
+        try:
+            # One at a time, so that an error names this option.
+            configured = section_class(config=Config({section: {option: value}}))
+        except (TraitError, ValueError) as error:
+            refuse(section, option, _brief(error, value))
+            continue
+        try:
+            values[option] = _value(section, option, getattr(configured, option), command)
+        except ClusterError as error:
+            refuse(section, option, str(error))
+    return values
+
+
+def _value(section: str, option: str, given: object, command: Command) -> object:
+    """Convert the value of an option; raise ClusterError if it is invalid."""
+    struct = sections_of(command)[section]
+    if section in launcher_sections():
+        to_options(struct, {option: given}, launcher_sections()[section][0])
+    return options_of(struct)[option].to_value(given)
+
+
+def _brief(error: Exception, value: object) -> str:
+    """Return the message of traitlets, without the name of an internal object."""
+    shown = value.get_value(None) if isinstance(value, LazyConfigValue) else value
+    expected = re.search(r"expected (.*?), not ", str(error))
+    if expected is None:
+        return str(error)
+    if not isinstance(shown, DeferredConfigList | DeferredConfigString):
+        return f"expected {expected[1]}, not {shown!r}"
+    text = ", ".join(shown) if isinstance(shown, DeferredConfigList) else str(shown)
+    how = "; give it once for each item, NAME=VALUE, or as a whole, {'NAME': VALUE}"
+    return f"expected {expected[1]}, not {text!r}{how if expected[1] == 'a dict' else ''}"
+
+
+def _run(code: str, file: Path) -> Config:
+    """Run a Python file as traitlets does, but raise an error if an included one is missing."""
+
+    config = Config()
+
+    def load_subconfig(fname: str, path: str | None = None) -> None:
+        included = Path(path or file.parent, fname)
+        config.merge(_run(read_text(included), included))
+
+    names = {"c": config, "get_config": lambda: config, "load_subconfig": load_subconfig}
+    exec(compile(code, file, "exec", dont_inherit=True), {**names, "__file__": str(file)})
+    return config
+
+
+def _is_json(path: Path) -> bool:
+    return path.suffix.lower() == ".json"
+
+
+def _parse_json(text: str) -> Config:
+    sections = json.loads(text)
+    if not isinstance(sections, dict) or sections.pop("version", 1) != 1:
+        raise ValueError('expected sections of version 1, such as {"Cluster": {"n": 4}}')
+    return Config(sections)
+
+
+def _load(path: Path) -> Config:
+    path = path.absolute()
+    try:
+        text = read_text(path)
+    except OSError as error:
+        raise ConfigurationError(f"{path} cannot be read: {error.strerror}") from error
+    try:
+        return _parse_json(text) if _is_json(path) else _run(text, path)
+    except json.JSONDecodeError as error:
+        raise ConfigurationError(f"{path}:{error.lineno}: not JSON: {error.msg}") from error
+    except (Exception, SystemExit) as error:  # the user's code may raise anything
+        raise ConfigurationError(f"{path}{_line_of(error, path)}: {_told(error)}") from error
+
+
+def _told(error: BaseException) -> str:
+    """Return an exception as one line."""
+    lines = "".join(traceback.format_exception_only(error)).split("\n")
+    if isinstance(error, SyntaxError):  # shows the source line first
+        lines = lines[-2:]
+    return " ".join(" ".join(lines).split())
+
+
+def _line_of(error: BaseException, path: Path) -> str:
+    if isinstance(error, SyntaxError) and error.filename == str(path):
+        return f":{error.lineno}"
+    frames = traceback.extract_tb(error.__traceback__)
+    lines = [frame.lineno for frame in frames if frame.filename == str(path)]
+    return f":{lines[-1]}" if lines else ""
+
+
+def _place(path: Path, section: str, option: str) -> str:
+    """Return the file and, if possible, the last line that sets an option."""
+    if _is_json(path):
+        searched = re.compile(f'"{re.escape(option or section)}"')
+    else:
+        searched = re.compile(rf"\b{re.escape(section)}\b.*\b{re.escape(option)}\b")
+    lines = read_text(path).split("\n")
+    numbers = [
+        number
+        for number, line in enumerate(lines, 1)
+        if not line.lstrip().startswith("#") and searched.search(line)
+    ]
+    return f"{path}:{numbers[-1]}" if numbers else str(path)

@@ -1,0 +1,108 @@
+"""Turns a configuration into the options of controllers, engines and launchers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from parallelz.controller.options import ControllerOptions
+from parallelz.engine.options import EngineOptions
+from parallelz.errors import ClusterError
+from parallelz.launch.config.sections import SECTIONS, Configuration
+from parallelz.launch.names import ClusterOptions
+from parallelz.launch.registry import section_of, section_of_controller
+from parallelz.options.option import converted, options_of
+from parallelz.protocol.connection import Heartbeat
+from parallelz.transport.addresses import ANY_ADDRESS
+
+
+def with_arguments(
+    configuration: Mapping[str, Mapping[str, Any]], arguments: Mapping[str, object]
+) -> Configuration:
+    """Return the configuration with arguments that are not None applied.
+
+    Parameters
+    ----------
+    configuration
+        From `read_configuration`.
+    arguments
+        By keyword of `Cluster`; names that are not options are ignored.
+
+    Raises
+    ------
+    ClusterError
+        If a value is invalid.
+    """
+    whole = {section: dict(values) for section, values in configuration.items()}
+    for section, struct in SECTIONS.items():
+        for name, field in options_of(struct).items():
+            keyword = field.option.keyword
+            given = arguments.get(keyword) if keyword else None
+            if given is not None:
+                whole.setdefault(section, {})[name] = converted(keyword, field, given)
+    return whole
+
+
+def controller_options(
+    configuration: Mapping[str, Mapping[str, Any]], *, needs_network: bool = False
+) -> ControllerOptions:
+    """Return the configured options of a controller.
+
+    Parameters
+    ----------
+    needs_network
+        Whether it must listen on all addresses if none is configured.
+
+    Raises
+    ------
+    ClusterError
+        If two options contradict each other.
+    """
+    options = ControllerOptions(
+        **{
+            field.name: field.type(**configuration.get(field.encode_name, {}))
+            for field in msgspec.structs.fields(ControllerOptions)
+        }
+    )
+    check_heartbeat(options.heartbeat)
+    if needs_network and options.network.ip is None:
+        network = msgspec.structs.replace(options.network, ip=ANY_ADDRESS)
+        return msgspec.structs.replace(options, network=network)
+    return options
+
+
+def check_heartbeat(heartbeat: Heartbeat) -> None:
+    """Raise ClusterError if the time-out is too short for the period."""
+    if heartbeat.period_s >= heartbeat.timeout_s:
+        raise ClusterError(
+            f"Heartbeat.timeout_s is {heartbeat.timeout_s:g} s, which is too short for a"
+            f" heartbeat every {heartbeat.period_s:g} s; make it several times as long"
+        )
+
+
+def engine_options(configuration: Mapping[str, Mapping[str, Any]]) -> EngineOptions:
+    """Return the configured options of engines, for any launcher."""
+    section = {**configuration.get("Engine", {})}
+    section.pop("n", None)  # only `ipenginez` uses it
+    cluster = ClusterOptions(**configuration.get("Cluster", {}))
+    return EngineOptions(**section, stop_grace_s=cluster.stop_grace_s)
+
+
+def launcher_options_for(
+    configuration: Mapping[str, Mapping[str, Any]],
+    launcher: str,
+    given: Mapping[str, Any] | None,
+) -> dict[str, Any]:
+    """Return the configured options of a launcher of engines, changed by those given."""
+    return {**configuration.get(section_of(launcher), {}), **(given or {})}
+
+
+def controller_launcher_options_for(
+    configuration: Mapping[str, Mapping[str, Any]],
+    launcher: str,
+    given: Mapping[str, Any] | None,
+) -> dict[str, Any]:
+    """The same as `launcher_options_for`, for controllers."""
+    return {**configuration.get(section_of_controller(launcher), {}), **(given or {})}

@@ -1,0 +1,73 @@
+"""The sections of configuration files: a struct for each, and which command reads which."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Mapping
+from typing import Any, Literal, NamedTuple
+
+import msgspec
+
+from parallelz.controller import options
+from parallelz.engine.options import IpenginezOptions
+from parallelz.errors import ClusterError
+from parallelz.launch.names import ClusterOptions
+from parallelz.options.option import options_of
+
+Command = Literal["ipclusterz", "ipcontrollerz", "ipenginez"]
+
+COMMANDS: tuple[Command, ...] = ("ipcontrollerz", "ipenginez", "ipclusterz")
+"""In the order in which their files are read for a cluster; later files win."""
+
+Configuration = dict[str, dict[str, Any]]
+"""Values by section and option, without defaults."""
+
+Sections = Mapping[str, type[msgspec.Struct]]
+
+ENGINE_SECTIONS: Sections = {"Engine": IpenginezOptions}
+SECTIONS: Sections = {
+    "Cluster": ClusterOptions,
+    **options.SECTIONS,
+    **ENGINE_SECTIONS,
+}
+"""All sections except those of launchers."""
+
+
+@functools.cache
+def keywords() -> frozenset[str]:
+    """Return the names of all options that are arguments of `Cluster`."""
+    fields = (field for struct in SECTIONS.values() for field in options_of(struct).values())
+    return frozenset(field.option.keyword for field in fields) - {""}
+
+
+class Setting(NamedTuple):
+    """One option such as ``--Cluster.n=4`` of a command line."""
+
+    section: str
+    option: str
+    value: str
+
+
+class ConfigurationError(ClusterError):
+    """A configuration file cannot be read, or sets an impossible value."""
+
+
+class MisusedOption(ConfigurationError):
+    """An option such as ``--Cluster.n=4`` does not exist or cannot have this value."""
+
+
+def sections_of(command: Command) -> Sections:
+    """Return the sections that a command uses, by name."""
+    match command:
+        case "ipcontrollerz":
+            return options.SECTIONS
+        case "ipenginez":
+            return ENGINE_SECTIONS
+        case "ipclusterz":
+            # Not at the top: it imports all launchers.
+            from parallelz.launch.registry import launcher_sections
+
+            return {
+                **SECTIONS,
+                **{name: each for name, (_, each) in launcher_sections().items()},
+            }

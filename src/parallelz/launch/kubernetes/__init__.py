@@ -1,0 +1,1 @@
+"""Controllers and engines in the pods of a Kubernetes cluster."""

@@ -1,0 +1,228 @@
+"""A controller in a pod of Kubernetes.
+
+This host makes the secrets, and hands them to the pod in its Secret. When the pod is ready, the
+connection files are written here, with the address of the pod. Engines in other pods reach it
+there. Outside of Kubernetes nobody does, so a port of this host is forwarded to it. In the pod,
+a controller that dies is started again (`batch.controller_job`). If the pod is lost, so is the
+cluster, because the history is in the pod.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import secrets as randomness
+import socket
+import subprocess
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, ClassVar, Self
+
+import msgspec
+from msgspec.structs import replace
+
+from parallelz import settings
+from parallelz.controller.options import ControllerOptions
+from parallelz.launch.batch import controller as batch_controller
+from parallelz.launch.batch.controller import PROBE_TIMEOUT_S, JobbedController
+from parallelz.launch.batch.job import JobPlan
+from parallelz.launch.batch.queue import QueueError
+from parallelz.launch.cluster_file import ChangingFacts
+from parallelz.launch.kubernetes.engines import IN_POD_VARIABLE, KubernetesJob
+from parallelz.launch.kubernetes.manifests import (
+    CLUSTER,
+    OWNER,
+    SECRETS,
+    KubernetesControllerOptions,
+    controller_manifest,
+)
+from parallelz.launch.launcher import LaunchedFacts, Place, last_lines
+from parallelz.launch.local.controller import DEFAULTS
+from parallelz.launch.local.engines import NO_LAUNCHER_OPTIONS
+from parallelz.protocol.connection import ConnectionInfo
+from parallelz.transport.addresses import LOOPBACK, Listening, listening, tcp_url
+from parallelz.transport.security import new_secrets, read_secrets, write_secrets
+from parallelz.transport.tunnel import UNTIL_EOF
+
+ALL_ADDRESSES = "0.0.0.0"  # of the pod
+PORTS = range(20_000, 30_000)  # random, because pods may share the network of their node
+# Before `kubectl` is started again. Pauses double while it cannot reach Kubernetes.
+FORWARDING_PAUSE_S, FORWARDING_PAUSE_MAX_S = 0.5, 10.0
+
+
+class KubernetesController(KubernetesJob, JobbedController):
+    """A controller as a Job of Kubernetes."""
+
+    Options: ClassVar[type[KubernetesControllerOptions]] = KubernetesControllerOptions
+    _batch: KubernetesControllerOptions
+    ready_check_period_s = 0.5  # `kubectl` takes much longer than a look at a file
+
+    def __init__(
+        self,
+        place: Place,
+        options: ControllerOptions = DEFAULTS,
+        *,
+        launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
+        changing_facts: ChangingFacts | None = None,
+    ) -> None:
+        given = options.network
+        port = given.port or randomness.choice(PORTS)
+        network = replace(given, ip=ALL_ADDRESSES, port=port, location="")
+        super().__init__(
+            place,
+            replace(options, network=network),
+            launcher_options=launcher_options,
+            changing_facts=changing_facts,
+        )
+        self._location = given.location
+        # The pod makes this directory. Its path must be short, and fit any image.
+        runtime_dir = Path(f"/tmp/parallelz-{randomness.token_hex(6)}")
+        self._secrets = new_secrets(
+            place.cluster_id,
+            runtime_dir=runtime_dir,
+            network=network,
+            heartbeat=options.heartbeat,
+        )
+
+    @classmethod
+    def from_facts(cls, facts: LaunchedFacts, place: Place) -> Self:
+        """Take up a Job that another process has created, or see that it ended."""
+        controller = super().from_facts(facts, place)
+        with contextlib.suppress(FileNotFoundError):  # it is not ready yet
+            controller._secrets = read_secrets(place.profile_dir, place.cluster_id)
+            url = controller._secrets.infos["client"].tcp_urls[0]
+            if Listening.of(url).ip == LOOPBACK and not answers(url):  # that process has ended
+                controller._forward(url)
+        return controller
+
+    def _scripts(self, variables: Path | None = None) -> list[tuple[JobPlan, str]]:
+        is_owned = self._place.parent_pid is not None
+        manifest = controller_manifest(
+            self._batch,
+            self._options,
+            self._place,
+            name=self._name,
+            owner_silence_s=batch_controller.OWNER_SILENCE_S if is_owned else None,
+        )
+        return [(JobPlan(1, 1), manifest)]
+
+    def _files(self) -> dict[str, str]:
+        facts = settings.cluster_file(self._place.profile_dir, self._place.cluster_id)
+        given = msgspec.json.encode(self._secrets).decode()
+        return {SECRETS: given, CLUSTER: facts.read_text(), OWNER: ""}
+
+    def _give_sign(self) -> None:
+        self._patch_secret(json.dumps({"stringData": {OWNER: str(time.time())}}))
+
+    # -- reaching it -----------------------------------------------------------------------
+
+    def wait_ready(self, timeout_s: float = settings.START_TIMEOUT_S) -> None:
+        """Wait until it listens, and can be reached from here; see `JobbedController`."""
+        super().wait_ready(timeout_s)
+        self._fetch_log()
+
+    def _connection_info(self) -> ConnectionInfo | None:
+        status = "{.items[0].status.containerStatuses[0].ready} {.items[0].status.podIP}"
+        pods = self.system.pods_of(self._name)
+        try:
+            told = self._kubectl("get", "pods", pods, f"--output=jsonpath={status}")
+        except QueueError:  # there is no pod yet
+            return None
+        is_ready, _, address = told.partition(" ")
+        if is_ready != "true":
+            return None
+        there = tcp_url(self._location or address, self._options.network.port)
+        here = there
+        if not self._location and IN_POD_VARIABLE not in os.environ:
+            here = listening(LOOPBACK, 0).url
+            self._forward(here)
+        return self._write_files(here, there)
+
+    def _write_files(self, here: str, there: str) -> ConnectionInfo:
+        """Write the connection files: `here` is an address for this host, `there` for pods."""
+        urls = {"client": [here, there], "engine": [there, here], "recorder": []}
+        common = {"ipc_url": "", "host": self._name, "host_id": "", "shared_memory": ""}
+        infos = {
+            role: replace(info, tcp_urls=[*dict.fromkeys(urls[role])], **common)
+            for role, info in self._secrets.infos.items()
+        }
+        write_secrets(replace(self._secrets, infos=infos), self._place.profile_dir)
+        return infos["client"]
+
+    def _is_reached(self, info: ConnectionInfo) -> bool:
+        return answers(info.tcp_urls[0])
+
+    def _forward(self, url: str) -> None:
+        """Let a port of this host lead to the controller, until that ends."""
+        ports = f"{Listening.of(url).port}:{Listening.of(self._secrets.bind_urls[-1]).port}"
+        command = [*self.system.kubectl, "port-forward", f"job/{self._name}", ports]
+        forwarding = Forwarding([*command, f"--address={LOOPBACK}"], self._forwarding_log)
+        self.on_stop(forwarding.close)
+
+    @property
+    def _forwarding_log(self) -> Path:
+        return self._log_dir / "port-forward.log"
+
+    def _why_not_ready(self, info: ConnectionInfo | None, timeout_s: float) -> str:
+        said = last_lines(self._forwarding_log)
+        return "\n".join(filter(None, (super()._why_not_ready(info, timeout_s), said)))
+
+
+class Forwarding:
+    """Runs a command that forwards a port, again whenever it ends."""
+
+    def __init__(self, command: Sequence[str], log: Path) -> None:
+        self._command = command
+        self._log = log
+        self._is_closed = threading.Event()
+        self._process: subprocess.Popen[bytes] | None = None
+        self._lock = threading.Lock()
+        threading.Thread(target=self._run, name="forwards a port", daemon=True).start()
+
+    def _run(self) -> None:
+        pause_s = FORWARDING_PAUSE_S
+        while not self._is_closed.is_set():
+            start_s = time.monotonic()
+            with contextlib.suppress(OSError):  # such as too many processes, which may pass
+                self._forward()
+            if time.monotonic() - start_s > FORWARDING_PAUSE_MAX_S:
+                pause_s = FORWARDING_PAUSE_S
+            self._is_closed.wait(pause_s)
+            pause_s = min(2 * pause_s, FORWARDING_PAUSE_MAX_S)
+
+    def _forward(self) -> None:
+        with self._lock, self._log.open("ab") as log:
+            if self._is_closed.is_set():
+                return
+            self._process = subprocess.Popen(
+                ["sh", "-c", UNTIL_EOF, "sh", *self._command],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                stderr=log,
+                start_new_session=True,
+            )
+        self._process.wait()
+        self._close_input()
+
+    def _close_input(self) -> None:
+        with self._lock:
+            if self._process is not None and self._process.stdin is not None:
+                self._process.stdin.close()
+
+    def close(self) -> None:
+        """End the command."""
+        self._is_closed.set()
+        self._close_input()
+
+
+def answers(url: str) -> bool:
+    """Return whether a controller answers at this address, also through a forwarded port."""
+    address = Listening.of(url)
+    try:
+        with socket.create_connection(address, PROBE_TIMEOUT_S) as probe:
+            return probe.recv(1) != b""  # libzmq speaks first
+    except OSError:
+        return False

@@ -1,0 +1,274 @@
+"""Engines in the pods of a Kubernetes cluster, by ``kubectl``.
+
+Each set of engines is one Job, whose controller replaces pods that are lost. The pods share
+nothing with this host. They find the connection file and their variables in a Secret, which
+belongs to the Job, so that Kubernetes removes it in any case.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import secrets
+import shlex
+import shutil
+import socket
+import sys
+import time
+from collections import Counter
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, ClassVar
+
+import msgspec
+
+from parallelz import settings
+from parallelz.errors import ClusterError
+from parallelz.launch.batch.engines import BatchJobs, JobEngines, describe_job_end
+from parallelz.launch.batch.environment import exporting
+from parallelz.launch.batch.job import JobPlan
+from parallelz.launch.batch.queue import BatchQueue, QueueError
+from parallelz.launch.batch.system import Job
+from parallelz.launch.kubernetes.kubectl import Kubernetes
+from parallelz.launch.kubernetes.manifests import (
+    CONNECTION,
+    VARIABLES,
+    KubernetesOptions,
+    PodOptions,
+    engines_manifest,
+    job_name,
+    owned_by_job,
+    secret_manifest,
+)
+from parallelz.launch.launcher import last_lines
+from parallelz.launch.launcher_options import to_options
+from parallelz.transport.security import read_connection_file, write_private
+
+LOG_LINES = 1000  # of each pod
+STREAMS_MAX = 1000  # otherwise `kubectl` refuses to follow more than 5 pods
+IN_POD_VARIABLE = "KUBERNETES_SERVICE_HOST"
+
+
+@functools.cache
+def _queue(context: str, namespace: str) -> BatchQueue:
+    return BatchQueue(Kubernetes(context, namespace))
+
+
+class KubernetesJob(BatchJobs):
+    """One Job of Kubernetes with its Secret; a subclass says what runs in the pods."""
+
+    system: Kubernetes = Kubernetes()
+    queue = BatchQueue(system)
+    Options: ClassVar[type[PodOptions]]
+    launcher_options: dict[str, Any]
+    _batch: PodOptions
+    _name = ""  # of the Job and the Secret
+
+    @classmethod
+    def queue_for(cls, launcher_options: Mapping[str, Any]) -> BatchQueue:
+        """Return the queue of the namespace in these options."""
+        return _queue(
+            launcher_options.get("context", ""), launcher_options.get("namespace", "")
+        )
+
+    def _follow(self, job_ids: list[str]) -> None:
+        self._use_queue()
+        self._name = " ".join(job_ids)
+        super()._follow(job_ids)
+
+    def _use_queue(self) -> None:
+        self.queue = self.queue_for(self.launcher_options)
+        assert isinstance(self.queue.system, Kubernetes)
+        self.system = self.queue.system
+
+    def _kubectl(self, *arguments: str, script: str | None = None) -> str:
+        return self.queue.run([*self.system.kubectl, *arguments], script=script)
+
+    def _patch_secret(self, patch: str) -> None:
+        self._kubectl("patch", "secret", self._name, f"--patch={patch}")
+
+    # -- starting and ending ---------------------------------------------------------------
+
+    def start(self) -> None:
+        """Create the Job and its Secret, without waiting until a pod starts.
+
+        Raises
+        ------
+        ClusterError
+            If that is refused. Then nothing is left.
+        """
+        self._choose_defaults()
+        self._use_queue()
+        self._name = job_name(self._log.stem, secrets.token_hex(3))
+        try:
+            super().start()
+            uid = self._kubectl("get", "job", self._name, "--output=jsonpath={.metadata.uid}")
+            self._patch_secret(owned_by_job(self._name, uid))
+        except BaseException:
+            self._terminated = True
+            with contextlib.suppress(QueueError):  # the first error says more
+                self.queue.run([*self.system.delete, "job,secret", self._name])
+            raise
+        with self._log.open("a") as log:
+            follow = [*self._log_command(), "--follow", f"--max-log-requests={STREAMS_MAX}"]
+            log.write(f"What its pods print: {shlex.join(follow)}\n")
+
+    def _choose_defaults(self) -> None:
+        """Keep what is current for `kubectl` now, because users change that at any time."""
+        given = self._batch
+        if shutil.which("kubectl") is None:
+            raise ClusterError("the launcher kubernetes needs the program kubectl: install it")
+        chosen = {"context": given.context, "namespace": given.namespace}
+        command = ["kubectl", "config", "view", "--minify", f"--context={given.context}"]
+        command.append("--output=jsonpath={.current-context} {.contexts[0].context.namespace}")
+        with contextlib.suppress(QueueError):  # in a pod, there may be no configuration
+            context, _, namespace = self.queue.run(command).partition(" ")
+            chosen = {"context": context, "namespace": given.namespace or namespace}
+        if not given.image and not given.template:
+            chosen["image"] = self._own_image()
+        self.launcher_options |= {name: text for name, text in chosen.items() if text}
+        self._batch = to_options(self.Options, self.launcher_options, self.system.name)
+
+    def _own_image(self) -> str:
+        """Return the image of the pod in which this process runs."""
+        if IN_POD_VARIABLE in os.environ:
+            command = ["kubectl", "get", "pod", socket.gethostname()]
+            command.append("--output=jsonpath={.spec.containers[0].image}")
+            with contextlib.suppress(QueueError):  # the pod may have another name than its host
+                return self.queue.run(command)
+        section = type(self).__name__.removesuffix("Engines")
+        version = f"{sys.version_info.major}.{sys.version_info.minor}"
+        raise ClusterError(
+            f"the launcher kubernetes needs a container image with Python {version} and"
+            f" parallelz: name it with the option image (--{section}.image=IMAGE)"
+        )
+
+    def _hand_over(self, variables: Mapping[str, str]) -> None:
+        files = {VARIABLES: exporting(variables), **self._files()}
+        self._kubectl("create", "--filename=-", script=secret_manifest(self._name, files))
+
+    def _files(self) -> dict[str, str]:
+        """Return the content of further files that the pods need, by name."""
+        raise NotImplementedError
+
+    def terminate(self) -> None:
+        """Delete the Job, without waiting. Asking again has no further effect."""
+        super().terminate()
+        if self.state == "after" and not self._terminated:
+            self._terminated = True
+            with contextlib.suppress(QueueError):  # otherwise Kubernetes does so in an hour
+                self.queue.run([*self.system.cancel, self._name])
+
+    # -- what to tell ----------------------------------------------------------------------
+
+    def take(self, job_id: str, job: Job) -> None:
+        """Store the current state of the Job, and what its pods printed if some have failed."""
+        is_news = job != self._jobs[job_id] and not self._terminated
+        if is_news and (job.state == "ended" or job.why):
+            self._fetch_log()
+        super().take(job_id, job)
+
+    def _failures(self, *, with_replaced: bool = False) -> dict[str, Job]:
+        """Return how pods have failed, by name; nothing if Kubernetes does not answer."""
+        read = functools.partial(self.system.failures, with_replaced=with_replaced)
+        try:
+            return self.queue.query(self.system.pods_command(self._name), read)
+        except QueueError:  # this only adds details to another error
+            return {}
+
+    def _why_not_running(self, job_id: str, job: Job) -> str:
+        why = _with_failures(job.why, self._failures(with_replaced=True))
+        return super()._why_not_running(job_id, job._replace(why=why))
+
+    def _fetch_log(self) -> None:
+        # The pods may be gone, or the disk is full.
+        with contextlib.suppress(QueueError, OSError):
+            said = self.queue.run([*self._log_command(), f"--tail={LOG_LINES}"])
+            if not said:  # an earlier answer may have more
+                return
+            # Errors show the end of the file, so pods that have failed come last.
+            said = self.system.with_pods_last(said, self._failures())
+            # Atomically, because another thread may be reading it for an error.
+            write_private(self._log_dir / "job-1.log", said.encode())
+
+    def _last_words(self, job_id: str) -> str:
+        if not last_lines(self._log_dir / "job-1.log"):
+            self._fetch_log()  # just after the end of a pod, there may be no answer yet
+        return super()._last_words(job_id)
+
+    def _log_command(self) -> list[str]:
+        pods = self.system.pods_of(self._name)
+        return [*self.system.kubectl, "logs", pods, "--prefix", "--ignore-errors"]
+
+
+class KubernetesEngines(KubernetesJob, JobEngines):
+    """A set of engines as a Job of Kubernetes."""
+
+    Options: ClassVar[type[KubernetesOptions]] = KubernetesOptions
+    _batch: KubernetesOptions
+
+    @classmethod
+    def default_count(cls, launcher_options: Mapping[str, Any]) -> int:
+        """Return how many engines to start if nobody says: one pod."""
+        return to_options(cls.Options, launcher_options, cls.system.name).engines_per_pod
+
+    def _scripts(self, variables: Path | None = None) -> list[tuple[JobPlan, str]]:
+        manifest = engines_manifest(
+            self._batch, self.options, self.n, name=self._name, now_s=time.time()
+        )
+        return [(JobPlan(1, self.n), manifest)]
+
+    def _submit_successor(self, index: int) -> None:
+        """Create another Job and Secret, and delete the old ones."""
+        name, ended = self._name, self._ended
+        self._reopen()
+        try:
+            self.start()
+        except ClusterError:
+            self._terminated = False
+            if name in self._jobs:  # otherwise the new Job was created, and is being deleted
+                self._name, self._ended = name, ended
+                raise
+        with contextlib.suppress(QueueError):  # otherwise Kubernetes does so in an hour
+            self.queue.cancel([name])
+
+    def _files(self) -> dict[str, str]:
+        place = self._place
+        file = settings.connection_file(place.profile_dir, place.cluster_id, "engine")
+        info = read_connection_file(file, "engine")
+        # A pod may look like the controller's host, but has other files.
+        there = msgspec.structs.replace(info, ipc_url="", shared_memory="")
+        return {CONNECTION: there.encode().decode()}
+
+    def why_silent(self) -> str:
+        """Return why engines may not join although their pods run, with their last words."""
+        if not self.open_jobs:
+            return ""
+        self._fetch_log()
+        if failures := self._failures(with_replaced=True):
+            why = _with_failures(f"kubernetes job {self._name} has lost pods", failures)
+            return f"{why}. {self._last_words(self._name)}"
+        return (
+            f"the pods of kubernetes job {self._name} run, but perhaps they cannot reach the"
+            " controller. If it is not in Kubernetes, start it there, too:"
+            f' controller="kubernetes". {self._last_words(self._name)}'
+        )
+
+    def shortfall(self) -> str:
+        """Return which pods have failed for good while others run; "": none."""
+        return super().shortfall() or "\n".join(
+            f"kubernetes job {job_id} has {_with_failures(job.why, self._failures())}."
+            f" {self._last_words(job_id)}"
+            for job_id, job in self._jobs.items()
+            if job.state != "ended" and job.why and not self._terminated
+        )
+
+
+def _with_failures(text: str, failures: Mapping[str, Job]) -> str:
+    """Append how pods have failed, each way once, because their Job does not know that."""
+    ends = [
+        f"a pod {how}" if count == 1 else f"each of {count} pods {how}"
+        for how, count in Counter(map(describe_job_end, failures.values())).items()
+    ]
+    return "; ".join(filter(None, (text, *ends)))

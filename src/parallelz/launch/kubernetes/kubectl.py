@@ -1,0 +1,185 @@
+"""Kubernetes: the command lines of ``kubectl``, and how to read their output. Does no I/O."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+
+import msgspec
+
+from parallelz.launch.batch.system import Job, JobSystem
+
+_INDEX = "batch.kubernetes.io/job-completion-index"
+
+
+class _Fact(msgspec.Struct, frozen=True, rename="camel"):
+    """A condition of an object, or the state of a container."""
+
+    type: str = ""
+    status: str = ""
+    reason: str = ""
+    message: str = ""
+    exit_code: int | None = None
+
+    @property
+    def why(self) -> str:
+        return ": ".join(filter(None, (self.reason, self.message)))
+
+
+class _Container(msgspec.Struct, frozen=True):
+    state: dict[str, _Fact] = {}  # one of waiting, running, terminated
+
+
+class _Status(msgspec.Struct, frozen=True, rename="camel"):
+    phase: str = ""
+    conditions: list[_Fact] = []
+    container_statuses: list[_Container] = []
+    active: int = 0
+    ready: int = 0
+    failed_indexes: str = ""
+
+
+class _Metadata(msgspec.Struct, frozen=True, rename="camel"):
+    name: str = ""
+    creation_timestamp: str = ""  # in UTC, so the texts sort by time
+    annotations: dict[str, str] = {}
+
+
+class _Object(msgspec.Struct, frozen=True, rename="camel"):
+    """What `kubectl` tells of a Job, a pod or an event; or a list of these."""
+
+    kind: str
+    metadata: _Metadata = _Metadata()
+    status: _Status = _Status()
+    message: str = ""  # of an event
+    items: list[_Object] | None = None
+
+
+class Kubernetes(JobSystem):
+    """The Jobs in one namespace.
+
+    Parameters
+    ----------
+    context, namespace
+        Where the Jobs are; "": what is current for `kubectl`.
+    """
+
+    name = "kubernetes"
+    suffix = ".yaml"
+    submitted = r"job\.batch/(\S+)"
+    copies_environment = False
+    sets_threads = True  # in a pod, engines see all cores of the node
+
+    def __init__(self, context: str = "", namespace: str = "") -> None:
+        where = {"context": context, "namespace": namespace}
+        chosen = [f"--{name}={value}" for name, value in where.items() if value]
+        self.kubectl = ("kubectl", *chosen)
+        self.submit = (*self.kubectl, "create", "--output=name", "--filename")
+        self.delete = (*self.kubectl, "delete", "--ignore-not-found", "--wait=false")
+        # In the foreground, a Job is listed until its pods have ended.
+        self.cancel = (*self.delete, "--cascade=foreground", "job")
+
+    def get(self, *what: str) -> list[str]:
+        """Return the command that describes objects."""
+        return [*self.kubectl, "get", "--output=json", "--ignore-not-found", *what]
+
+    def pods_of(self, job_id: str) -> str:
+        """Return the option that selects the pods of a Job."""
+        return f"--selector=batch.kubernetes.io/job-name={job_id}"
+
+    def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
+        """Return the command that lists the states of Jobs."""
+        return self.get("job", *job_ids)
+
+    def states(self, output: str) -> dict[str, Job]:
+        """Return the states of Jobs from the output of that command."""
+        return {each.metadata.name: _job(each.status) for each in _listed(output)}
+
+    def pods_command(self, job_id: str) -> list[str]:
+        """Return the command that describes the pods of a Job."""
+        return self.get("pods", self.pods_of(job_id))
+
+    def failures(self, output: str, *, with_replaced: bool = False) -> dict[str, Job]:
+        """Return how pods have failed, by name, from the output of that command.
+
+        Only the latest pod of each index counts. With `with_replaced`, the latest one that has
+        failed does: it explains a long wait, because its successor may be about to fail, too.
+        """
+        pods = [pod for pod in _listed(output) if not with_replaced or _failure(pod.status)]
+        pods.sort(key=lambda pod: pod.metadata.creation_timestamp)
+        latest = {pod.metadata.annotations.get(_INDEX, pod.metadata.name): pod for pod in pods}
+        return {
+            pod.metadata.name: failure
+            for pod in latest.values()
+            if (failure := _failure(pod.status))
+        }
+
+    def with_pods_last(self, log: str, names: Iterable[str]) -> str:
+        """Move the lines of some pods to the end of the output of ``kubectl logs --prefix``."""
+        prefixes = tuple(f"[pod/{name}/" for name in names)
+        # Not by lines: progress bars add some without a prefix, and the last may have no end.
+        parts = [part.removesuffix("\n") for part in re.split(r"(?=\[pod/)", log) if part]
+        parts.sort(key=lambda part: part.startswith(prefixes))
+        return "".join(f"{part}\n" for part in parts)
+
+    def end_commands(self, job_id: str) -> list[list[str]]:
+        """Return the command that tells how the pods of a Job ended."""
+        return [self.pods_command(job_id)]
+
+    def end(self, output: str) -> Job | None:
+        """Return the end of a Job from that of a pod that failed and was not replaced."""
+        return next(iter(self.failures(output).values()), None)
+
+    def why_commands(self, job_id: str) -> list[list[str]]:
+        """Return the commands that explain why pods do not run, or do not exist."""
+        events = f"--field-selector=type=Warning,involvedObject.name={job_id}"
+        return [self.pods_command(job_id), self.get("events", events)]
+
+    def why(self, output: str) -> str:
+        """Return what keeps pods from running, each reason once."""
+        counts = Counter(reason for each in _listed(output) for reason in _obstacles(each))
+        return "; ".join(
+            f"{count} pods: {reason}" if count > 1 else reason
+            for reason, count in counts.items()
+        )
+
+
+def _listed(output: str) -> list[_Object]:
+    # It prints nothing at all if there are no objects, and a single one without a list.
+    if not output.strip():
+        return []
+    found = msgspec.json.decode(output, type=_Object)
+    return [found] if found.items is None else found.items
+
+
+def _job(status: _Status) -> Job:
+    conditions = {each.type: each for each in status.conditions if each.status == "True"}
+    if "Complete" in conditions:
+        return Job("ended", exit_code=0)
+    if failed := conditions.get("Failed"):
+        return Job("ended", failed.why)
+    if "Suspended" in conditions:
+        return Job("held", "it is suspended")
+    why = f"failed pods: {status.failed_indexes}" if status.failed_indexes else ""
+    return Job("running" if status.active and status.ready == status.active else "waiting", why)
+
+
+def _failure(status: _Status) -> Job | None:
+    for container in status.container_statuses:
+        ended = container.state.get("terminated")
+        if ended is not None and (code := ended.exit_code):
+            return Job("ended", ended.why, 128 - code if code > 128 else code)
+    return None
+
+
+def _obstacles(found: _Object) -> Iterator[str]:
+    """Yield what keeps a pod from running, or what an event says."""
+    if found.kind == "Event":
+        yield found.message
+    for condition in found.status.conditions:
+        if condition.type == "PodScheduled" and condition.status == "False":
+            yield condition.why
+    for container in found.status.container_statuses:
+        if waiting := container.state.get("waiting"):
+            yield waiting.why

@@ -1,0 +1,288 @@
+"""The Kubernetes objects that run engines or a controller: a Job, and a Secret with its files.
+
+Does no I/O. The Job is a template in YAML, which `kubectl` reads. Users can replace it.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from collections.abc import Mapping
+from typing import Annotated, Any, NamedTuple
+
+import msgspec
+
+from parallelz import settings
+from parallelz.controller.options import ControllerOptions
+from parallelz.engine.options import EngineOptions
+from parallelz.launch.batch.job import DrainPeriod, JobNeeds, ResubmitLimit, template_text
+from parallelz.launch.batch.system import to_walltime_s
+from parallelz.launch.batch.template import fill
+from parallelz.launch.launcher import Place
+from parallelz.options.option import Option, as_arguments
+from parallelz.options.values import to_size
+
+FILES = "/run/parallelz"  # where pods find the files of the Secret
+VARIABLES, CONNECTION, SECRETS = "variables.sh", "engine.json", "controller.json"
+CLUSTER, OWNER = "cluster.json", "owner"
+LABELS = {"app.kubernetes.io/managed-by": "parallelz"}
+NAME_LENGTH_MAX = 40  # Kubernetes appends the number of a pod, and allows 63
+END_MARGIN_S = 5  # beyond the time that the processes of a pod have to end
+MEMORY_LIMIT_SHARE = 0.9  # of an engine's memory; the rest is for its supervisor, and a margin
+
+TEMPLATE = """\
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: ${name}
+  labels: {app.kubernetes.io/managed-by: parallelz}
+spec:
+  completionMode: Indexed
+  completions: ${pods}
+  parallelism: ${pods}
+  activeDeadlineSeconds: ${walltime_s}
+  ttlSecondsAfterFinished: 3600
+  backoffLimitPerIndex: ${retries}
+  podFailurePolicy:
+    rules:
+    - action: ${if_moved}  # if the pod is evicted, or its node is gone
+      onPodConditions: [{type: DisruptionTarget, status: "True"}]
+    - action: FailIndex  # unless a signal killed the pod, another one would end in the same way
+      onExitCodes: {operator: NotIn, values: [0, 137, 143]}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/managed-by: parallelz}
+    spec:
+      restartPolicy: Never
+      terminationGracePeriodSeconds: ${grace_s}
+      containers:
+      - name: parallelz
+        image: ${image}
+        command: ${command}
+        resources: ${resources}
+        readinessProbe: ${probe}
+        volumeMounts: [{name: parallelz, mountPath: /run/parallelz, readOnly: true}]
+      volumes:
+      - name: parallelz
+        secret: {secretName: ${name}, defaultMode: 0444}
+"""
+
+
+class PodOptions(JobNeeds, frozen=True):
+    """What any pod asks for, whether it runs engines or a controller."""
+
+    image: Annotated[
+        str,
+        Option(
+            "container image with the same versions of Python and parallelz as here",
+            default_means="that of this pod, if this process runs in one",
+        ),
+    ] = ""
+    namespace: Annotated[
+        str, Option("namespace of the pods", default_means="that of the context")
+    ] = ""
+    context: Annotated[
+        str,
+        Option(
+            "context in the configuration of kubectl",
+            default_means="the one that is current at the start",
+        ),
+    ] = ""
+    template: Annotated[
+        str,
+        Option(
+            "a manifest of your own, or its path, with fields such as ${name}"
+            " (docs/kubernetes.md)"
+        ),
+    ] = ""
+    python: Annotated[str, Option("Python interpreter in the image")] = "python"
+    directory: Annotated[
+        str, Option("working directory in the pods", default_means="that of the image")
+    ] = ""
+
+
+class KubernetesOptions(PodOptions, frozen=True):
+    """What the pods of engines ask for."""
+
+    engines_per_pod: Annotated[int, Option("how many engines share a pod")] = 1
+    gpus: Annotated[int, Option("GPUs of NVIDIA for each engine")] = 0
+    drain_s: DrainPeriod = 60
+    resubmit_limit: ResubmitLimit = 3
+    controller_wait_s: Annotated[
+        int,
+        Option("seconds after which the engines end if their controller does not come back"),
+    ] = 3600
+
+
+class KubernetesControllerOptions(PodOptions, frozen=True):
+    """What the pod of a controller asks for."""
+
+
+class Pods(NamedTuple):
+    """How the engines of a set are spread over pods: the first ones may have one more."""
+
+    pod_count: int
+    engines_each: int
+    larger_count: int
+
+    @classmethod
+    def for_engines(cls, n: int, per_pod: int) -> Pods:
+        """Return as many pods as `n` engines need."""
+        pod_count = -(-n // per_pod)
+        return cls(pod_count, *divmod(n, pod_count))
+
+    @property
+    def engines_max(self) -> int:
+        """The number of engines in the largest pod."""
+        return self.engines_each + bool(self.larger_count)
+
+    @property
+    def engines_expression(self) -> str:
+        """The number of engines in a pod, for its shell, which knows the index of the pod."""
+        if not self.larger_count:
+            return str(self.engines_each)
+        return f'"$(({self.engines_each}+(JOB_COMPLETION_INDEX<{self.larger_count})))"'
+
+
+def job_name(words: str, suffix: str) -> str:
+    """Return a name that Kubernetes accepts; `suffix` distinguishes it from earlier ones."""
+    start = "parallelz-" + re.sub(r"[^a-z0-9]+", "-", words.lower())
+    return f"{start[: NAME_LENGTH_MAX - len(suffix) - 1].rstrip('-')}-{suffix}"
+
+
+def engines_manifest(
+    options: KubernetesOptions, engine: EngineOptions, n: int, *, name: str, now_s: float
+) -> str:
+    """Return the Job for `n` engines.
+
+    Raises
+    ------
+    ClusterError
+        If the template, or what it is to be filled with, makes no sense.
+    """
+    pods = Pods.for_engines(n, options.engines_per_pod)
+    if options.memory and not engine.memory_limit:
+        # At its own limit, Kubernetes kills all processes of the pod.
+        limit = int(to_size(options.memory) * MEMORY_LIMIT_SHARE)
+        engine = msgspec.structs.replace(engine, memory_limit=limit)
+    command = [options.python, "-m", "parallelz.engine.process", "--pass-signals"]
+    command += ["--controller-wait-s", str(options.controller_wait_s), *as_arguments(engine)]
+    words = [shlex.join(command), "-n", pods.engines_expression, '--file="$file"']
+    walltime_s = to_walltime_s(options.walltime)
+    if walltime_s > options.drain_s:
+        # The walltime begins with the Job, and a pod may start later.
+        drain_s = int(now_s) + walltime_s - options.drain_s
+        words.append(f'--drain-after-s="$(({drain_s}-$(date +%s)))"')
+    gpu_count = max(options.gpus * pods.engines_max, engine.gpu_count(pods.engines_max))
+    gpus = {"nvidia.com/gpu": gpu_count} if gpu_count else {}
+    fields: dict[str, str | int] = {
+        "pods": pods.pod_count,
+        "n": n,
+        "retries": 1_000_000 if engine.restart else 0,
+        "if_moved": "Ignore",
+        "grace_s": int(engine.stop_grace_s) + END_MARGIN_S,
+        "probe": "null",
+        "resources": _resources(options, pods.engines_max, gpus),
+    }
+    return _filled(options, name, [_private_copy(CONNECTION)], " ".join(words), fields)
+
+
+def controller_manifest(
+    options: KubernetesControllerOptions,
+    controller: ControllerOptions,
+    place: Place,
+    *,
+    name: str,
+    owner_silence_s: float | None,
+) -> str:
+    """Return the Job for a controller.
+
+    Parameters
+    ----------
+    owner_silence_s
+        The controller ends if nobody has changed the Secret for so long. None: it stays.
+
+    Raises
+    ------
+    ClusterError
+        If the template, or what it is to be filled with, makes no sense.
+    """
+    command = [options.python, "-P", "-m", "parallelz.launch.batch.controller_job"]
+    command += ["--cluster-id", place.cluster_id, "--socket-dir", place.socket_dir]
+    command += as_arguments(controller)
+    if owner_silence_s is not None:
+        command += ["--owner-file", f"{FILES}/{OWNER}"]
+        command += ["--owner-silence-s", f"{owner_silence_s:g}"]
+    words = [shlex.join(command), '--file="$file" --profile-dir="$profile" --log="$log"']
+    cluster_file = settings.cluster_file(place.profile_dir, place.cluster_id).name
+    probe = {"tcpSocket": {"port": controller.network.port}, "periodSeconds": 1}
+    setup = [
+        _private_copy(SECRETS),
+        'profile=$(mktemp -d) && log="$profile/controller.log" && mkdir "$profile/security"',
+        f'cat {FILES}/{CLUSTER} > "$profile/security/{cluster_file}"',
+        '{ until [ -e "$log" ]; do sleep 0.1; done; exec tail -n +1 -f "$log"; } &',
+    ]
+    fields: dict[str, str | int] = {
+        "pods": 1,
+        "n": 1,
+        "retries": 0,
+        "if_moved": "FailJob",  # nobody would find it elsewhere
+        "grace_s": int(settings.STOP_GRACE_S) + END_MARGIN_S,
+        "probe": json.dumps(probe),
+        "resources": _resources(options, 1),
+    }
+    return _filled(options, name, setup, " ".join(words), fields)
+
+
+def _private_copy(name: str) -> str:
+    # The files of a Secret belong to root. We accept only a file that is its reader's own.
+    return f'file=$(mktemp) && cat {FILES}/{name} > "$file"'
+
+
+def _resources(options: PodOptions, count: int, more: Mapping[str, int] | None = None) -> str:
+    """Return what `count` engines or controllers need, for the container."""
+    requests: dict[str, Any] = {"cpu": options.cores * count}
+    limits: dict[str, Any] = dict(more or {})
+    if options.memory:
+        requests["memory"] = limits["memory"] = to_size(options.memory) * count
+    return json.dumps({"requests": requests, "limits": limits})
+
+
+def _filled(
+    options: PodOptions,
+    name: str,
+    setup: list[str],
+    command: str,
+    fields: Mapping[str, str | int],
+) -> str:
+    lines = [f". {FILES}/{VARIABLES}", *setup, *([options.setup] if options.setup else [])]
+    if options.directory:
+        lines.append(shlex.join(["cd", options.directory]))
+    script = "\n".join([*lines, f"exec {command}"])
+    script = script.replace("$$", "$$$$")  # Kubernetes turns each $$ of a command into $
+    all_fields: dict[str, str | int] = {
+        **fields,
+        "name": name,
+        "image": json.dumps(options.image),
+        "command": json.dumps(["sh", "-c", script]),
+        "walltime_s": to_walltime_s(options.walltime) or "null",
+    }
+    return fill(template_text(options.template) if options.template else TEMPLATE, all_fields)
+
+
+def secret_manifest(name: str, files: Mapping[str, str]) -> str:
+    """Return the Secret that the pods of a Job mount."""
+    secret = {
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {"name": name, "labels": LABELS},
+        "stringData": files,
+    }
+    return json.dumps(secret)
+
+
+def owned_by_job(name: str, uid: str) -> str:
+    """Return a patch with which Kubernetes removes an object together with a Job."""
+    owner = {"apiVersion": "batch/v1", "kind": "Job", "name": name, "uid": uid}
+    return json.dumps({"metadata": {"ownerReferences": [owner]}})

@@ -1,0 +1,288 @@
+"""A controller on this host, which is started again if it dies unasked.
+
+The thread that waits for its end restarts it with the same files and ``--resume``, under the
+lock of the cluster file. So a command that stops the cluster at that moment either finds the
+new process in the file or prevents its start. A separate guard process would only be one more
+that can be killed. Callers see one controller: `pid` is that of the latest process, and
+`state`, `wait` and `on_stop` refer to the end of the last one.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import select
+import signal
+import sys
+import time
+from collections.abc import Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any, Self
+
+from parallelz import settings
+from parallelz.controller.options import ControllerOptions
+from parallelz.errors import ClusterError
+from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts
+from parallelz.launch.launcher import (
+    LaunchedFacts,
+    Place,
+    describe_code,
+    describe_end,
+)
+from parallelz.launch.local.engines import NO_LAUNCHER_OPTIONS, LocalProcess
+from parallelz.launch.local.tombstone import LastWord
+from parallelz.options.option import as_arguments
+from parallelz.transport.security import read_secrets
+
+logger = logging.getLogger(__name__)
+
+SHORT_LIFE_S = 5.0
+KILLED_LIFE_S = 0.5  # the same for a killed one, which says little about the next
+SHORT_LIVES_MAX = 10  # in a row
+
+DEFAULTS = ControllerOptions()
+
+ENDS_WHEN_ASKED = (0, -signal.SIGTERM, -signal.SIGINT)
+"""Exit codes of a controller that was told to end, perhaps before it could handle that."""
+
+
+def controller_command(
+    place: Place,
+    options: ControllerOptions = DEFAULTS,
+    *,
+    ready_fd: int | None = None,
+    resume: bool = False,
+    python: str = sys.executable,
+) -> list[str]:
+    """Return the command line of a controller that removes its files at its end."""
+    # -P prevents the controller from importing a random.py of the user.
+    command = [python, "-P", "-m", "parallelz.cli.ipcontrollerz"]
+    command += ["--launched", place.socket_dir]
+    command += ["--profile-dir", str(place.profile_dir), "--cluster-id", place.cluster_id]
+    command += as_arguments(options)
+    if ready_fd is not None:
+        command += ["--ready-fd", str(ready_fd)]
+    if place.parent_pid is not None:
+        command += ["--parent-pid", str(place.parent_pid)]
+    if resume:
+        command.append("--resume")
+    return command
+
+
+class RestartLimit:
+    """Stops restarts when several controllers in a row have died immediately.
+
+    The total number of deaths does not matter, as long as each controller lives for a while.
+    """
+
+    def __init__(self) -> None:
+        self._started_s = -math.inf
+        self._short_lives_count = 0
+
+    def allows_one_more(self, now_s: float, *, was_killed: bool) -> bool:
+        """Return whether to restart now; if so, count the restart."""
+        if now_s - self._started_s < (KILLED_LIFE_S if was_killed else SHORT_LIFE_S):
+            self._short_lives_count += 1
+        else:
+            self._short_lives_count = 0
+        self._started_s = now_s
+        return self._short_lives_count < SHORT_LIVES_MAX
+
+    def forget_latest(self) -> None:
+        """Note that the last restart did not take place."""
+        self._started_s = -math.inf
+
+
+class LocalController(LocalProcess):
+    """A controller on this host. Its connection files must exist before it starts.
+
+    Launchers of controllers elsewhere that have a process on this host inherit from this class.
+
+    Parameters
+    ----------
+    place, options
+        The cluster, and the options for every start.
+    launcher_options
+        Must be empty.
+    changing_facts
+        Locks the cluster file, to note a replacement. None: a dead controller is not replaced.
+    """
+
+    name = "local"
+    makes_files = False  # the connection files are there before it starts
+
+    def __init__(
+        self,
+        place: Place,
+        options: ControllerOptions = DEFAULTS,
+        *,
+        launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
+        changing_facts: ChangingFacts | None = None,
+    ) -> None:
+        log = settings.log_file(place.profile_dir, place.cluster_id, "controller")
+        super().__init__("the controller", log)
+        self.launcher_options = dict(launcher_options)
+        self._place = place
+        self._options = options
+        self._changing_facts = changing_facts
+        self._ready_fd: int | None = None
+        self._was_ready = False
+        self._limit = RestartLimit()
+        self._verdict = ""  # why it was not started again
+        self._last_word: LastWord | None = None
+
+    @classmethod
+    def check(cls, launcher_options: Mapping[str, Any]) -> None:
+        """Raise ClusterError if it cannot use these options."""
+        if launcher_options:
+            raise ClusterError(
+                "a controller on this host has no launcher options, but was given"
+                f" {list(launcher_options)}"
+            )
+
+    @staticmethod
+    def needs_network(launcher_options: Mapping[str, Any]) -> bool:
+        """Whether it is to listen for other hosts wherever its engines are."""
+        return False
+
+    @classmethod
+    def from_facts(cls, facts: LaunchedFacts, place: Place) -> Self:
+        """Return a controller that another process has started, even if it has ended.
+
+        That process replaces the controller if it dies. This object does not.
+        """
+        controller = cls(place, launcher_options=facts.launcher_options)
+        controller._log = Path(facts.log)
+        controller._attach(facts)
+        return controller
+
+    @property
+    def is_taken_up(self) -> bool:
+        """Whether another process started it."""
+        return self.state != "before" and self._changing_facts is None
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether it died unasked and was not started again."""
+        return self._verdict != "" and self.state == "after"
+
+    def start(self) -> None:
+        """Start the controller without waiting until it is ready."""
+        self._ready_fd, writer = os.pipe()
+        try:
+            self._spawn(self._command(ready_fd=writer), [writer])
+        except BaseException:
+            self._close_ready_fd()
+            raise
+        finally:
+            os.close(writer)
+
+    def _command(self, *, ready_fd: int | None = None, resume: bool = False) -> list[str]:
+        return controller_command(self._place, self._options, ready_fd=ready_fd, resume=resume)
+
+    def wait_ready(self, timeout_s: float = settings.START_TIMEOUT_S) -> None:
+        """Wait until the controller is ready. Only then is it restarted if it dies.
+
+        Raises
+        ------
+        ClusterError
+            If it ended or takes longer than `timeout_s`. The message has the end of its log.
+        """
+        if self._ready_fd is None:
+            return
+        poller = select.poll()
+        poller.register(self._ready_fd, select.POLLIN)
+        ready = poller.poll(timeout_s * 1000)
+        said = os.read(self._ready_fd, 64) if ready else b""
+        self._close_ready_fd()
+        if said:
+            self._was_ready = True
+            return
+        if ready:
+            # The pipe is closed, so the exit code will be known soon.
+            self._ended.wait(settings.LINGER_S)
+        raise ClusterError(self.explain_end())
+
+    def _close_ready_fd(self) -> None:
+        if self._ready_fd is not None:
+            os.close(self._ready_fd)
+            self._ready_fd = None
+
+    def leave(self) -> None:
+        """Stop replacing the controller, because this process is about to end."""
+        with self._may_start:
+            self._is_unwanted.set()
+
+    def stop(self, grace_s: float = settings.STOP_GRACE_S) -> None:
+        """Ask the controller to end; after `grace_s`, kill it and its recorder."""
+        super().stop(grace_s)
+        if self._last_word is not None:
+            self._last_word.close()
+            self._last_word = None
+        self._close_ready_fd()
+
+    def to_facts(self) -> LaunchedFacts:
+        """Return what another process needs to control it."""
+        return LaunchedFacts(
+            self.name,
+            self._pid,
+            self._started,
+            str(self._log),
+            launcher_options=self.launcher_options,
+        )
+
+    def explain_end(self) -> str:
+        """Describe how it ended and why it was not restarted, with the end of its log."""
+        return describe_end(self._name, self.poll(), self._log, more=self._verdict)
+
+    # -- in the thread that waits ------------------------------------------------------------
+
+    def _follow(self, wait: Callable[[], int]) -> None:
+        returncode = wait()
+        while (wait_again := self._start_again(returncode)) is not None:
+            returncode = wait_again()
+        if self._verdict:
+            logger.error(
+                "%s", describe_end(self._name, returncode, self._log, more=self._verdict)
+            )
+            self._answer_for_it(f"it {describe_code(returncode)}. {self._verdict}")
+        self._end(returncode)
+
+    def _answer_for_it(self, reason: str) -> None:
+        """Tell its clients and engines why it is not restarted."""
+        try:
+            secrets = read_secrets(self._place.profile_dir, self._place.cluster_id)
+        except (ClusterError, OSError):
+            return  # the cluster has been stopped meanwhile, or the file cannot be read now
+        self._last_word = LastWord(secrets, reason)
+
+    def _start_again(self, returncode: int) -> Callable[[], int] | None:
+        """Restart the controller if it died; return what waits for its end, or None."""
+        is_meant = returncode in ENDS_WHEN_ASKED or not self._was_ready
+        if is_meant or self._changing_facts is None:
+            return None
+        was_killed = returncode == -signal.SIGKILL
+        start = partial(self._open_successor, was_killed=was_killed)
+        return self._replace(self._changing_facts, start, describe_code(returncode))
+
+    def _open_successor(
+        self, facts: ClusterFacts, heading: str, *, was_killed: bool
+    ) -> Callable[[], int] | None:
+        if not self._limit.allows_one_more(time.monotonic(), was_killed=was_killed):
+            self._verdict = (
+                f"It ended {SHORT_LIVES_MAX} times in a row just after its start, so it is not"
+                " started again."
+            )
+            return None
+        try:
+            wait = self._open(self._command(resume=True), heading=heading)
+        except (FileNotFoundError, PermissionError) as error:
+            self._verdict = f"It cannot be started again: {error}."
+            return None
+        except OSError:
+            self._limit.forget_latest()
+            raise
+        facts.controller = self.to_facts()
+        return wait

@@ -1,0 +1,595 @@
+"""Processes of this host, and engines as such; controllers are in `controller`.
+
+Each is started in a session of its own, so that the Ctrl-C of a terminal reaches only the
+process that started them, which then stops them in order; and its process group is what gets
+killed when asking does not help. One thread per process waits for its end.
+
+A signal that arrives while a process is being started is held back until it is known, so
+that an interrupt at any moment leaves none behind.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import select
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import Any, ClassVar, Protocol, Self, TypeVar
+
+from parallelz import settings
+from parallelz.engine.options import NO_OPTIONS, EngineOptions
+from parallelz.errors import ClusterError
+from parallelz.launch.exit_event import Ending
+from parallelz.launch.launcher import (
+    LaunchedFacts,
+    LaunchState,
+    Place,
+    describe_code,
+    describe_end,
+)
+from parallelz.launch.pids import is_alive, process_started
+from parallelz.options.option import as_arguments, as_variables
+from parallelz.system.backoff import Pauses
+from parallelz.system.calls import open_pidfd
+from parallelz.system.cores import usable_core_count
+
+logger = logging.getLogger(__name__)
+
+RETRY_PAUSE_MIN_S = 0.5  # between attempts to start another process while there is no room
+RETRY_PAUSE_MAX_S = 10.0
+LOOK_PERIOD_S = 0.1  # for the end of a process that the system does not announce
+NO_LAUNCHER_OPTIONS: Mapping[str, Any] = {}
+ANOTHER_BEGINS = "another one begins here"  # in a log that several processes have written
+
+_HELD_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+
+
+def engines_command(
+    place: Place,
+    n: int,
+    *,
+    log_dir: Path,
+    options: EngineOptions = NO_OPTIONS,
+    python: str = sys.executable,
+) -> list[str]:
+    """Return the command line of a supervisor with `n` engines."""
+    file = settings.connection_file(place.profile_dir, place.cluster_id, "engine")
+    command = [python, "-m", "parallelz.engine.process", "--file", str(file), "-n", str(n)]
+    # The file is there; if it is not, the cluster was stopped already.
+    command += ["--wait-s", "0", "--log-dir", str(log_dir), *as_arguments(options)]
+    if place.parent_pid is not None:
+        command += ["--parent-pid", str(place.parent_pid)]
+    return command
+
+
+class StoppingFacts(Protocol):
+    """What is written down of a cluster, as far as each of its processes needs it."""
+
+    is_stopping: bool
+
+
+F = TypeVar("F", bound=StoppingFacts)
+
+
+class LocalProcess:
+    """One process and its group; what controllers and sets of engines share.
+
+    It is either ours (`_spawn`) or was started by a process before us (`_attach`).
+    """
+
+    _log_lines_shown = settings.LOG_LINES_SHOWN
+
+    def __init__(self, name: str, log: Path) -> None:
+        self._name = name
+        self._log = log
+        self._pid = 0
+        self._started = ""
+        self._returncode: int | None = None
+        self._terminated = False
+        self._ended = Ending()
+        self._may_start = threading.RLock()  # held while another is started in its place
+        self._is_unwanted = threading.Event()  # no other is to be started
+
+    @property
+    def state(self) -> LaunchState:
+        """Whether it was started, runs, or has ended."""
+        if not self._pid:
+            return "before"
+        return "after" if self._ended.is_there else "running"
+
+    @property
+    def log(self) -> Path:
+        """The file that takes up its output."""
+        return self._log
+
+    @property
+    def pid(self) -> int:
+        """The process id, 0 before the start."""
+        return self._pid
+
+    def poll(self) -> int | None:
+        """Return the exit code (negative: the signal), None while it runs."""
+        return self._returncode if self._ended.is_there else None
+
+    def wait(self, timeout_s: float | None = None) -> bool:
+        """Wait until it has ended; return whether it has."""
+        return self.state == "before" or self._ended.wait(timeout_s)
+
+    def on_stop(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once it has ended, from another thread or, if late, at once."""
+        self._ended.call(callback)
+
+    def signal(self, signum: int) -> None:
+        """Send a signal to the process alone."""
+        if self.state == "running":
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self._pid, signum)
+
+    def terminate(self) -> None:
+        """Ask it to end, without waiting. To ask twice is to ask once."""
+        with self._may_start:  # either there is another by now, or there will not be
+            self._is_unwanted.set()
+            if not self._terminated:
+                self._terminated = True
+                self.signal(signal.SIGTERM)
+
+    def stop(self, grace_s: float = settings.STOP_GRACE_S) -> None:
+        """Ask it to end, wait, and end its whole group by force after `grace_s`."""
+        if self.state != "running":
+            return
+        self.terminate()
+        if not self._ended.wait(grace_s):
+            self._kill_group()
+            self.signal(signal.SIGKILL)  # if it leads no group, as a shell's command may not
+            self._ended.wait()
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether it was asked to end."""
+        return self._terminated
+
+    def explain_end(self) -> str:
+        """Return how it ended and what it said last, for an error."""
+        return describe_end(
+            self._name, self.poll(), self._log, line_count=self._log_lines_shown
+        )
+
+    def to_facts(self) -> LaunchedFacts:
+        """Return what another process needs to know of it."""
+        return LaunchedFacts("local", self._pid, self._started, str(self._log))
+
+    def _private_variables(self) -> dict[str, str]:
+        """Return variables for the process that other users must not read."""
+        return {}
+
+    def _spawn(self, command: Sequence[str], pass_fds: Sequence[int] = ()) -> None:
+        if self._pid:
+            raise ClusterError(f"{self._name} was started already")
+        keep_previous(self._log)
+        with _signals_held():
+            try:
+                wait = self._open(command, pass_fds)
+            except OSError as error:
+                raise ClusterError(f"cannot start {self._name}: {error}") from error
+            self._watch(wait)
+
+    def _open(
+        self, command: Sequence[str], pass_fds: Sequence[int] = (), *, heading: str = ""
+    ) -> Callable[[], int]:
+        """Start a process, from now on ours; return what waits for its end."""
+        with open(self._log, "ab", opener=settings.open_private) as output:
+            with contextlib.suppress(OSError):  # the disk is full: it can run all the same
+                output.write(heading.encode())
+                output.flush()
+            process = subprocess.Popen(
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                env=os.environ | self._private_variables(),
+                start_new_session=True,
+                pass_fds=pass_fds,
+            )
+        try:
+            self._pid, self._started = process.pid, process_started(process.pid)
+        except OSError:
+            process.kill()
+            process.wait()
+            raise
+        return process.wait
+
+    def _attach(self, facts: LaunchedFacts) -> None:
+        self._pid, self._started = facts.pid, facts.started
+        if is_alive(facts.pid, facts.started):
+            self._watch(lambda: _wait_for_stranger(facts.pid, facts.started))
+        else:
+            self._end(0)
+
+    def _watch(self, wait: Callable[[], int]) -> None:
+        def follow() -> None:
+            try:
+                self._follow(wait)
+            finally:  # whatever fails here, nobody must wait for ever
+                self._ended.come()
+
+        threading.Thread(target=follow, name=f"waits for {self._name}", daemon=True).start()
+
+    def _follow(self, wait: Callable[[], int]) -> None:
+        """Wait for the end, in a thread of its own."""
+        self._end(wait())
+
+    def _replace(
+        self,
+        changing: Callable[[], AbstractContextManager[F]],
+        start: Callable[[F, str], Callable[[], int] | None],
+        how: str,
+    ) -> Callable[[], int] | None:
+        """Start another in the place of this one, as soon as the system lets us.
+
+        Parameters
+        ----------
+        changing
+            For writing down which one it is.
+        start
+            Starts it with this heading for its log, and notes it in the facts. Returns what
+            waits for its end; None: there is to be no other.
+        how
+            This one has ended.
+
+        Returns
+        -------
+        Callable or None
+            As `start`.
+        """
+        pause_s = RETRY_PAUSE_MIN_S
+        while True:
+            try:
+                wait = self._replace_now(changing, start, how)
+            except OSError as error:  # no room on the disk, no memory: that passes
+                logger.warning(
+                    "%s %s. It cannot be started again yet; the next attempt follows soon: %s",
+                    *(self._name, how, error),
+                )
+            else:
+                if wait is not None:
+                    logger.warning("%s %s; started again (pid %d)", self._name, how, self._pid)
+                return wait
+            if self._is_unwanted.wait(pause_s):
+                return None
+            pause_s = min(2 * pause_s, RETRY_PAUSE_MAX_S)
+
+    def _replace_now(
+        self,
+        changing: Callable[[], AbstractContextManager[F]],
+        start: Callable[[F, str], Callable[[], int] | None],
+        how: str,
+    ) -> Callable[[], int] | None:
+        before = self._pid, self._started
+        wait: Callable[[], int] | None = None
+        try:
+            with changing() as facts, self._may_start:
+                if not (facts.is_stopping or self._is_unwanted.is_set()):
+                    wait = start(facts, f"= {self._name} {how}; {ANOTHER_BEGINS}\n")
+        except (ClusterError, FileNotFoundError) as error:
+            if isinstance(error.__cause__, OSError):  # the cluster file cannot be read now
+                raise error.__cause__ from None
+            return None  # somebody has stopped the cluster and removed its files
+        except OSError:
+            if wait is not None:  # it is not written down, so nobody could stop it
+                self._kill_session()
+                wait()
+                self._pid, self._started = before
+            raise
+        return wait
+
+    def _end(self, returncode: int) -> None:
+        self._returncode = returncode
+        self._ended.come()
+
+    def _kill_group(self) -> None:
+        # Gone already, or (macOS) only zombies are left of it.
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.killpg(self._pid, signal.SIGKILL)
+
+    def _kill_session(self) -> None:
+        """Kill all that was started from it, in whatever group, unless it chose to leave."""
+        for pid in _session_pids(self._pid):
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.kill(pid, signal.SIGKILL)
+
+
+class SetFacts(StoppingFacts, Protocol):
+    """The same, as far as sets of engines need it."""
+
+    engine_sets: dict[str, LaunchedFacts]
+
+
+ChangingFacts = Callable[[], AbstractContextManager[SetFacts]]
+
+
+class Leftovers:
+    """Processes whose parent was killed. They may end by themselves, or are killed later."""
+
+    def __init__(self) -> None:
+        self._started: dict[int, str] = {}  # by pid
+        self._timers: list[threading.Timer] = []
+
+    def add(self, pids: Iterable[int], patience_s: float) -> None:
+        """Kill these processes in so many seconds if they still run."""
+        found = {pid: started for pid in pids if (started := process_started(pid))}
+        if not found:
+            return
+        self._started |= found
+        timer = threading.Timer(patience_s, _kill, [found])
+        timer.daemon = True
+        self._timers.append(timer)
+        timer.start()
+
+    def kill(self) -> None:
+        """Kill all of them now."""
+        for timer in self._timers:
+            timer.cancel()
+            timer.join()
+        self._timers.clear()
+        _kill(self._started)
+        self._started.clear()
+
+
+class LocalEngines(LocalProcess):
+    """A set of engines on this host, under one supervisor.
+
+    Launchers of other sets that depend on one process of this host inherit from it.
+    """
+
+    name = "local"
+    patience_s: ClassVar[float] = settings.HAND_OVER_S + 1.0
+    """How long processes may outlive one that was killed, to hand over their results."""
+
+    def __init__(
+        self,
+        place: Place,
+        n: int,
+        *,
+        set_id: str = "1",
+        options: EngineOptions = NO_OPTIONS,
+        launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
+    ) -> None:
+        if launcher_options:
+            raise ClusterError(
+                f"the launcher local has no options, but was given {list(launcher_options)}"
+            )
+        log = settings.log_file(place.profile_dir, place.cluster_id, f"engines-{set_id}")
+        super().__init__(f"engine set {set_id}", log)
+        self._set_id = set_id
+        self._changing_facts: ChangingFacts | None = None
+        self._leftovers = Leftovers()
+        self._place = place
+        self.n = n
+        self.options = options
+        self.launcher_options = launcher_options
+
+    @staticmethod
+    def needs_network(launcher_options: Mapping[str, Any]) -> bool:
+        """Whether the controller is to listen for other hosts."""
+        return False
+
+    @staticmethod
+    def default_count(launcher_options: Mapping[str, Any]) -> int:
+        """Return how many engines to start if nobody says: one per usable core."""
+        return usable_core_count()
+
+    @classmethod
+    def from_facts(cls, facts: LaunchedFacts, place: Place, *, set_id: str) -> Self:
+        """Take up engines that were started by another process, or see that they ended."""
+        engines = cls(
+            place,
+            facts.n,
+            set_id=set_id,
+            options=facts.options,
+            launcher_options=facts.launcher_options,
+        )
+        engines._log = Path(facts.log)
+        engines._attach(facts)
+        return engines
+
+    def start(self) -> None:
+        """Start them, without waiting until they are ready."""
+        # One file per engine, in a directory that belongs to the set, so that they do not
+        # add up: those of the set before are of use until there is another one.
+        log_dir = self._log.with_suffix("")
+        shutil.rmtree(log_dir, ignore_errors=True)
+        log_dir.mkdir()
+        self._spawn(self._command(str(log_dir)))
+
+    def keep_up(self, changing_facts: ChangingFacts) -> None:
+        """Replace the process if it is killed from now on, and write down by which one."""
+        if self.options.restart:
+            self._changing_facts = changing_facts
+
+    def _follow(self, wait: Callable[[], int]) -> None:
+        following: Callable[[], int] | None = wait
+        returncode, pauses = 0, Pauses()
+        while following is not None:
+            began_s = time.monotonic()
+            returncode = following()
+            following = None
+            if self._was_killed(returncode):
+                pause_s = pauses.after(time.monotonic() - began_s)
+                following = self._start_again(returncode, pause_s)
+        self._end(returncode)
+
+    def _was_killed(self, returncode: int) -> bool:
+        """Whether the set ended because something was killed, and not as it was told to."""
+        return returncode < 0
+
+    def _start_again(self, returncode: int, pause_s: float) -> Callable[[], int] | None:
+        """Start the set again after its process was killed; return what waits for its end."""
+        if self._changing_facts is None or self._is_unwanted.wait(pause_s):
+            return None
+        with contextlib.suppress(OSError):  # no more files can be opened
+            self._leftovers.add(_session_pids(self._pid), self.patience_s)
+        following = self._replace(
+            self._changing_facts, self._open_successor, describe_code(returncode)
+        )
+        if following is None:  # the set was stopped
+            self._leftovers.kill()
+        return following
+
+    def _open_successor(self, facts: SetFacts, heading: str) -> Callable[[], int] | None:
+        if facts.engine_sets.get(self._set_id) != self.to_facts():
+            return None
+        wait = self._open(self._command(str(self._log.with_suffix(""))), heading=heading)
+        facts.engine_sets[self._set_id] = self.to_facts()
+        return wait
+
+    def _private_variables(self) -> dict[str, str]:
+        return as_variables(self.options)
+
+    def _command(self, log_dir: str) -> list[str]:
+        return engines_command(self._place, self.n, log_dir=Path(log_dir), options=self.options)
+
+    def signal(self, signum: int) -> None:
+        """Send a signal to each engine, or to the supervisor if it is about their end."""
+        if signum in (signal.SIGTERM, signal.SIGKILL):
+            super().signal(signum)
+            return
+        if self.state == "running":
+            for pid in _children(self._pid):
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, signum)
+
+    def stop(self, grace_s: float = settings.STOP_GRACE_S) -> None:
+        """Ask the supervisor to end its engines, wait, and end all by force."""
+        was_running = self.state == "running"
+        super().stop(grace_s)
+        if was_running:
+            self._kill_session()  # an engine that its supervisor could not end
+        self._leftovers.kill()
+
+    def shortfall(self) -> str:
+        """Return why some of them will not come while others run; "": all may."""
+        return ""
+
+    def why_waiting(self) -> str:
+        """Return why some of them have not been started yet; "": all were."""
+        return ""
+
+    def why_silent(self) -> str:
+        """Return why engines that run may not join; "": unknown."""
+        return ""
+
+    def to_facts(self) -> LaunchedFacts:
+        """Return what another process needs to know of them."""
+        return LaunchedFacts(
+            self.name,
+            self._pid,
+            self._started,
+            str(self._log),
+            self.n,
+            self.options,
+            dict(self.launcher_options),
+        )
+
+
+class LocalWatcher(LocalProcess):
+    """The process that a cluster in the background leaves behind, to look after it."""
+
+    @classmethod
+    def from_facts(cls, facts: LaunchedFacts) -> Self:
+        """Take it up, or see that it ended."""
+        watcher = cls("the watcher", Path(facts.log))
+        watcher._attach(facts)
+        return watcher
+
+    def see_out(self) -> None:
+        """Wait until it has seen that its cluster was stopped, and has ended."""
+        if not self.wait(settings.STOP_GRACE_S):
+            self.stop()
+
+
+def _wait_for_stranger(pid: int, started: str) -> int:
+    # Unlike `wait` of psutil, this does not wait for its parent to notice, which may never.
+    try:
+        descriptor = open_pidfd(pid)
+    except OSError:  # it has just ended, or this is no Linux, or an old one
+        while is_alive(pid, started):
+            time.sleep(LOOK_PERIOD_S)
+        return 0
+    poller = select.poll()
+    poller.register(descriptor, select.POLLIN)
+    poller.poll()
+    os.close(descriptor)
+    return 0
+
+
+def _children(pid: int) -> list[int]:
+    import psutil
+
+    try:
+        return [child.pid for child in psutil.Process(pid).children()]
+    except psutil.NoSuchProcess:
+        return []
+
+
+def _kill(started: Mapping[int, str]) -> None:
+    for pid, when in started.items():
+        if is_alive(pid, when):
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.kill(pid, signal.SIGKILL)
+
+
+def _session_pids(session_id: int) -> list[int]:
+    """Return the processes of a session, which has the pid of its first one."""
+    found: list[int] = []
+    for pid in _all_pids():
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            if os.getsid(pid) == session_id:
+                found.append(pid)
+    return found
+
+
+def _all_pids() -> list[int]:
+    if sys.platform == "linux":
+        return [int(name) for name in os.listdir("/proc") if name.isdecimal()]
+    import psutil
+
+    return psutil.pids()
+
+
+def keep_previous(log: Path) -> None:
+    """Let a log begin afresh and keep the one before it: two at most per process."""
+    with contextlib.suppress(FileNotFoundError):
+        log.replace(log.with_suffix(".log.previous"))
+
+
+@contextlib.contextmanager
+def _signals_held() -> Iterator[None]:
+    """Deliver what would end us only after the block, in the thread that gets signals."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    held: list[int] = []
+    handlers = {signum: signal.getsignal(signum) for signum in _HELD_SIGNALS}
+    handlers = {
+        signum: handler
+        for signum, handler in handlers.items()
+        if handler not in (None, signal.SIG_IGN)  # not ours to change
+    }
+    for held_signal in handlers:
+        signal.signal(held_signal, lambda signum, _frame: held.append(signum))
+    try:
+        yield
+    finally:
+        for held_signal, handler in handlers.items():
+            signal.signal(held_signal, handler)
+        for signum in held:
+            signal.raise_signal(signum)

@@ -1,0 +1,1 @@
+"""Controllers and engines on other hosts, started through the system's ssh."""

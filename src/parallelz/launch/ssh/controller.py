@@ -1,0 +1,110 @@
+"""A controller on another host, started through one login with the system's ssh.
+
+On this host, a keeper (`ssh_controller_keeper`) holds the login. On the other host, a guard
+(`controller.guard`) holds the controller. The login forwards one socket file, so processes on
+this host connect as if the controller ran here. Everything that dies is replaced: the keeper by
+this launcher, the login by the keeper, and the controller by both, from the history.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated, Any
+
+import msgspec
+
+from parallelz.controller.options import ControllerOptions
+from parallelz.errors import ClusterError
+from parallelz.launch.cluster_file import ChangingFacts
+from parallelz.launch.launcher import Place
+from parallelz.launch.launcher_options import to_options
+from parallelz.launch.local.controller import DEFAULTS, LocalController
+from parallelz.launch.local.engines import NO_LAUNCHER_OPTIONS
+from parallelz.launch.ssh.engines import LAUNCHER_VARIABLE, LoginOptions, check_ssh, server_of
+from parallelz.options.option import Option, as_arguments
+
+
+class SSHControllerOptions(LoginOptions, frozen=True):
+    """Where to log in, and how the controller is started there."""
+
+    host: Annotated[str, Option("host of the controller, as [user@]host[:port]")] = ""
+    profile_dir: Annotated[
+        str,
+        Option(
+            "directory there for the history",
+            default_means="the path of the one here, or the same path in the home directory",
+        ),
+    ] = ""
+
+
+def to_ssh_controller_options(launcher_options: Mapping[str, Any]) -> SSHControllerOptions:
+    """Check the options as far as possible on this host, and return them.
+
+    Raises
+    ------
+    ClusterError
+        If an option is invalid, or the host is missing.
+    """
+    options = to_options(SSHControllerOptions, launcher_options, "ssh of a controller")
+    if not options.host:
+        raise ClusterError(
+            "the launcher ssh of a controller needs a host to log in to:"
+            ' controller_launcher_options={"host": "login1"} (--SSHController.host=login1)'
+        )
+    server_of(options, options.host)
+    return options
+
+
+def profile_dir_there(options: SSHControllerOptions, here: Path) -> str:
+    """Return the directory for the history on the other host; ``~`` is its home directory."""
+    if options.profile_dir:
+        return options.profile_dir
+    home = Path.home()
+    return f"~/{here.relative_to(home)}" if here.is_relative_to(home) else str(here)
+
+
+class SSHController(LocalController):
+    """A controller on another host. Its process on this host is the keeper."""
+
+    name = "ssh"
+    Options = SSHControllerOptions
+    makes_files = True
+
+    def __init__(
+        self,
+        place: Place,
+        options: ControllerOptions = DEFAULTS,
+        *,
+        launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
+        changing_facts: ChangingFacts | None = None,
+    ) -> None:
+        self._ssh = to_ssh_controller_options(launcher_options)
+        super().__init__(
+            place, options, launcher_options=launcher_options, changing_facts=changing_facts
+        )
+        self._name = f"the keeper of the controller on {self._ssh.host}"
+
+    @classmethod
+    def check(cls, launcher_options: Mapping[str, Any]) -> None:
+        """Raise ClusterError if these options are invalid."""
+        to_ssh_controller_options(launcher_options)
+
+    def _private_variables(self) -> dict[str, str]:
+        return {LAUNCHER_VARIABLE: msgspec.json.encode(self.launcher_options).decode()}
+
+    def _command(self, *, ready_fd: int | None = None, resume: bool = False) -> list[str]:
+        check_ssh()
+        place, options = self._place, self._options
+        command = [sys.executable, "-P", "-m", "parallelz.launch.ssh.controller_login"]
+        command += ["--profile-dir", str(place.profile_dir), "--cluster-id", place.cluster_id]
+        command += ["--socket-dir", place.socket_dir]
+        command += as_arguments(options)
+        if ready_fd is not None:
+            command += ["--ready-fd", str(ready_fd)]
+        if place.parent_pid is not None:
+            command += ["--parent-pid", str(place.parent_pid)]
+        if resume:
+            command.append("--resume")
+        return command

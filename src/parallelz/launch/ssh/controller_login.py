@@ -1,0 +1,340 @@
+"""The process that holds the SSH login of a controller on another host.
+
+It writes the connection files on this host as soon as the controller has its secrets, and logs
+in again when a login breaks. It ends with the controller and returns the same exit code.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import logging
+import os
+import secrets as randomness
+import select
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+import msgspec
+
+from parallelz import settings
+from parallelz.errors import ParallelzError
+from parallelz.launch import cluster_file
+from parallelz.launch.launcher import describe_code
+from parallelz.launch.ssh.controller import (
+    SSHControllerOptions,
+    profile_dir_there,
+    to_ssh_controller_options,
+)
+from parallelz.launch.ssh.engines import (
+    LAUNCHER_VARIABLE,
+    SSH_FAILED,
+    describe_login,
+    in_any_shell,
+    python_script,
+    server_of,
+)
+from parallelz.protocol.connection import ConnectionInfo
+from parallelz.transport import remote_controller as remote
+from parallelz.transport.remote_controller import Lines, StartOrder
+from parallelz.transport.security import (
+    ClusterSecrets,
+    read_secrets,
+    runtime_dir_of,
+    write_secrets,
+)
+from parallelz.transport.sockets import host_id
+from parallelz.transport.tunnel import local_forwarding
+
+logger = logging.getLogger(__name__)
+
+CHECK_PERIOD_S = 1.0
+FORWARDING_TIMEOUT_S = 10.0
+PAUSE_FIRST_S, PAUSE_MAX_S = 0.25, 15.0  # before logging in again
+STEADY_S = 10.0  # a login that lasted this long did not fail at its start
+END_GRACE_S = 0.9 * settings.STOP_GRACE_S  # then the login itself is ended
+
+SSH_OPTIONS = (
+    *("-o", "LogLevel=ERROR"),  # no message for each attempt to reach a restarting controller
+)
+GUARD = ("-P", "-m", "parallelz.controller.guard")
+
+
+def guard_command(options: SSHControllerOptions) -> tuple[str, bytes]:
+    """Return the remote shell command, and what it must read first."""
+    script, first = python_script(options, GUARD)
+    return in_any_shell(script), first
+
+
+def seen_from_here(cluster: ClusterSecrets, socket_path: str) -> ClusterSecrets:
+    """Return the secrets for processes on this host, which use the forwarded socket."""
+
+    def seen(info: ConnectionInfo) -> ConnectionInfo:
+        return msgspec.structs.replace(
+            info,
+            ipc_url=f"ipc://{socket_path}",
+            has_plain_socket=False,  # ssh forwards ZeroMQ's only
+            host_id=host_id(),
+        )
+
+    infos = {role: seen(info) for role, info in cluster.infos.items()}
+    return msgspec.structs.replace(cluster, infos=infos)
+
+
+class ControllerKeeper:
+    """Keeps one controller running on another host, with one login after another.
+
+    Parameters
+    ----------
+    order
+        What to start first.
+    options
+        The host, and how to start the controller there.
+    profile_dir
+        Directory for the connection files.
+    socket_path
+        The socket file on this host that leads to the controller.
+    """
+
+    def __init__(
+        self,
+        order: StartOrder,
+        options: SSHControllerOptions,
+        profile_dir: Path,
+        socket_path: str,
+        *,
+        ready_fd: int | None,
+        parent_pid: int | None,
+    ) -> None:
+        self._order = order
+        self._options = options
+        self._profile_dir = profile_dir
+        self._socket_path = socket_path
+        self._ready_fd = ready_fd
+        self._parent_pid = parent_pid
+        self._was_ready = order.resume
+        self._is_ending = False
+        self._cannot_be_used = False
+        self._give_up_s = 0.0
+        self._process: subprocess.Popen[bytes] | None = None
+        self._waking, writing = os.pipe()
+        os.set_blocking(writing, False)
+        signal.set_wakeup_fd(writing)
+        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGCHLD):
+            signal.signal(number, lambda number, frame: None)  # only the wake-up byte is needed
+
+    def run(self) -> int:
+        """Log in, again if necessary, until the controller ends; return the exit status."""
+        pause_s = PAUSE_FIRST_S
+        while True:
+            started_s = time.monotonic()
+            try:
+                process = self._log_in()
+            except OSError as error:  # such as too many processes, which may pass
+                if not self._was_ready:
+                    raise
+                logger.warning("! cannot start ssh now, trying again later: %s", error)
+                code = SSH_FAILED
+            else:
+                code = self._follow(process)
+            if self._is_ending:
+                return 0
+            is_lost = code in (SSH_FAILED, remote.LOST) or code < 0
+            if not (is_lost and self._was_ready) or self._cannot_be_used:
+                what = "the login" if is_lost else "the controller"
+                logger.error("! %s: %s %s", self._options.host, what, describe_login(code))
+                return code if 0 <= code < SSH_FAILED else 1
+            if time.monotonic() - started_s > STEADY_S:
+                pause_s = PAUSE_FIRST_S
+            logger.warning(
+                "! %s: the login %s; logging in again", self._options.host, describe_code(code)
+            )
+            self._pause(pause_s)
+            if self._is_ending:
+                return 0
+            pause_s = min(2 * pause_s, PAUSE_MAX_S)
+
+    def _log_in(self) -> subprocess.Popen[bytes]:
+        server = server_of(self._options, self._options.host)
+        there = Path(self._order.runtime_dir) / "controller.sock"
+        command = server.command(
+            *SSH_OPTIONS, local_forwarding(Path(self._socket_path), str(there))
+        )
+        remote_command, first = guard_command(self._options)
+        process = subprocess.Popen(
+            [*command, remote_command],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+        )
+        assert process.stdin is not None
+        # Writing to a stuck login must not block.
+        os.set_blocking(process.stdin.fileno(), False)
+        self._process = process
+        self._say(first + msgspec.json.encode(self._order))
+        logger.info("= logging in to %s", self._options.host)
+        return process
+
+    def _say(self, line: bytes) -> None:
+        if self._process is not None:
+            assert self._process.stdin is not None
+            with contextlib.suppress(BlockingIOError, BrokenPipeError):
+                os.write(self._process.stdin.fileno(), line + b"\n")
+
+    def _follow(self, process: subprocess.Popen[bytes]) -> int:
+        """Serve a login until it ends; return its exit code."""
+        assert process.stdout is not None
+        answers: Lines | None = Lines(process.stdout.fileno())
+        sign_s = 0.0
+        while (code := process.poll()) is None:
+            if time.monotonic() > sign_s:
+                self._say(remote.STILL_HERE)
+                sign_s = time.monotonic() + remote.SIGN_PERIOD_S
+            answers = self._wait(CHECK_PERIOD_S, answers)
+            if self._is_ending and time.monotonic() > self._give_up_s:
+                process.terminate()
+        while answers is not None:  # its last messages
+            answers = self._receive(answers)
+        for pipe in (process.stdin, process.stdout):
+            with contextlib.suppress(BrokenPipeError):
+                pipe.close()  # type: ignore[union-attr]
+        self._process = None
+        return code
+
+    def _pause(self, pause_s: float) -> None:
+        """Pause before the next login, but react to signals."""
+        until_s = time.monotonic() + pause_s
+        while not self._is_ending and (left_s := until_s - time.monotonic()) > 0:
+            self._wait(left_s)
+
+    def _wait(self, timeout_s: float, answers: Lines | None = None) -> Lines | None:
+        """Wait for signals and answers, and handle them; return `answers` unless it ended."""
+        watched = [self._waking] if answers is None else [self._waking, answers.fd]
+        found = select.select(watched, [], [], timeout_s)[0]
+        if self._waking in found and {signal.SIGTERM, signal.SIGINT} & {
+            *os.read(self._waking, 4096)
+        }:
+            self._end("received a signal")
+        if self._parent_pid is not None and os.getppid() != self._parent_pid:
+            self._end("the process that started it is gone")
+        if answers is not None and answers.fd in found:
+            return self._receive(answers)
+        return answers
+
+    def _end(self, reason: str) -> None:
+        if not self._is_ending:
+            logger.info("= stops the controller: %s", reason)
+            self._is_ending = True
+            self._give_up_s = time.monotonic() + END_GRACE_S
+            self._say(remote.END)
+
+    def _receive(self, answers: Lines) -> Lines | None:
+        lines = answers.receive()
+        for line in lines or ():
+            marked, mark, said = line.partition(remote.MARK)
+            if marked or not mark:
+                logger.info("= message from the other host: %s", line.decode(errors="replace"))
+            elif said == remote.READY:
+                self._became_ready()
+            else:
+                self._take_secrets(msgspec.json.decode(said, type=ClusterSecrets))
+        return None if lines is None else answers
+
+    def _take_secrets(self, cluster: ClusterSecrets) -> None:
+        write_secrets(seen_from_here(cluster, self._socket_path), self._profile_dir)
+        # The next login must continue with the same secrets and the history.
+        self._order = msgspec.structs.replace(self._order, secrets=cluster, resume=True)
+
+    def _became_ready(self) -> None:
+        logger.info("= the controller on %s is ready", self._options.host)
+        if why := why_not_forwarded(self._socket_path):
+            logger.error("! %s does not allow socket forwarding: %s", self._options.host, why)
+            self._cannot_be_used = not self._was_ready
+            self._say(remote.END)
+            return
+        self._was_ready = True
+        if self._ready_fd is not None:
+            with contextlib.suppress(BrokenPipeError):
+                os.write(self._ready_fd, b"ready\n")
+            os.close(self._ready_fd)
+            self._ready_fd = None
+
+
+def why_not_forwarded(socket_path: str) -> str:
+    """Return why a socket file does not lead to a controller, or "" if it does."""
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.settimeout(FORWARDING_TIMEOUT_S)
+        try:
+            probe.connect(socket_path)
+            # The controller's libzmq sends the first byte.
+            return "" if probe.recv(1) else "sshd has closed it (AllowStreamLocalForwarding)"
+        except OSError as error:
+            return str(error)
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(prog="parallelz.launch.ssh.controller_login")
+    parser.add_argument("--profile-dir", type=Path, required=True)
+    parser.add_argument("--cluster-id", default="")
+    parser.add_argument("--socket-dir", required=True, help="identifies the cluster")
+    parser.add_argument("--options", default="{}", help="options of the controller, as JSON")
+    parser.add_argument("--ready-fd", type=int, help="gets a line when the controller listens")
+    parser.add_argument("--parent-pid", type=int, help="end when this process has ended")
+    parser.add_argument("--resume", action="store_true")
+    return parser
+
+
+def _order(args: argparse.Namespace, options: SSHControllerOptions) -> StartOrder:
+    try:
+        kept = read_secrets(args.profile_dir, args.cluster_id)
+    except FileNotFoundError:
+        kept = None
+    # A name that nobody can guess, because /tmp is shared by all users there.
+    runtime_dir = Path(f"/tmp/parallelz-{randomness.token_hex(16)}")
+    return StartOrder(
+        str(runtime_dir if kept is None else runtime_dir_of(kept)),
+        profile_dir_there(options, args.profile_dir),
+        args.cluster_id,
+        args.options,
+        kept,
+        args.resume,
+    )
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Keep a controller running; return its exit status."""
+    args = _parser().parse_args(argv)
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(process)d %(message)s")
+    profile_dir = args.profile_dir
+    which = {"socket_dir": args.socket_dir, "owner_pid": args.parent_pid}
+    is_orderly = False
+    try:
+        cluster_file.join_launched(profile_dir, args.cluster_id, **which, launcher="ssh")
+        told = msgspec.json.decode(os.environ.pop(LAUNCHER_VARIABLE))
+        options = to_ssh_controller_options(told)
+        keeper = ControllerKeeper(
+            _order(args, options),
+            options,
+            profile_dir,
+            f"{args.socket_dir}/controller.sock",
+            ready_fd=args.ready_fd,
+            parent_pid=args.parent_pid,
+        )
+        code = keeper.run()
+        is_orderly = code == 0
+        return code
+    except ParallelzError as error:
+        logger.error("! %s", error)
+        return 1
+    finally:
+        # Keep the files after a crash, because somebody may restart the controller.
+        if is_orderly or args.parent_pid not in (None, os.getppid()):
+            cluster_file.release(profile_dir, args.cluster_id, **which)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,361 @@
+"""Engines on other hosts, each host by one login with the system's ssh.
+
+A keeper (`ssh_keeper`), a process of this host, holds the logins of a set. On each host a
+supervisor starts the engines; its standard input leads to the keeper, and it ends them when
+that closes. So nothing stays behind there, whatever ends here.
+
+The keeper logs in again when a login breaks or a supervisor is killed. A keeper that is killed
+is replaced as the supervisor of local engines is.
+"""
+
+from __future__ import annotations
+
+import argparse
+import shlex
+import shutil
+import signal
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Annotated, Any, NamedTuple, NoReturn
+
+import msgspec
+
+from parallelz import settings
+from parallelz.engine.options import NO_OPTIONS, EngineOptions
+from parallelz.errors import ClusterError
+from parallelz.launch.batch.environment import check_variables
+from parallelz.launch.launcher import Place, describe_code
+from parallelz.launch.launcher_options import to_options
+from parallelz.launch.local.engines import (
+    ANOTHER_BEGINS,
+    NO_LAUNCHER_OPTIONS,
+    LocalEngines,
+    LocalProcess,
+)
+from parallelz.options.flags import add_flags
+from parallelz.options.option import Option, as_arguments, as_variables, changed
+from parallelz.transport.tunnel import PORT_MAX, SSHServer, is_user
+
+FAILED = " ! "  # in the keeper's log, before what it says of a host
+LOGGED_IN = "= logged in"  # the first line that a host prints
+NOT_FORWARDED = "remote port forwarding failed; use the option tunnel=False for this host"
+SSH_FAILED = 255  # ssh's exit code if not the command failed, but ssh itself
+PASSED_ON = (
+    signal.SIGINT,
+    signal.SIGHUP,
+    signal.SIGQUIT,
+    signal.SIGUSR1,
+    signal.SIGUSR2,
+    signal.SIGCONT,
+)
+SSH_CONFIGURATION = "as in the configuration of ssh"
+NO_VARIABLES: Mapping[str, str] = {}
+LAUNCHER_VARIABLE = "PARALLELZ_LAUNCHER_OPTIONS"
+"""The launcher's options for its keeper, as JSON: `environment` may hold secrets."""
+
+STOPPED_BY = signal.SIGTSTP  # to the keeper, which nothing can tell of a SIGSTOP
+
+
+class LoginOptions(msgspec.Struct, frozen=True):
+    """How to log in to a host, and what to do there first."""
+
+    user: Annotated[
+        str, Option("user name for hosts that name none", default_means=SSH_CONFIGURATION)
+    ] = ""
+    port: Annotated[
+        int, Option("port for hosts that name none", default_means=SSH_CONFIGURATION)
+    ] = 0
+    key: Annotated[
+        str, Option("file with the private key to log in with", default_means=SSH_CONFIGURATION)
+    ] = ""
+    args: Annotated[list[str], Option('more arguments for ssh, such as ["-J", "login1"]')] = []
+    python: Annotated[
+        str, Option("Python interpreter there", default_means="the same path as here")
+    ] = ""
+    environment: Annotated[
+        dict[str, str], Option("environment variables for the processes there")
+    ] = {}
+    directory: Annotated[
+        str, Option("working directory there", default_means="the home directory there")
+    ] = ""
+    setup: Annotated[
+        str, Option("commands for a POSIX shell to run first, such as module load python")
+    ] = ""
+
+
+class SSHOptions(LoginOptions, frozen=True):
+    """Where to log in, and how engines are started there."""
+
+    hosts: Annotated[
+        dict[str, int | tuple[int, list[str]]],
+        Option(
+            "for each [user@]host[:port] how many engines to start at most, or a list of that"
+            ' and of options of ipenginez for this host, such as [2, ["--labels=gpu"]]'
+        ),
+    ] = {}
+    tunnel: Annotated[
+        bool,
+        Option(
+            "connect the engines to the controller through the login. Otherwise they connect"
+            " over the network, which must allow that"
+        ),
+    ] = True
+
+
+class HostEngines(NamedTuple):
+    """What is to run on one host."""
+
+    host: str
+    n: int
+    arguments: tuple[str, ...] = ()
+
+
+def to_ssh_options(launcher_options: Mapping[str, Any]) -> SSHOptions:
+    """Return the options, checked as far as that is possible from here.
+
+    Raises
+    ------
+    ClusterError
+        If one makes no sense, or there is no host.
+    """
+    options = to_options(SSHOptions, launcher_options, "ssh")
+    if not options.hosts:
+        raise ClusterError(
+            "the launcher ssh needs hosts, and how many engines each may have:"
+            ' launcher_options={"hosts": {"node1": 4, "node2": 4}} (--SSH.hosts=node1=4)'
+        )
+    for each in _all_hosts(options):
+        server_of(options, each.host)
+        _options_there(NO_OPTIONS, each)
+        if each.n < 1:
+            raise ClusterError(
+                f"the launcher ssh cannot start {each.n} engines on {each.host!r}"
+            )
+    return options
+
+
+def _all_hosts(options: SSHOptions) -> list[HostEngines]:
+    return [
+        HostEngines(host, given)
+        if isinstance(given, int)
+        else HostEngines(host, given[0], tuple(given[1]))
+        for host, given in options.hosts.items()
+    ]
+
+
+def chosen_hosts(options: SSHOptions, n: int) -> list[HostEngines]:
+    """Return which hosts get how many of `n` engines: the first ones are filled first.
+
+    Raises
+    ------
+    ClusterError
+        If they have no room for so many.
+    """
+    chosen: list[HostEngines] = []
+    for host in _all_hosts(options):
+        count = min(host.n, n - sum(each.n for each in chosen))
+        if count:
+            chosen.append(host._replace(n=count))
+    room = sum(host.n for host in _all_hosts(options))
+    if n > room:
+        raise ClusterError(
+            f"the hosts of the launcher ssh have room for {room} engines, not for {n}:"
+            " add hosts to its option hosts, or raise their numbers"
+        )
+    return chosen
+
+
+def server_of(options: LoginOptions, host: str) -> SSHServer:
+    """Return how to log in to a host; raise ClusterError if an option is invalid."""
+    if not is_user(options.user):
+        raise ClusterError(f"the option user={options.user!r} is not the name of a user")
+    if not 0 <= options.port <= PORT_MAX:
+        raise ClusterError(f"the option port={options.port} is not between 1 and {PORT_MAX}")
+    check_variables(options.environment)
+    server = SSHServer.of(host, options.key or None, options.args)
+    if options.user and "@" not in server.host:
+        server = server._replace(host=f"{options.user}@{server.host}")
+    return server._replace(port=server.port or options.port)
+
+
+def remote_command(
+    options: SSHOptions, host: HostEngines, engine: EngineOptions, socket_path: str = ""
+) -> tuple[str, bytes]:
+    """Return what the shell of a host is to run: a supervisor that takes its orders from us.
+
+    The first of these orders is returned, too; see `python_script`.
+
+    Parameters
+    ----------
+    socket_path
+        The other end of the tunnel. The command checks that sshd has created it, and removes
+        it afterwards.
+    """
+    arguments = ["-m", "parallelz.engine.process", "--orders", "-n", str(host.n)]
+    engine = _options_there(engine, host)
+    arguments += as_arguments(engine)
+    script, first = python_script(options, arguments, as_variables(engine))
+    script = f"echo '{LOGGED_IN}'; {script}"
+    if socket_path:
+        failure = f"echo '{NOT_FORWARDED}'; exit {SSH_FAILED}"
+        script = f"test -S {socket_path} || {{ {failure}; }}; {script}"
+        script += f"; code=$?; rm -f {socket_path}; exit $code"
+    return in_any_shell(script), first
+
+
+def _options_there(engine: EngineOptions, host: HostEngines) -> EngineOptions:
+    """Return the options of engines, with what was given for one host; ClusterError if bad."""
+    parser = _HostParser(host.host, add_help=False)
+    add_flags(parser, EngineOptions)
+    return changed(engine, vars(parser.parse_args(host.arguments)))
+
+
+class _HostParser(argparse.ArgumentParser):
+    def error(self, message: str) -> NoReturn:
+        raise ClusterError(f"the options of engines on {self.prog}: {message}")
+
+
+def python_script(
+    options: LoginOptions, arguments: Sequence[str], variables: Mapping[str, str] = NO_VARIABLES
+) -> tuple[str, bytes]:
+    """Return what a POSIX shell is to run: Python, with what is to be done before.
+
+    Environment variables may hold secrets, and all users of a host can read command lines. So
+    the shell reads them from its standard input.
+
+    Parameters
+    ----------
+    variables
+        Those to set besides the option `environment`.
+
+    Returns
+    -------
+    tuple
+        The script, and what must be written to its standard input first.
+    """
+    exported = {**options.environment, **variables}
+    steps = ["IFS= read -r parallelz_exports"] if exported else []
+    if options.setup:
+        steps.append(options.setup)
+    if options.directory:
+        steps.append(shlex.join(["cd", "--", options.directory]))
+    if exported:
+        steps.append('eval "$parallelz_exports"')
+    steps.append(shlex.join([options.python or sys.executable, *arguments]))
+    return " && ".join(steps), exports_line(exported) if exported else b""
+
+
+def exports_line(variables: Mapping[str, str]) -> bytes:
+    """Return one line of a POSIX shell's script that exports variables, whatever is in them."""
+    # A quoted line break would end the line. `$(...)` drops those at the end, hence the x.
+    before = "parallelz_n=$(printf '\\nx') && parallelz_n=${parallelz_n%x} && export"
+    quoted = (
+        f"{name}={shlex.quote(text)}".replace("\n", "'\"$parallelz_n\"'")
+        for name, text in variables.items()
+    )
+    return f"{before} {' '.join(quoted)}\n".encode()
+
+
+def in_any_shell(script: str) -> str:
+    """Return the same script of a POSIX shell for a login's own shell, whatever that is."""
+    return shlex.join(["exec", "sh", "-c", script])
+
+
+class SSHEngines(LocalEngines):
+    """A set of engines on hosts that are logged in to."""
+
+    name = "ssh"
+    patience_s = 0.0
+    Options = SSHOptions
+
+    def __init__(
+        self,
+        place: Place,
+        n: int,
+        *,
+        set_id: str = "1",
+        options: EngineOptions = NO_OPTIONS,
+        launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
+    ) -> None:
+        self._ssh = to_ssh_options(launcher_options)
+        chosen_hosts(self._ssh, n)
+        super().__init__(place, n, set_id=set_id, options=options)
+        self.launcher_options = dict(launcher_options)
+
+    @staticmethod
+    def needs_network(launcher_options: Mapping[str, Any]) -> bool:
+        """Whether the controller is to listen for other hosts."""
+        return not to_ssh_options(launcher_options).tunnel
+
+    @staticmethod
+    def default_count(launcher_options: Mapping[str, Any]) -> int:
+        """Return how many engines to start if nobody says: as many as there is room for."""
+        return sum(host.n for host in _all_hosts(to_ssh_options(launcher_options)))
+
+    def _command(self, log_dir: str) -> list[str]:
+        check_ssh()
+        place = self._place
+        file = settings.connection_file(place.profile_dir, place.cluster_id, "engine")
+        command = [
+            sys.executable,
+            "-m",
+            "parallelz.launch.ssh.engines_login",
+            "--file",
+            str(file),
+        ]
+        command += ["-n", str(self.n), "--log-dir", log_dir]
+        command += as_arguments(self.options)
+        if place.parent_pid is not None:
+            command += ["--parent-pid", str(place.parent_pid)]
+        return command
+
+    def _private_variables(self) -> dict[str, str]:
+        told = msgspec.json.encode(self.launcher_options).decode()
+        return super()._private_variables() | {LAUNCHER_VARIABLE: told}
+
+    def signal(self, signum: int) -> None:
+        """Send a signal to each engine, or to the keeper if it is about their end.
+
+        Raises
+        ------
+        ClusterError
+            If it is none that can be passed on.
+        """
+        if signum == signal.SIGSTOP:
+            signum = STOPPED_BY
+        elif signum not in (signal.SIGTERM, signal.SIGKILL, *PASSED_ON):
+            raise ClusterError(
+                f"the launcher ssh cannot pass on signal {signum}; it can:"
+                f" {', '.join(each.name for each in PASSED_ON)}, SIGSTOP"
+            )
+        LocalProcess.signal(self, signum)  # whose pid is the keeper's
+
+    def shortfall(self) -> str:
+        """Return which hosts failed, and why, as the keeper tells it."""
+        try:
+            text = self.log.read_text(errors="replace")
+        except FileNotFoundError:
+            return ""
+        lines = text.rpartition(ANOTHER_BEGINS)[2].splitlines()
+        return "\n".join(line.partition(FAILED)[2] for line in lines if FAILED in line)
+
+
+def check_ssh() -> None:
+    """Raise ClusterError if there is no ssh."""
+    if shutil.which("ssh") is None:
+        raise ClusterError("there is no program ssh on this host: install the OpenSSH client")
+
+
+def describe_login(code: int) -> str:
+    """Return how a login ended, given the exit code of ssh.
+
+    >>> describe_login(137)
+    'was killed by signal 9 (SIGKILL)'
+    """
+    return describe_code(128 - code if 128 < code < SSH_FAILED else code)
+
+
+def log_of(log_dir: Path, host: str) -> Path:
+    """Return where all is written that comes from a host."""
+    return log_dir / f"{host.replace('/', '_')}.log"

@@ -1,0 +1,280 @@
+"""The process that holds the SSH logins of a set of engines on other hosts.
+
+It ends when all logins have ended. When it gets a signal or its parent is gone, it closes their
+inputs, and the supervisors on the other hosts then end their engines. If a host cannot be
+reached, this is reported, and the other hosts are not affected.
+
+When a login breaks or a supervisor is killed, the engines on that host end. The keeper then
+logs in again, as often as necessary, and starts new ones.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import logging
+import os
+import secrets
+import select
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from parallelz import settings
+from parallelz.engine.options import EngineOptions
+from parallelz.errors import ParallelzError
+from parallelz.launch.launcher import last_lines
+from parallelz.launch.ssh.engines import (
+    FAILED,
+    LAUNCHER_VARIABLE,
+    LOGGED_IN,
+    PASSED_ON,
+    SSH_FAILED,
+    STOPPED_BY,
+    HostEngines,
+    SSHOptions,
+    chosen_hosts,
+    describe_login,
+    log_of,
+    remote_command,
+    server_of,
+    to_ssh_options,
+)
+from parallelz.options.option import from_arguments
+from parallelz.protocol.connection import ConnectionInfo
+from parallelz.system.backoff import PAUSE_MAX_S, Pauses
+from parallelz.transport.security import read_connection_file
+from parallelz.transport.sockets import host_id
+from parallelz.transport.tunnel import target_of, through
+
+logger = logging.getLogger(__name__)
+
+LOOKED_AT_BYTES = 65536  # how much output of a host is searched for the line about the login
+END_MARGIN_S = 1.0  # the logins themselves are ended this long before the grace period is over
+END_SHARE = 0.8  # share of the grace period, if the margin would leave less
+
+
+class Login(NamedTuple):
+    """A running ssh process and its host."""
+
+    host: HostEngines
+    process: subprocess.Popen[bytes]
+    log: Path
+    log_start: int  # where the output of this login starts
+    started_s: float
+
+    def has_succeeded(self) -> bool:
+        """Return whether the login succeeded, even if it broke later."""
+        try:
+            with self.log.open("rb") as file:
+                file.seek(self.log_start)
+                return LOGGED_IN.encode() in file.read(LOOKED_AT_BYTES)
+        except OSError:  # somebody has removed the log
+            return False
+
+
+class Return(NamedTuple):
+    """When to log in to a host again."""
+
+    host: HostEngines
+    due_s: float
+
+
+def tunnelled(info: ConnectionInfo, path: str) -> tuple[str, ConnectionInfo]:
+    """Return the ssh option for a tunnel to the controller, and connection info for engines.
+
+    Parameters
+    ----------
+    path
+        Path of the socket file on the engines' host.
+    """
+    if info.ipc_url and info.host_id in ("", host_id()):
+        # Use its socket file, which is the shortest way.
+        info = msgspec.structs.replace(info, tcp_urls=[])
+    return f"-R{path}:{target_of(info)}", through(info, path)
+
+
+class EnginesKeeper:
+    """Starts the logins, forwards signals, and logs in again when a login ends."""
+
+    def __init__(
+        self,
+        info: ConnectionInfo,
+        options: SSHOptions,
+        engine_options: EngineOptions,
+        log_dir: Path,
+    ) -> None:
+        self._info = info
+        self._options = options
+        self._engine_options = engine_options
+        self._log_dir = log_dir
+        self._logins: list[Login] = []
+        self._returns: list[Return] = []
+        self._pauses: dict[str, Pauses] = {}  # by host
+        self._reached: set[str] = set()  # hosts where a login has succeeded
+        self._exit_code = 0
+        self._is_ending = False
+        self._give_up_s = 0.0
+
+    def run(self, hosts: Sequence[HostEngines], parent_pid: int | None) -> int:
+        """Start engines on these hosts, and wait for their end; return the exit status."""
+        reading, writing = os.pipe()
+        os.set_blocking(writing, False)
+        signal.set_wakeup_fd(writing)
+        for number in (signal.SIGTERM, signal.SIGCHLD, STOPPED_BY, *PASSED_ON):
+            signal.signal(number, _do_nothing)  # only the wake-up byte is needed
+        for host in hosts:
+            self._start(host)
+        while self._logins or self._returns:
+            if select.select([reading], [], [], settings.PARENT_CHECK_PERIOD_S)[0]:
+                for signum in os.read(reading, 4096):
+                    self._obey(signum)
+            if parent_pid is not None and os.getppid() != parent_pid:
+                self._end("the process that started it is gone")
+            if self._is_ending and time.monotonic() > self._give_up_s:
+                for login in self._logins:
+                    login.process.terminate()
+            self._reap()
+            self._return_where_due()
+        return self._exit_code
+
+    def _start(self, host: HostEngines) -> None:
+        server = server_of(self._options, host.host)
+        options: list[str] = []
+        info = self._info
+        socket_path = ""
+        if self._options.tunnel:
+            # A name that nobody can guess, because /tmp is shared by all users there.
+            socket_path = f"/tmp/parallelz-{secrets.token_hex(16)}.sock"
+            option, info = tunnelled(info, socket_path)
+            options.append(option)
+        command = server.command(*options)
+        remote, first = remote_command(self._options, host, self._engine_options, socket_path)
+        command.append(remote)
+        log = log_of(self._log_dir, host.host)
+        with open(log, "ab", opener=settings.open_private) as output:
+            log_start = output.tell()
+            process = subprocess.Popen(
+                command, stdin=subprocess.PIPE, stdout=output, stderr=output
+            )
+        self._logins.append(Login(host, process, log, log_start, time.monotonic()))
+        _write(process, first + msgspec.json.encode(info) + b"\n")
+        logger.info("= logging in to %s for %d engines", host.host, host.n)
+
+    def _obey(self, number: int) -> None:
+        if number == signal.SIGTERM:
+            self._end("received SIGTERM")
+        elif number != signal.SIGCHLD and not self._is_ending:  # then the inputs are closed
+            signum = int(signal.SIGSTOP if number == STOPPED_BY else number)
+            order = msgspec.json.encode({"signum": signum}) + b"\n"
+            for login in self._logins:
+                _write(login.process, order)
+
+    def _end(self, reason: str) -> None:
+        if not self._is_ending:
+            logger.info("= ends all engines: %s", reason)
+            self._is_ending = True
+            self._returns.clear()
+            grace_s = self._engine_options.stop_grace_s
+            until_s = max(grace_s - END_MARGIN_S, END_SHARE * grace_s)
+            self._give_up_s = time.monotonic() + until_s
+            for login in self._logins:
+                _close_input(login.process)
+
+    def _reap(self) -> None:
+        for login in list(self._logins):
+            code = login.process.poll()
+            if code is None:
+                continue
+            self._logins.remove(login)
+            _close_input(login.process)
+            if code and not self._is_ending:
+                self._see_to_failure(login, code)
+
+    def _see_to_failure(self, login: Login, code: int) -> None:
+        """Plan another login after a broken connection or a kill; report any other failure."""
+        name = login.host.host
+        what = "the login" if code == SSH_FAILED or code < 0 else "what ran there"
+        said = last_lines(login.log, line_count=1) or "it said nothing"
+        story = f"{name}: {what} {describe_login(code)}: {said}"
+        if not (self._engine_options.restart and self._is_worth_another(login, code)):
+            self._exit_code = self._exit_code or abs(code)
+            logger.error("%s%s", FAILED.lstrip(), story)
+            return
+        now_s = time.monotonic()
+        pause_s = self._pauses.setdefault(name, Pauses()).after(now_s - login.started_s)
+        self._returns.append(Return(login.host, now_s + pause_s))
+        logger.warning("= %s; logging in again in %g s", story, pause_s)
+
+    def _is_worth_another(self, login: Login, code: int) -> bool:
+        if login.has_succeeded():
+            self._reached.add(login.host.host)
+        if code == SSH_FAILED:  # ssh also returns this for unknown hosts
+            return login.host.host in self._reached
+        return code < 0 or (code > 128 and code != 128 + signal.SIGTERM)
+
+    def _return_where_due(self) -> None:
+        now_s = time.monotonic()
+        for each in [each for each in self._returns if each.due_s <= now_s]:
+            self._returns.remove(each)
+            try:
+                self._start(each.host)
+            except OSError as error:  # such as a full disk, which may pass
+                logger.warning(
+                    "= cannot log in to %s now, trying again later: %s", each.host.host, error
+                )
+                self._returns.append(Return(each.host, now_s + PAUSE_MAX_S))
+
+
+def _write(process: subprocess.Popen[bytes], line: bytes) -> None:
+    """Send a line. If the login has ended, `_reap` notices that."""
+    assert process.stdin is not None
+    with contextlib.suppress(BrokenPipeError):
+        process.stdin.write(line)
+        process.stdin.flush()
+
+
+def _close_input(process: subprocess.Popen[bytes]) -> None:
+    """Close the input of a login, which may have ended before it read everything."""
+    assert process.stdin is not None
+    with contextlib.suppress(BrokenPipeError):
+        process.stdin.close()
+
+
+def _do_nothing(number: int, frame: object) -> None:
+    pass
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Hold the logins until they end; return the exit status."""
+    parser = argparse.ArgumentParser(prog="parallelz.launch.ssh.engines_login")
+    parser.add_argument("--file", type=Path, required=True, help="connection file of engines")
+    parser.add_argument("-n", type=int, required=True, help="how many engines")
+    parser.add_argument(
+        "--log-dir", type=Path, required=True, help="directory for a log per host"
+    )
+    parser.add_argument("--parent-pid", type=int, help="end when this process has ended")
+    parser.add_argument("--options", default="{}", help="`EngineOptions` as JSON")
+    args = parser.parse_args(argv)
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
+    try:
+        options = to_ssh_options(msgspec.json.decode(os.environ.pop(LAUNCHER_VARIABLE)))
+        engine_options = from_arguments(args.options, EngineOptions)
+        info = read_connection_file(args.file, "engine")
+        hosts = chosen_hosts(options, args.n)
+    except (ParallelzError, FileNotFoundError) as error:
+        logger.error("! %s", error)
+        return 1
+    return EnginesKeeper(info, options, engine_options, args.log_dir).run(
+        hosts, args.parent_pid
+    )
+
+
+if __name__ == "__main__":
+    sys.exit(main())

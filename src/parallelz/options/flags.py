@@ -1,0 +1,55 @@
+"""Turns options into flags of a command line."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable, Collection
+from typing import Any, TypeVar
+
+import msgspec
+
+from parallelz.errors import ClusterError
+from parallelz.options.option import OptionField, options_of
+
+T = TypeVar("T")
+
+Parser = argparse.ArgumentParser | argparse._ArgumentGroup
+
+
+def add_flags(
+    parser: Parser, struct: type[msgspec.Struct], names: Collection[str] | None = None
+) -> None:
+    """Add the flags of a struct's options. Those that a user does not give are None.
+
+    Parameters
+    ----------
+    names
+        Of the options to add; None: all.
+    """
+    for name, field in options_of(struct).items():
+        if field.flags and (names is None or name in names):
+            _add_flag(parser, field)
+
+
+def _add_flag(parser: Parser, field: OptionField) -> None:
+    about: dict[str, Any] = {
+        "dest": field.argument,
+        "help": f"{field.option.text} (default: {field.shown_default})".replace("%", "%%"),
+    }
+    if isinstance(field.default, bool):
+        about["action"] = argparse.BooleanOptionalAction
+    else:
+        about |= {"type": refusing(field.to_value), "metavar": field.option.metavar}
+    parser.add_argument(*field.flags, **about)
+
+
+def refusing(parse: Callable[[str], T]) -> Callable[[str], T]:
+    """Wrap `parse` for argparse, which shows no other errors than its own."""
+
+    def parsed(text: str) -> T:
+        try:
+            return parse(text)
+        except ClusterError as error:
+            raise argparse.ArgumentTypeError(str(error)) from error
+
+    return parsed

@@ -1,0 +1,255 @@
+"""Options that users can set. Each is declared once, as a field of a struct.
+
+::
+
+    class HistoryOptions(msgspec.Struct, frozen=True):
+        max_count: Annotated[
+            int | None,
+            Option(
+                "delete the oldest tasks when there are more than this",
+                to_count,
+                default_means="no limit",
+                keyword="history_max_count",
+            ),
+        ] = None
+
+This field is the only source of ``c.History.max_count`` in configuration files, of
+``--History.max_count=5`` and ``--history-max-count=5`` on command lines, of
+``Cluster(history_max_count=5)``, and of the row in docs/configuration.md. Processes hand such
+structs to each other as JSON (`as_arguments`, `from_arguments`). All users of a host can read
+command lines, so options that may hold secrets go by the environment (`as_variables`).
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import json
+import os
+import reprlib
+from collections.abc import Callable, Mapping
+from typing import Annotated, Any, NamedTuple, TypeVar, get_args, get_origin
+
+import msgspec
+
+from parallelz.errors import ClusterError
+from parallelz.options.values import named, size_text, to_allowance, to_flag, to_size, to_text
+
+T = TypeVar("T", bound=msgspec.Struct)
+
+PRIVATE_VARIABLE = "PARALLELZ_PRIVATE_OPTIONS"
+
+_CONVERTERS: dict[object, Callable[[Any], object]] = {
+    bool: to_flag,
+    str: to_text,
+    str | None: to_text,
+}
+
+
+class Option(NamedTuple):
+    """What there is to know about an option, besides its name, type and default.
+
+    Attributes
+    ----------
+    text
+        Its meaning: a phrase that starts in lower case and has no full stop at the end.
+    convert
+        Returns the value for what a user gave, or raises ClusterError. None: booleans and
+        strings get the usual conversion, and anything else is left to the launcher.
+    default_means
+        The meaning of the default in words, for a default such as None.
+    accepts
+        The type of what a user may give, if it is wider than the field's type.
+    keyword
+        Its name as an argument of `Cluster`; "" if it is not one.
+    flags
+        Its names on command lines; None: made from the keyword, such as
+        ``--history-max-count``.
+    metavar
+        The placeholder for its value in ``--help``.
+    is_private
+        Whether its value may hold secrets.
+    """
+
+    text: str
+    convert: Callable[[Any], object] | None = None
+    default_means: str = ""
+    accepts: object = None
+    keyword: str = ""
+    flags: tuple[str, ...] | None = None
+    metavar: str | None = None
+    is_private: bool = False
+
+
+class OptionField(NamedTuple):
+    """An option together with the name, type and default of its field."""
+
+    name: str
+    type: object
+    default: object
+    option: Option
+
+    @property
+    def argument(self) -> str:
+        """Its name as an argument of functions, and in what `argparse` returns."""
+        return self.option.keyword or self.name
+
+    @property
+    def given_type(self) -> object:
+        """The type of what a user may give."""
+        return self.option.accepts or self.type
+
+    @property
+    def flags(self) -> tuple[str, ...]:
+        """Its names on command lines, besides ``--Section.name``."""
+        if self.option.flags is not None or not self.option.keyword:
+            return self.option.flags or ()
+        return (f"--{self.option.keyword.replace('_', '-')}",)
+
+    @property
+    def written_default(self) -> object:
+        """The default as a user would write it."""
+        if self.option.convert in (to_size, to_allowance) and isinstance(self.default, int):
+            return size_text(self.default).replace(" ", "")
+        return list(self.default) if isinstance(self.default, tuple) else self.default
+
+    @property
+    def shown_default(self) -> str:
+        """The default in words."""
+        if self.option.default_means:
+            return self.option.default_means
+        match self.written_default:
+            case bool(is_on):
+                return "yes" if is_on else "no"
+            case float(number):
+                return f"{number:g}"
+            case other:
+                return str(other or "none")
+
+    @property
+    def sentence(self) -> str:
+        """Its meaning, and that of its default, for places that show the default as well."""
+        text = f"{self.option.text[0].upper()}{self.option.text[1:]}."
+        meaning = self.option.default_means
+        return f"{text} {self.default!r}: {meaning}." if meaning else text
+
+    def to_value(self, given: object) -> object:
+        """Return the value for what a user gave; raise ClusterError if it makes no sense."""
+        convert = self.option.convert or _CONVERTERS.get(self.given_type)
+        if given is None or convert is None:
+            return given
+        try:
+            value = convert(given)
+            msgspec.msgpack.encode(value)  # files and messages must be able to hold it
+        except ClusterError:
+            raise
+        except (TypeError, ValueError, AttributeError, OverflowError) as error:
+            raise ClusterError(
+                f"cannot be {reprlib.repr(given)}. Its meaning: {self.option.text}"
+            ) from error
+        return value
+
+
+@functools.cache
+def options_of(struct: type[msgspec.Struct]) -> Mapping[str, OptionField]:
+    """Return the options of a struct by name: its own first, then inherited ones."""
+    found: dict[str, OptionField] = {}
+    own = inspect.get_annotations(struct)
+    for field in sorted(
+        msgspec.structs.fields(struct), key=lambda field: field.name not in own
+    ):
+        if get_origin(field.type) is Annotated:
+            kind, option = get_args(field.type)
+            has_factory = field.default_factory is not msgspec.NODEFAULT
+            default = field.default_factory() if has_factory else field.default
+            found[field.name] = OptionField(field.name, kind, default, option)
+    return found
+
+
+def changed(options: T, arguments: Mapping[str, object]) -> T:
+    """Return a copy of the options with the values that the arguments give.
+
+    Parameters
+    ----------
+    arguments
+        By `OptionField.argument`. None means not given; other names are ignored.
+
+    Raises
+    ------
+    ClusterError
+        If a value makes no sense; names the argument.
+    """
+    changes: dict[str, object] = {}
+    for name, field in options_of(type(options)).items():
+        given = arguments.get(field.argument)
+        if given is not None:
+            changes[name] = converted(field.argument, field, given)
+    return msgspec.structs.replace(options, **changes)
+
+
+def converted(place: str, field: OptionField, given: object) -> object:
+    """Return the value of an option; errors start with `place`, where the user gave it."""
+    return named(place, field.to_value, given)
+
+
+def as_arguments(options: msgspec.Struct) -> list[str]:
+    """Return the command line arguments that hand options to a process, but no private ones."""
+    text = to_json(_kept(options, private=False))
+    return [] if text == "{}" else ["--options", text]
+
+
+def as_variables(options: msgspec.Struct) -> dict[str, str]:
+    """Return the environment variables that hand private options to a process."""
+    text = to_json(_kept(options, private=True))
+    return {} if text == "{}" else {PRIVATE_VARIABLE: text}
+
+
+def from_arguments(text: str, options_type: type[T]) -> T:
+    """Return the options of this process, and keep private ones from its children.
+
+    Parameters
+    ----------
+    text
+        The value of ``--options``.
+    """
+    told = json.loads(text) | json.loads(os.environ.pop(PRIVATE_VARIABLE, "{}"))
+    return from_json(json.dumps(told), options_type)
+
+
+def _kept(options: T, *, private: bool) -> T:
+    """Return the options with either the private or the other ones; the rest are defaults."""
+    defaults, fields = type(options)(), options_of(type(options))
+    return msgspec.structs.replace(
+        options,
+        **{
+            name: getattr(defaults, name)
+            for name in options.__struct_fields__
+            if (name in fields and fields[name].option.is_private) != private
+        },
+    )
+
+
+def to_json(options: msgspec.Struct) -> str:
+    """Return the options that differ from their defaults, by name, as one line of ASCII.
+
+    Job scripts and remote shells may spoil other characters.
+    """
+    defaults = type(options)()
+    changes = {
+        field.encode_name: getattr(options, field.name)
+        for field in msgspec.structs.fields(options)
+        if getattr(options, field.name) != getattr(defaults, field.name)
+    }
+    return json.dumps(msgspec.to_builtins(changes), separators=(",", ":"))
+
+
+def from_json(text: str, options_type: type[T]) -> T:
+    """Return the options that `to_json` wrote."""
+    changes = msgspec.json.decode(text)
+    return options_type(
+        **{
+            field.name: msgspec.convert(changes[field.encode_name], field.type)
+            for field in msgspec.structs.fields(options_type)
+            if field.encode_name in changes
+        }
+    )

@@ -1,0 +1,329 @@
+"""Buffers that are not one block of bytes: they lie in shared memory, or in pieces.
+
+In lists of buffers, a `SharedBuffer` represents bytes in memory that the processes of a host
+share. On the wire, a `SharedRef` in the envelope represents them, and no frame is sent.
+`transport.shared_memory` knows where the memory is and who is using it.
+
+A buffer that arrived over a socket in pieces stays in `Pieces` until somebody reads it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import mmap
+import os
+import sys
+import weakref
+from collections.abc import Iterable, Sequence
+from typing import Protocol
+
+import msgspec
+
+from parallelz.errors import SerializationError
+from parallelz.system.calls import new_memory_file
+
+INLINE_BYTES_MAX = 16 * 1024
+"""A buffer of this size or more gets its own frame."""
+
+
+MAPPINGS_COUNT_MAX = 512
+"""Each mapping takes a file descriptor. Beyond this number, data is copied instead."""
+
+_mappings: weakref.WeakSet[mmap.mmap] = weakref.WeakSet()
+"""Those of arguments for many readers."""
+
+HUGE_PAGE_BYTES = 2 * 1024 * 1024
+_MADV_HUGEPAGE: int | None = getattr(mmap, "MADV_HUGEPAGE", None)  # only Linux has it
+
+
+class SharedRef(msgspec.Struct, frozen=True, array_like=True):
+    """The position of a buffer in shared memory."""
+
+    pool: str  # the session that owns the memory
+    segment: int
+    generation: int  # of the content, because segments are reused
+    offset: int
+    nbytes: int
+    is_packed: bool = False  # other tasks have data in the segment, so readers take a copy
+
+
+class MemoryHolder(Protocol):
+    """Prevents the memory of a buffer from being reused while this object exists."""
+
+    def view(self, ref: SharedRef) -> memoryview:
+        """Return the bytes, read-only.
+
+        Raises
+        ------
+        SerializationError
+            If they no longer exist.
+        """
+
+    def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
+        """Return writable bytes that nobody else sees. Raises the same errors as `view`."""
+
+
+class SharedBuffer:
+    """A buffer in shared memory, which stays there while this object exists."""
+
+    __slots__ = ("_holder", "ref")
+
+    def __init__(self, ref: SharedRef, holder: MemoryHolder) -> None:
+        self.ref = ref
+        self._holder = holder
+
+    @property
+    def nbytes(self) -> int:
+        """The size in bytes."""
+        return self.ref.nbytes
+
+    @property
+    def holder(self) -> MemoryHolder:
+        """The object that keeps it there; buffers that were shared together have the same."""
+        return self._holder
+
+    def view(self) -> memoryview:
+        """Return the bytes, read-only. Raises the same errors as `MemoryHolder.view`."""
+        return self._holder.view(self.ref)
+
+
+class MappedFile:
+    """A file that lies in memory, whose bytes this process reads without copying them.
+
+    Parameters
+    ----------
+    fd
+        Its file descriptor, which this object closes.
+    mappings
+        All mappings of this process, to which this object adds its own.
+    """
+
+    def __init__(self, fd: int, mappings: weakref.WeakSet[mmap.mmap] | None = None) -> None:
+        self.fd = fd
+        self._mapping: mmap.mmap | None = None
+        self._mappings = weakref.WeakSet() if mappings is None else mappings
+
+    def __del__(self) -> None:
+        if hasattr(self, "fd"):
+            os.close(self.fd)
+
+    def view(self, ref: SharedRef) -> memoryview:
+        """Return the bytes of a buffer, read-only; they stay valid without this object.
+
+        Code in C may write to them anyway, such as torch or LAPACK to a read-only array. That
+        would kill the process if the system did not copy the pages.
+        """
+        if self._mapping is None:
+            try:
+                self._mapping = self._mapped(mmap.ACCESS_COPY)
+            except OSError:  # the system does not have the memory for copies of all pages
+                self._mapping = self._mapped(mmap.ACCESS_READ)
+        return _part_of(self._mapping, ref).toreadonly()
+
+    def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
+        """Return the bytes of buffers for one reader, who may change them.
+
+        The system copies each page that is written, so that nobody else sees the changes.
+        """
+        if len(self._mappings) < MAPPINGS_COUNT_MAX:
+            with contextlib.suppress(OSError):  # no more files can be opened
+                mapping = self._mapped(mmap.ACCESS_COPY)
+                return [_part_of(mapping, ref) for ref in refs]
+        return [memoryview(self.copy(ref)) for ref in refs]
+
+    def _mapped(self, access: int) -> mmap.mmap:
+        mapping = mmap.mmap(self.fd, 0, access=access)
+        self._mappings.add(mapping)
+        return mapping
+
+    def copy(self, ref: SharedRef) -> bytearray:
+        """Return a copy of the bytes of a buffer."""
+        copied = bytearray(ref.nbytes)
+        view, done = memoryview(copied), 0
+        while done < ref.nbytes:
+            done += os.preadv(self.fd, [view[done:]], ref.offset + done)
+        return copied
+
+
+def _part_of(mapping: mmap.mmap, ref: SharedRef) -> memoryview:
+    return memoryview(mapping)[ref.offset : ref.offset + ref.nbytes]
+
+
+class Gone:
+    """Takes the place of a holder if the memory cannot be read; says why."""
+
+    def __init__(self, reason: str) -> None:
+        self._reason = reason
+
+    def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
+        """Raise SerializationError."""
+        return [self.view(ref) for ref in refs]
+
+    def view(self, ref: SharedRef) -> memoryview:
+        """Raise SerializationError."""
+        raise SerializationError(
+            f"{ref.nbytes} bytes in shared memory cannot be read: {self._reason}. To send all"
+            " data over sockets instead, set PARALLELZ_SHARED_MEMORY_BYTES_MAX=0 in the"
+            " environment of all processes"
+        )
+
+
+Frame = bytes | bytearray | memoryview
+
+
+class Pieces:
+    """A large buffer in the pieces in which it arrived.
+
+    A process that only forwards it sends the same pieces without a copy. The first reader joins
+    them. That takes time, so it happens in the thread that reads the buffer, and not in the one
+    that receives messages.
+
+    Parameters
+    ----------
+    pieces
+        The pieces in order. Each is released as soon as it is joined.
+
+    Attributes
+    ----------
+    nbytes
+        The total size in bytes.
+    """
+
+    __slots__ = ("_block", "_pieces", "nbytes")
+
+    def __init__(self, pieces: Iterable[Frame]) -> None:
+        self._pieces = list(pieces)
+        self._block: memoryview | None = None
+        self.nbytes = sum(map(size_of, self._pieces))
+
+    @classmethod
+    def of(cls, block: memoryview, piece_bytes: int) -> Pieces:
+        """Return a buffer that arrived in one block, which `block` becomes.
+
+        As in all pieces, the last one is smaller than `piece_bytes`, and may be empty.
+        """
+        made = cls(
+            block[start : start + piece_bytes]
+            for start in range(0, block.nbytes + 1, piece_bytes)
+        )
+        made._block = block
+        return made
+
+    @property
+    def pieces(self) -> list[Frame]:
+        """The pieces, or views of the joined block."""
+        return self._pieces
+
+    def view(self) -> memoryview:
+        """Return the bytes, read-only. Threads that call this at once may each join them."""
+        return self.own_view().toreadonly()
+
+    def own_view(self) -> memoryview:
+        """Return writable bytes, for the only user of this buffer."""
+        if self._block is None:
+            self._block = self._joined()
+        return self._block
+
+    def _joined(self) -> memoryview:
+        block = new_block(self.nbytes)
+        pieces = self._pieces
+        end = self.nbytes
+        # From the end, because the C library returns memory freed in this order to the system.
+        for place in range(len(pieces) - 1, -1, -1):
+            piece = pieces[place]
+            start = end - size_of(piece)
+            block[start:end] = piece
+            pieces[place] = block[start:end]
+            end = start
+        return block
+
+
+def new_block(nbytes: int) -> memoryview:
+    """Return writable memory, whose content is undefined.
+
+    Small blocks come from the heap, because the system takes 20 times as long to provide new
+    pages as Python to clear used ones. Large ones would be cleared while no other thread can
+    run, so the system clears them on first use, in huge pages if it has these.
+    """
+    if nbytes < HUGE_PAGE_BYTES:
+        return memoryview(bytearray(nbytes))
+    if sys.platform == "win32":
+        return memoryview(mmap.mmap(-1, nbytes))
+    block = mmap.mmap(-1, nbytes, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
+    if _MADV_HUGEPAGE is not None:
+        with contextlib.suppress(OSError):  # the system was built without them
+            block.madvise(_MADV_HUGEPAGE)
+    return memoryview(block)
+
+
+WireFrame = Frame | Pieces
+"""The content of one frame."""
+
+Buffer = WireFrame | SharedBuffer
+
+
+def size_of(buffer: Buffer) -> int:
+    """Return the size of a buffer in bytes."""
+    return len(buffer) if isinstance(buffer, (bytes, bytearray)) else buffer.nbytes
+
+
+def is_gone(buffer: Buffer) -> bool:
+    """Return whether a buffer is known to lie in memory that cannot be read."""
+    return isinstance(buffer, SharedBuffer) and isinstance(buffer.holder, Gone)
+
+
+def view_of(buffer: Buffer) -> memoryview:
+    """Return the bytes of a buffer, read-only. Raises the same errors as its `view`."""
+    if isinstance(buffer, SharedBuffer | Pieces):
+        return buffer.view()
+    return memoryview(buffer).toreadonly()
+
+
+def own_views_of(buffers: Sequence[Buffer], *, are_ours: bool) -> list[memoryview]:
+    """Return writable bytes of buffers, which nobody else sees.
+
+    Parameters
+    ----------
+    are_ours
+        Whether nobody else uses these buffers. Then those that arrived over a socket are not
+        copied. For shared memory, the system copies only the pages that are written.
+    """
+    views: list[memoryview] = []
+    for holder, group in itertools.groupby(buffers, _holder_of):
+        if holder is None:
+            views += [_own_view_of(each, is_ours=are_ours) for each in group]
+        else:
+            views += holder.own_views([each.ref for each in group])  # type: ignore[union-attr]
+    return views
+
+
+def for_many_readers(buffers: Sequence[Buffer]) -> tuple[Buffer, ...]:
+    """Return equal buffers of which `own_views_of` need not copy every byte, if possible."""
+    if sys.platform != "linux" or not buffers or _holder_of(buffers[0]) is not None:
+        return tuple(buffers)
+    placed: list[SharedRef] = []
+    try:
+        holder = MappedFile(new_memory_file("parallelz"), _mappings)
+        with open(holder.fd, "wb", closefd=False) as file:
+            for buffer in buffers:
+                start = file.seek(-file.tell() % mmap.PAGESIZE, os.SEEK_CUR)
+                file.write(view_of(buffer))
+                placed.append(SharedRef("", 0, 0, start, size_of(buffer)))
+    except OSError:  # no more files can be opened, or there is not enough memory
+        return tuple(buffers)
+    return tuple(SharedBuffer(ref, holder) for ref in placed)
+
+
+def _holder_of(buffer: Buffer) -> MemoryHolder | None:
+    return buffer.holder if isinstance(buffer, SharedBuffer) else None
+
+
+def _own_view_of(buffer: Buffer, *, is_ours: bool) -> memoryview:
+    if is_ours:
+        view = buffer.own_view() if isinstance(buffer, Pieces) else memoryview(buffer)  # type: ignore[arg-type]
+        if not view.readonly:
+            return view
+    block = new_block(size_of(buffer))
+    block[:] = view_of(buffer)
+    return block

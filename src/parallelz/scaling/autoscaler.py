@@ -1,0 +1,176 @@
+"""Starts engines while tasks wait, and ends them when they are idle."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+import threading
+import time
+from collections.abc import Callable
+
+from parallelz import settings
+from parallelz.client.client import Client
+from parallelz.client.overview_poller import Onlooker
+from parallelz.client.showing import counted
+from parallelz.core.demand import Change, Demand
+from parallelz.errors import ClusterError, ConnectionFileError
+from parallelz.launch.engine_sets import EngineSets
+from parallelz.launch.launcher import EngineSet
+from parallelz.launch.retry_limit import Attempts, Resubmitting
+from parallelz.protocol.answers import Overview
+from parallelz.protocol.messages import DrainEngines
+from parallelz.scaling.job_replacement import abandon_tasks, finished_count
+from parallelz.system.backoff import Pauses
+
+logger = logging.getLogger(__name__)
+
+LOOK_PERIOD_S = 1.0
+
+
+class Scaling:
+    """Follows the demand for engines of one cluster, in a thread of its own.
+
+    If engines cannot be started, it logs why, and tries again after longer and longer pauses.
+    If too many jobs in a row are wasted, it submits no more for the tasks that wait.
+
+    Parameters
+    ----------
+    demand
+        Decides how many engines are needed.
+    engine_sets
+        Those of the cluster.
+    connect
+        Returns a new client.
+    start_engines
+        Starts so many engines; returns the id of their set.
+    """
+
+    def __init__(
+        self,
+        demand: Demand,
+        engine_sets: EngineSets,
+        connect: Callable[[], Client],
+        start_engines: Callable[[int], str],
+    ) -> None:
+        self._demand = demand
+        self._engine_sets = engine_sets
+        self._connect = connect
+        self._start_engines = start_engines
+        # For each set that was started here, how many tasks had finished by then.
+        self._started: dict[str, int] = {}
+        # How many engines there are when the latest have joined, which may take until then.
+        self._expected_count = demand.count_min
+        self._expected_by_s = time.monotonic() + settings.START_TIMEOUT_S
+        self._pauses = Pauses()
+        self._paused_until_s = -math.inf
+        self._attempts = Attempts()
+        self._why_given_up = ""
+        self._first_set = next(iter(engine_sets.by_id().values()), None)  # all others are alike
+        self._is_over = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="parallelz-scaling", daemon=True)
+        self._thread.start()
+
+    def stop(self) -> None:
+        """Change nothing more. Engines that are being started are in `engine_sets` then."""
+        self._is_over.set()
+        self._thread.join()
+
+    def _run(self) -> None:
+        try:
+            with self._connected() as client:
+                onlooker = Onlooker(client.connection)
+                while not self._is_over.wait(LOOK_PERIOD_S):
+                    overview = onlooker.look(LOOK_PERIOD_S)
+                    if overview is None:
+                        continue
+                    now_s = time.monotonic()
+                    self._forget_ended(overview)
+                    self._end_stranded_tasks(overview, client)
+                    is_growing = self._is_growing(len(overview.engines), now_s)
+                    change = self._demand.look(overview, now_s, is_growing=is_growing)
+                    self._follow(change, client, overview, now_s)
+        except ClusterError as error:
+            if not self._is_over.is_set():
+                logger.info("= the number of engines stays as it is: %s", error)
+
+    def _connected(self) -> Client:
+        """Return a new client. On a busy host, the controller may answer only later."""
+        while True:
+            try:
+                return self._connect()
+            except ConnectionFileError:  # the cluster was stopped
+                raise
+            except ClusterError as error:
+                logger.warning("! no engines are added yet: %s", error)
+                if self._is_over.wait(LOOK_PERIOD_S):
+                    raise
+
+    def _is_growing(self, count: int, now_s: float) -> bool:
+        """Return whether engines that were started may still join."""
+        if self._engine_sets.replaceable() and not self._engine_sets.has_running:
+            return False  # the first jobs have ended
+        return count < self._expected_count and (
+            now_s < self._expected_by_s or bool(self._engine_sets.why_waiting())
+        )
+
+    def _follow(self, change: Change, client: Client, overview: Overview, now_s: float) -> None:
+        count = len(overview.engines)
+        if change.idle:
+            logger.info("= ends %s that had no tasks", counted(len(change.idle), "engine"))
+            # Not `Client.drain`, which fails if one of them has just ended, and may wait for a
+            # controller that is away.
+            client.connection.ask(
+                lambda number: DrainEngines(number, [*change.idle]), is_read=False
+            )
+            self._expected_count = 0
+        if not change.start_count or self._why_given_up or now_s < self._paused_until_s:
+            return
+        logger.info("= starts %s for waiting tasks", counted(change.start_count, "engine"))
+        try:
+            self._started[self._start_engines(change.start_count)] = finished_count(overview)
+        except (ClusterError, OSError) as error:  # such as a full disk
+            self._paused_until_s = now_s + self._pauses.after(now_s - self._paused_until_s)
+            logger.warning("! cannot start more engines for the tasks that wait: %s", error)
+            if not count and not self._engine_sets.has_running:
+                self._count_refusal(error)
+            return
+        self._expected_count = count + change.start_count
+        self._expected_by_s = now_s + settings.START_TIMEOUT_S
+
+    def _forget_ended(self, overview: Overview) -> None:
+        """Remove sets whose engines have all ended, because more may follow for weeks."""
+        sets = self._engine_sets.by_id()
+        for set_id in list(self._started):
+            if set_id not in sets or sets[set_id].state == "after":
+                since = self._started.pop(set_id)
+                if set_id in sets:
+                    self._count_attempt(sets[set_id], overview, since)
+                with contextlib.suppress(ClusterError):  # the user has just stopped it
+                    self._engine_sets.stop(set_id)
+
+    def _count_attempt(self, ended: EngineSet, overview: Overview, since: int) -> None:
+        if not isinstance(ended, Resubmitting):
+            return
+        self._expected_count = 0
+        self._attempts.note_end(
+            finished_count(overview), has_failed=ended.has_failed_early, since=since
+        )
+        why = self._attempts.why_exhausted(ended.resubmit_limit)
+        self._why_given_up = why and f"{why}. The last one: {ended.explain_end()}"
+        if why and overview.balanced_count:
+            logger.warning("! no more jobs are submitted, because %s", self._why_given_up)
+
+    def _count_refusal(self, refusal: Exception) -> None:
+        """Count a refused job of a cluster without engines, unless the system is down."""
+        first = self._first_set
+        if isinstance(first, Resubmitting) and first.is_system_up():
+            self._attempts.note_refusal()
+            why = self._attempts.why_exhausted(first.resubmit_limit)
+            self._why_given_up = why and f"{why}. The last one was refused: {refusal}"
+
+    def _end_stranded_tasks(self, overview: Overview, client: Client) -> None:
+        if not overview.balanced_count:  # later tasks get new attempts
+            self._attempts.wasted_count, self._why_given_up = 0, ""
+        elif self._why_given_up and not (overview.engines or self._engine_sets.has_running):
+            abandon_tasks(client, self._why_given_up)

@@ -1,0 +1,18 @@
+"""Turns functions, classes, modules and data into bytes and back, in clients and engines.
+
+There are four ideas:
+
+1. **Pickle by value** what an engine cannot import: lambdas, closures, and the functions and
+   classes of ``__main__``, with the globals that they use (`by_value`). The user's own modules
+   travel as source (`modules`). `reducers` handles types that pickle gets wrong or copies.
+2. **Name by digest.** A pickled function is a *definition*, which is sent once and then named
+   by its hash. It is not pickled again while a *snapshot* shows that nothing it refers to has
+   changed (`functions`).
+3. **Keep versioned state on engines.** Globals that came with a function are *injected* into
+   the engine's namespace, and replaced when the client's version changes (`namespace`).
+4. **Warn of what cannot travel**, such as a module variable that differs on engines (`lint`).
+
+Read `payload` first, for arguments and results, and then `functions.definitions`.
+
+Stored pickles name the functions of this package; see `parallelz.moved_modules`.
+"""

@@ -1,0 +1,187 @@
+"""Pickles a class of a program once, and not again with each of its objects.
+
+Results come with the pickles of their classes, and functions with those of their arguments. The
+sender keeps such a pickle while nothing changes to which the class refers. The receiver
+unpickles it only if it is new.
+"""
+
+from __future__ import annotations
+
+import io
+import pickle
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+from weakref import WeakSet, WeakValueDictionary
+
+from parallelz.ids import Digest, digest_of
+from parallelz.serialize.by_value import class_states
+from parallelz.serialize.by_value.pickler import is_sent_by_value
+from parallelz.serialize.by_value.snapshot import Watch
+from parallelz.serialize.modules.bundles import Modules
+from parallelz.serialize.modules.importer import importable
+from parallelz.serialize.namespace.injected import Globals, Supplies, current_supplies
+
+KEPT_COUNT_MAX = 256
+
+
+class PickledClass(NamedTuple):
+    """A class, ready to be sent.
+
+    Attributes
+    ----------
+    id
+        Which class it is, for all processes; see `class_states`.
+    digest
+        Of `data`, which may differ for the same class.
+    """
+
+    id: str
+    digest: Digest
+    data: bytes
+
+
+Classes = dict[int, PickledClass]
+"""The classes that arguments need, by their ids in this process. The function brings them."""
+
+
+class _Kept(NamedTuple):
+    watch: Watch  # keeps the class alive, so that its id is not reused
+    pickled: PickledClass
+
+
+class PickledClasses:
+    """The classes that this process has sent.
+
+    Parameters
+    ----------
+    dump
+        Pickles a class with all that it refers to; returns None if that is large or fails.
+    """
+
+    def __init__(self, dump: Callable[[type], bytes | None]) -> None:
+        self._dump = dump
+        self._kept: OrderedDict[int, _Kept] = OrderedDict()  # by the id of the class
+        self._others: WeakSet[type] = WeakSet()  # those that cannot be kept; they may be large
+
+    def find(self, kind: type) -> PickledClass | None:
+        """Return a class in its current state, or None if it must be pickled as usual.
+
+        Any thread may call this at any time.
+        """
+        kept = self._kept.get(id(kind))
+        if kept is None or not kept.watch.is_unchanged():
+            if kind in self._others or not is_sent_by_value(kind):
+                return None
+            kept = self._pickled(kind)
+            if kept is None:
+                self._kept.pop(id(kind), None)
+                self._others.add(kind)
+                return None
+            self._kept[id(kind)] = kept
+            while len(self._kept) > KEPT_COUNT_MAX:
+                self._kept.popitem(last=False)
+        return kept.pickled
+
+    def members_of(self, class_ids: Iterable[int]) -> set[int]:
+        """Return the ids of the members of those classes whose methods read global data."""
+        found = filter(None, map(self._kept.get, class_ids))
+        return set[int]().union(
+            *(kept.watch.members for kept in found if kept.watch.reads_data)
+        )
+
+    def has_objects_in(self, items: Iterable[object]) -> bool:
+        """Return whether any item is an object of a class that was pickled here."""
+        return not self._kept.keys().isdisjoint(map(id, map(type, items)))
+
+    def _pickled(self, kind: type) -> _Kept | None:
+        watch = Watch(kind)  # first, because another thread may change something now
+        data = self._dump(kind) if watch.is_complete else None
+        class_id = class_states.id_of(kind)
+        if data is None or class_id is None:
+            return None
+        return _Kept(watch, PickledClass(class_id, digest_of([data]), data))
+
+
+# -- on the receiving side ----------------------------------------------------------------
+
+
+class _Arrived(NamedTuple):
+    digest: Digest
+    supplies: Supplies
+    modules: Modules | None  # of the program, to which the globals may refer
+    globals: Globals  # that came with its methods
+
+
+_arrived: OrderedDict[str, _Arrived] = OrderedDict()  # by the ids of the classes
+
+
+class BroughtClass:
+    """A pickled class that came with a function, for the arguments of its calls."""
+
+    def __init__(self, data: bytes) -> None:
+        self.data = data
+
+
+_brought: WeakValueDictionary[Digest, BroughtClass] = WeakValueDictionary()
+
+
+def bring(digest: Digest, data: bytes) -> BroughtClass:
+    """Note a class that arguments may need while the caller keeps the returned object."""
+    brought = _brought.get(digest)
+    if brought is None:
+        brought = _brought[digest] = BroughtClass(data)
+    return brought
+
+
+def head_of(classes: Classes) -> bytes:
+    """Return the beginning of a pickle that brings these classes for the rest of it.
+
+    It leaves them at the bottom of pickle's stack, and adds nothing to its memo.
+    """
+    file = io.BytesIO()
+    pickler = pickle.Pickler(file, 3)  # which has no frames
+    pickler.fast = True
+    pickler.dump([_Bringer(each.digest, each.data) for each in classes.values()])
+    return b"\x80\x05" + file.getvalue()[2:-1]
+
+
+def load_head(head: bytes) -> object:
+    """Bring the classes of a head while the caller keeps the returned object."""
+    return pickle.loads(head + pickle.STOP) if head else None
+
+
+class _Bringer(NamedTuple):
+    digest: Digest
+    data: bytes
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return (bring, tuple(self))
+
+
+def arrived_class(
+    class_id: str, digest: Digest, data: bytes | None, load: Callable[[bytes], type]
+) -> type:
+    """Return the class here, after unpickling it if it is new or has changed.
+
+    Parameters
+    ----------
+    data
+        None: a function has brought it.
+    """
+    kind: type | None = class_states.class_with(class_id)
+    if kind is not None and class_states.is_of_this_process(kind):
+        return kind
+    supplies = current_supplies()
+    place = (digest, supplies, importable.modules)
+    known = None if kind is None else _arrived.pop(class_id, None)
+    if kind is None or known is None or known[:3] != place:
+        with supplies.collecting() as sent:
+            kind = load(_brought[digest].data if data is None else data)
+        known = _Arrived(*place, sent)
+    _arrived[class_id] = known
+    if len(_arrived) > KEPT_COUNT_MAX:
+        _arrived.popitem(last=False)
+    # Another function may have supplied other values since.
+    supplies.take(known.globals)
+    return kind

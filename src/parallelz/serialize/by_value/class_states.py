@@ -1,0 +1,184 @@
+"""Keeps the attributes of classes that travel by value.
+
+cloudpickle sets all attributes of a class again whenever it arrives. So a program that received
+an object of its own class got the engine's class variables, and methods that it had replaced
+since came back. And the functions of a program reset what others had set on the engine.
+
+It also makes an empty class each time, and drops it if it has the class already. By then, a
+base class or metaclass that registers its subclasses may have kept the empty one.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+from collections.abc import Callable
+from functools import partial
+from types import FunctionType
+from typing import Any, NamedTuple, cast
+from weakref import WeakKeyDictionary, WeakValueDictionary
+
+from parallelz.ids import Digest
+from parallelz.serialize.namespace.injected import current_supplies
+
+Class = Any
+_Attributes = tuple[dict[str, object], object]
+_Bases = tuple[Class, ...]
+_Names = tuple[str, ...]
+_SentState = tuple[Callable[[Class, _Attributes], object], _Attributes, _Bases, _Names, str]
+"""A function that sets attributes, the attributes, the bases, the names of registries among the
+attributes, and the mark of all this."""
+
+
+class _State(NamedTuple):
+    mark: str
+    names: frozenset[str]  # of the attributes
+    registries: dict[str, int]  # the ids of those that came last
+
+
+_arrived: WeakKeyDictionary[Class, _State] = WeakKeyDictionary()
+"""The classes that have come from other processes, and their latest states."""
+
+_sent: WeakKeyDictionary[Class, None] = WeakKeyDictionary()
+"""The classes of this process that were sent."""
+
+_by_id: WeakValueDictionary[str, Class] = WeakValueDictionary()
+"""All of them by the ids that cloudpickle has given them."""
+
+_ids: WeakKeyDictionary[Class, str] = WeakKeyDictionary()
+"""The ids of the classes that were pickled here."""
+
+
+def id_of(kind: Class) -> str | None:
+    """Return the id of a class that was pickled here; None if it has none."""
+    return _ids.get(kind)
+
+
+def class_with(tracker_id: str) -> Class | None:
+    """Return the class with this id, if it is in this process."""
+    return _by_id.get(tracker_id)
+
+
+def is_of_this_process(kind: Class) -> bool:
+    """Return whether a class was sent from here, and did not come from elsewhere."""
+    return kind in _sent
+
+
+class _Marked(NamedTuple):
+    """A state that was sent. It keeps no attributes alive, because they may be large."""
+
+    ids: tuple[object, ...]  # of the attributes and bases: an equal value may be a new one
+    digest: Digest
+    mark: str
+
+
+_marked: WeakKeyDictionary[Class, _Marked] = WeakKeyDictionary()
+"""The latest states of classes of this process."""
+
+_counted = itertools.count()
+
+
+def _ids_in(kind: Class) -> tuple[object, ...]:
+    """Return the ids of a class's attributes and bases, without the caches of Python itself."""
+    caches = ("_abc_", "__slotnames__")
+    attributes = vars(kind).items()
+    named = [(name, id(value)) for name, value in attributes if not name.startswith(caches)]
+    return (*named, *map(id, kind.__bases__))
+
+
+def _mark_of(kind: Class, digest: Digest) -> str:
+    """Return a mark of the present state of a class, which no other state ever has."""
+    ids = _ids_in(kind)
+    known = _marked.get(kind)
+    if known is None or known[:2] != (ids, digest):
+        # A forked process has the same classes, and may change them in another way.
+        mark = f"{os.getpid()}/{next(_counted)}"
+        known = _marked[kind] = _Marked(ids, digest, mark)
+    return known.mark
+
+
+def _registries_in(attributes: dict[str, object]) -> _Names:
+    """Return the names of containers with functions. Each function is a new object on arrival.
+
+    So code that looks for a function there needs a registry that came with the same pickle.
+    """
+    return tuple(
+        name
+        for name, value in attributes.items()
+        if type(value) in (list, tuple, set, frozenset, dict)
+        and FunctionType in {*map(type, value), *map(type, getattr(value, "values", tuple)())}  # type: ignore[call-overload]
+    )
+
+
+def with_mark(kind: Class, found: object, digest: Digest, *, is_in_function: bool) -> object:
+    """Return how to create a class, with a mark that changes if the class does.
+
+    Parameters
+    ----------
+    found
+        How cloudpickle creates it.
+    digest
+        Changes if an attribute does, also in place.
+    is_in_function
+        Whether it is sent with a function, and not with an argument.
+    """
+    match found:
+        case (make, (*_, str(tracker_id), None) as made_of, state, None, None, set_state):
+            attributes, _ = cast("_Attributes", state)
+            _by_id[tracker_id] = kind
+            _ids[kind] = tracker_id
+            if kind in _arrived:
+                mark = _arrived[kind].mark  # what tasks have changed stays here
+            else:
+                mark = _mark_of(kind, digest)
+                _sent[kind] = None
+            registries = _registries_in(attributes) if is_in_function else ()
+            marked = (set_state, state, kind.__bases__, registries, mark)
+            return (_make, (tracker_id, make, made_of), marked, None, None, _set_state)
+        case _:
+            return found  # by name
+
+
+def _make(tracker_id: str, make: Callable[..., Class], made_of: tuple[object, ...]) -> Class:
+    """Return the class with this id, which has no attributes yet if it is new here."""
+    kind = _by_id.get(tracker_id)
+    if kind is None:
+        kind = _by_id[tracker_id] = make(*made_of)
+    return kind
+
+
+def _set_state(kind: Class, sent: _SentState) -> None:
+    """Set the state of a class, now and whenever what came with it is used again.
+
+    Meanwhile, another function may bring a later state, or an earlier one.
+    """
+    if kind not in _sent:
+        restore = partial(_restore, kind, *sent)
+        restore()
+        current_supplies().restore_later(f"class {id(kind)}", restore)
+
+
+def _restore(
+    kind: Class,
+    set_state: Callable[[Class, _Attributes], object],
+    state: _Attributes,
+    bases: _Bases,
+    registries: _Names,
+    mark: str,
+) -> None:
+    before = _arrived.get(kind)
+    attributes, _ = state
+    if before is not None and before.mark == mark:
+        for name in registries:
+            if id(vars(kind).get(name)) == before.registries.get(name):  # no task has set it
+                setattr(kind, name, attributes[name])
+                before.registries[name] = id(attributes[name])
+        return
+    names = frozenset(attributes)
+    if before is not None:  # such as a method that a test had replaced for a while
+        for name in (before.names - names) & vars(kind).keys():
+            delattr(kind, name)
+    if kind.__bases__ != bases:
+        kind.__bases__ = bases
+    set_state(kind, state)  # may fail, and must then fail again
+    _arrived[kind] = _State(mark, names, {name: id(each) for name, each in attributes.items()})

@@ -1,0 +1,227 @@
+"""Warns about random generators that are copied to engines with a function.
+
+A generator inside an object counts only if the code can reach it. That is judged by names: the
+attributes and keys that lead to it must occur in the function, in its helpers, or in the
+methods that these name.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Iterator, Mapping
+from functools import cached_property, partial
+from types import CodeType, FunctionType, MethodType, ModuleType
+from typing import Any, NamedTuple
+
+from parallelz.serialize.modules.user_modules import is_own
+from parallelz.serialize.reducers.table import is_copied_generator
+from parallelz.system.warn_user import warn_user
+
+_DEPTH_MAX = 3  # of attributes, as in ``study.sampler._rng._rng``; no limit inside samplers
+_OBJECTS_MAX = 500  # that are searched in one value
+_KEYS_MAX = 100  # a dict with more holds data, not settings
+
+_SAMPLERS = (("scipy.stats.qmc", "QMCEngine"), ("optuna.samplers", "BaseSampler"))
+"""Classes of libraries whose objects exist to draw numbers, whatever their code looks like."""
+
+_ANY_ATTRIBUTE = frozenset(["getattr", "vars", "__dict__", "attrgetter", "methodcaller"])
+_IMPLICIT = frozenset(["__call__", "__getitem__", "__iter__", "__next__", "__enter__"])
+
+
+class Found(NamedTuple):
+    """A random generator among the values of a task."""
+
+    name: str
+    generator: object
+    source: object  # the generator, or the sampler that holds it
+
+
+class _Path(NamedTuple):
+    found: Found
+    holders: tuple[object, ...]  # from the outermost object inwards
+    attributes: tuple[str, ...]  # of each holder
+
+
+def warn_of_generators(
+    function_name: str, values: Mapping[str, object], function: object = None
+) -> None:
+    """Warn if a function carries random generators, which each engine would copy.
+
+    Parameters
+    ----------
+    values
+        Everything that is sent with the function, by the names that it uses.
+    function
+        See `generators_among`.
+    """
+    for name, generator, _ in generators_among(values, function):
+        warn_user(
+            f"{function_name} uses the random generator {name!r}. Each engine gets a"
+            " copy of it, so all draw the same numbers. Create a generator in the task"
+            f" instead, from a seed that is an argument: {replacement_for(generator)}"
+        )
+
+
+def library_of(generator: object) -> str:
+    """Return ``"random"``, ``"torch"`` or ``"numpy"``."""
+    for module, name in (("random", "Random"), ("torch", "Generator")):
+        if isinstance(generator, getattr(sys.modules.get(module), name, ())):
+            return module
+    return "numpy"
+
+
+def replacement_for(generator: object) -> str:
+    """Return how a task creates a generator of a similar kind from its own seed."""
+    return {
+        "random": "random.Random(seed), with a different seed for each task",
+        "torch": "torch.Generator().manual_seed(seed), with a different seed for each task",
+        "numpy": (
+            "numpy.random.default_rng(seed), with seeds from"
+            " numpy.random.SeedSequence().spawn(n)"
+        ),
+    }[library_of(generator)]
+
+
+def generators_among(values: Mapping[str, object], function: object = None) -> Iterator[Found]:
+    """Yield the generators that would be copied, also those in objects that the code can use.
+
+    Parameters
+    ----------
+    function
+        The callable that gets the values. None: it is unknown, so it may use any generator in
+        objects of the user's classes, and any sampler.
+    """
+    for name, value in values.items():
+        paths = (path for path in _paths_in(name, value) if _is_reached(path, function))
+        yield from {id(path.found.source): path.found for path in paths}.values()
+
+
+def _paths_in(name: str, value: object) -> Iterator[_Path]:
+    """Yield the generators in an object and its attributes."""
+    waiting = [_Path(Found(name, value, None), (), ())]
+    seen = {id(value)}
+    for (name, value, sampler), holders, attributes in waiting:
+        if is_copied_generator(value):
+            source = value if sampler is None else sampler
+            yield _Path(Found(name, value, source), holders, attributes)
+            continue
+        if sampler is None and _is_sampler(value):
+            sampler = value
+        if len(attributes) >= _DEPTH_MAX and sampler is None:
+            continue
+        for attribute, inner in _attributes_of(value).items():
+            if id(inner) in seen or len(seen) >= _OBJECTS_MAX:
+                continue
+            seen.add(id(inner))
+            if sampler is None:
+                step = f"[{attribute!r}]" if type(value) is dict else f".{attribute}"
+                found = Found(name + step, inner, None)
+                waiting.append(_Path(found, (*holders, value), (*attributes, attribute)))
+            else:
+                waiting.append(_Path(Found(name, inner, sampler), holders, attributes))
+
+
+def _attributes_of(value: object) -> dict[str, object]:
+    """Return an object's attributes, or a dict's named items, without running its code."""
+    if type(value) is dict:
+        items = list(value.items()) if len(value) <= _KEYS_MAX else ()
+        return {key: item for key, item in items if type(key) is str and not _is_plain(item)}
+    if issubclass(type(value), type | ModuleType | FunctionType):
+        return {}
+    try:
+        attributes = object.__getattribute__(value, "__dict__")
+    except AttributeError:
+        return {}
+    return dict(attributes) if type(attributes) is dict else {}
+
+
+def _is_plain(value: object) -> bool:
+    return value is None or type(value) in (bool, int, float, str)
+
+
+def _is_sampler(value: object) -> bool:
+    kinds = (getattr(sys.modules.get(module), name, ()) for module, name in _SAMPLERS)
+    return issubclass(type(value), tuple(kinds))
+
+
+def _is_reached(path: _Path, function: object) -> bool:
+    """Return whether the code may follow a path to its generator."""
+    hops = list(zip(path.holders, path.attributes, strict=True))
+    is_sampler = path.found.source is not path.found.generator
+    is_all_own = all(is_own(type(holder).__module__) for holder in path.holders)
+    if is_sampler and "fast_forward" in _words_used(function, ()):
+        return False  # each task skips to its own part of the sequence
+    if not hops or function is None:
+        return is_sampler or is_all_own
+    words = _words_used(function, path.holders)
+    first = path.holders[0]
+    members = {name for kind in type(first).__mro__[:-1] for name in vars(kind)}
+    is_only_passed_on = words.isdisjoint(members | _attributes_of(first).keys())
+    if is_only_passed_on or (is_all_own and words & _ANY_ATTRIBUTE):
+        return is_sampler or is_all_own
+    return all(
+        attribute in words or (is_sampler and not is_own(type(holder).__module__))
+        for holder, attribute in hops
+    )
+
+
+def _words_used(function: object, holders: tuple[object, ...]) -> set[str]:
+    """Return the names in a callable, its helpers, and the methods of `holders` they name."""
+    classes = [vars(kind) for holder in holders for kind in type(holder).__mro__[:-1]]
+    words: set[str] = set()
+    seen: set[int] = set()
+    waiting: list[Any] = [function]
+    waiting += (each[name] for each in classes for name in _IMPLICIT & each.keys())
+    while waiting:
+        each = waiting.pop()
+        if id(each) in seen:
+            continue
+        seen.add(id(each))
+        if type(each) is not FunctionType:
+            waiting += _functions_in(each)
+            continue
+        names = set(_names_in(each.__code__))
+        if is_own(each.__globals__.get("__name__")):
+            helpers = (each.__globals__.get(name) for name in names)
+            waiting += (h for h in helpers if type(h) is FunctionType and is_own(h.__module__))
+        else:
+            names -= _ANY_ATTRIBUTE
+        waiting += _functions_in(each)
+        waiting += (members[name] for members in classes for name in names & members.keys())
+        words |= names | {each.__name__}
+    return words
+
+
+def _functions_in(value: Any) -> list[object]:  # noqa: ANN401 - any member of a class
+    """Return the callables that a method, a property, a partial or a decorator wraps."""
+    kind = type(value)
+    if issubclass(kind, MethodType | staticmethod | classmethod):
+        return [value.__func__]
+    if issubclass(kind, partial | cached_property):
+        return [value.func]
+    if issubclass(kind, property):
+        return [value.fget]
+    found = [_attributes_of(value).get("__wrapped__")]
+    for cell in (value.__closure__ or ()) if kind is FunctionType else ():
+        with contextlib.suppress(ValueError):  # it is empty
+            found.append(cell.cell_contents)
+    return found
+
+
+def _names_in(code: CodeType) -> Iterator[str]:
+    """Yield the names of the globals and attributes in code, and its strings."""
+    yield from code.co_names
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _names_in(constant)
+        elif isinstance(constant, str):
+            yield constant
+
+
+def held_by(function: object) -> dict[str, object]:
+    """Return what a method, a partial or another callable object carries."""
+    if isinstance(function, partial):
+        given = {f"argument {number}": value for number, value in enumerate(function.args)}
+        return held_by(function.func) | given | function.keywords
+    return {"self": getattr(function, "__self__", function)}

@@ -1,0 +1,692 @@
+"""Pickles what pickle alone cannot: functions by value, memoryviews, types of users.
+
+A function that the receiver can import is pickled by name, which needs nothing from this
+module. Any other function is pickled *by value*: its code, defaults, closure and source lines,
+and the values of the global names that its code reads. On the receiving side,
+
+* a function of ``__main__`` uses the namespace of the engine (on a client: ``__main__``) as its
+  globals. The names that came with it are *supplied*: assigned there, unless the user has set
+  them. A later function can supply another value for a supplied name, but never for a name that
+  the user has set;
+* a function from another module, such as a lambda in a library, has separate globals, so that
+  names of users do not affect libraries. So has a generated function, whose globals are a
+  dictionary that was passed to `exec` or `eval`.
+
+A global value that cannot be pickled is not sent. If the function then raises a `NameError` on
+the engine, a hint explains why.
+
+Modules that the user has registered with cloudpickle (`register_pickle_by_value`) count as not
+importable.
+"""
+
+from __future__ import annotations
+
+import array
+import builtins
+import contextlib
+import dis
+import functools
+import io
+import math
+import pickle
+import sys
+from collections.abc import Callable, Sequence
+from types import (
+    BuiltinFunctionType,
+    CellType,
+    CodeType,
+    FunctionType,
+    MethodType,
+    ModuleType,
+    resolve_bases,
+)
+from typing import Any, NamedTuple, Protocol
+
+import cloudpickle
+from cloudpickle import list_registry_pickle_by_value
+
+from parallelz.ids import Digest, digest_of
+from parallelz.serialize.by_value.class_states import with_mark
+from parallelz.serialize.by_value.copied_rng import warn_of_generators
+from parallelz.serialize.modules.user_modules import is_own
+from parallelz.serialize.namespace.injected import MISSING, Globals, current_supplies
+from parallelz.serialize.namespace.shipped_globals import note_shipped
+from parallelz.serialize.namespace.variables import Variable, plain
+from parallelz.serialize.reducers import unsendable
+from parallelz.serialize.reducers.arrays import with_fixed_arrays
+from parallelz.serialize.reducers.code import reduce_code
+from parallelz.serialize.reducers.decorated import (
+    CACHED,
+    is_dispatcher,
+    reduce_cached,
+    reduce_cached_property,
+    reduce_dispatcher,
+    reduce_dispatching_method,
+)
+from parallelz.serialize.reducers.source_lines import show_source, source_of
+from parallelz.serialize.reducers.table import (
+    MAIN_MODULES,
+    RUN_PATH,
+    by_class,
+    by_name,
+    import_attribute,
+    reducers,
+)
+from parallelz.serialize.reducers.unsendable import reduce_left, reduce_method_of_left
+from parallelz.system.signal_errors import pass_on_signal_error
+
+VALUE_BYTES_MAX = 1024 * 1024
+"""A larger global value, pickled, is sent once and separately from its functions."""
+
+
+class Share(Protocol):
+    """How functions share the global values that are sent with them."""
+
+    def note(self, function: FunctionType) -> bool:
+        """Note a function that is pickled by value; return whether it is new."""
+        ...
+
+    def value(self, value: object, *, is_of_main: bool) -> object:
+        """Return what stands for a global value; raise an error if it cannot be pickled."""
+        ...
+
+
+Link = tuple[object, object]
+"""An object, and what to pickle in its place wherever it occurs."""
+
+_LOADS = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
+_MAIN_HOMES = tuple(filter(None, MAIN_MODULES))
+_MARKS_OF_MAIN = ("__loader__", "_ih")  # objects that only a script or an IPython session has
+_EVERYWHERE = {"__name__", "__builtins__", "__spec__", "__loader__", "__package__", "__doc__"}
+
+
+# -- what a function is made of -----------------------------------------------------------
+
+
+class FunctionState(NamedTuple):
+    """What is set on a function after its creation, because it may refer to the function."""
+
+    name: str
+    qualname: str
+    module: str | None
+    doc: str | None
+    defaults: tuple[object, ...] | None
+    kwdefaults: dict[str, object] | None
+    cells: dict[int, object]  # contents of the closure, without empty cells
+    attributes: dict[str, object]
+    supplied: dict[str, object]
+    withheld: dict[str, str]
+    source: tuple[str, int, str]  # file name, number of the first line, the lines
+
+
+def is_any_by_value() -> bool:
+    """Return whether the user has registered any module to go by value."""
+    return bool(list_registry_pickle_by_value())
+
+
+def goes_by_value(module_name: str | None) -> bool:
+    """Return whether the user has registered this module or its package to go by value."""
+    registered = list_registry_pickle_by_value()
+    if not registered or module_name is None:
+        return False
+    return any(f"{module_name}.".startswith(f"{name}.") for name in registered)
+
+
+def is_importable(code: FunctionType | type) -> bool:
+    """Return whether another process can get this function or class by importing its module."""
+    if code.__module__ in MAIN_MODULES or goes_by_value(code.__module__):
+        return False
+    module = sys.modules.get(code.__module__)
+    if module is None or getattr(module, "__spec__", None) is None:
+        return False
+    found: object = module
+    for name in code.__qualname__.split("."):
+        found = getattr(found, name, None)
+    return found is code
+
+
+def is_sent_by_value(code: Any) -> bool:  # noqa: ANN401 - a function or class
+    """Return whether the receiver cannot import a function or class."""
+    is_built_in = isinstance(code, type) and code.__module__ == "builtins"
+    return not (is_built_in or is_importable(code))
+
+
+@functools.lru_cache(maxsize=1024)
+def global_names(code: CodeType) -> tuple[str, ...]:
+    """Return the global names that code reads, including inner functions, in order of use."""
+    names = dict.fromkeys(
+        step.argval for step in dis.get_instructions(code) if step.opname in _LOADS
+    )
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            names.update(dict.fromkeys(global_names(constant)))
+    return tuple(name for name in names if name not in _EVERYWHERE)
+
+
+def submodules_of(module: ModuleType, code: CodeType) -> list[str]:
+    """Return the imported submodules of `module` that the code may use as attributes."""
+    words = words_of(code)
+    start = len(module.__name__) + 1
+    names = list(sys.modules)
+    return [
+        name
+        for name in _inside_package(module.__name__, len(names), names[-1])
+        if words.issuperset(name[start:].split("."))
+    ]
+
+
+@functools.lru_cache(maxsize=256)
+def _inside_package(package: str, _count: int, _last: str) -> tuple[str, ...]:
+    """Return the imported modules in a package; the other arguments change with each import."""
+    prefix = package + "."
+    return tuple(name for name in list(sys.modules) if name.startswith(prefix))
+
+
+@functools.lru_cache(maxsize=1024)
+def words_of(code: CodeType) -> frozenset[str]:
+    """Return the names that the code, and code inside it, uses for globals and attributes."""
+    inner = (
+        words_of(constant) for constant in code.co_consts if isinstance(constant, CodeType)
+    )
+    return frozenset(code.co_names).union(*inner)
+
+
+def _home_of(function: FunctionType) -> str | None:
+    """Return the name of the module whose globals the function reads; None if it has its own.
+
+    For a function that a decorator such as ``contextmanager`` returned, ``__module__`` names
+    the module of the decorated function instead.
+    """
+    names, main = function.__globals__, vars(sys.modules["__main__"])
+    is_copy_of_main = names is not main and any(
+        names.get(name, MISSING) is (main.get(name) or main) for name in _MARKS_OF_MAIN
+    )
+    if is_copy_of_main:  # as in ``eval(formula, {**globals(), **constants})``
+        return None
+    return names.get("__name__") if hasattr(function, "__wrapped__") else function.__module__
+
+
+def _globals_to_send(
+    function: FunctionType, home: str | None, share: Share | None
+) -> tuple[dict[str, object], dict[str, str]]:
+    """Return the global values to send with a function, and why others are not sent."""
+    supplied: dict[str, object] = {}
+    withheld: dict[str, str] = {}
+    for name in global_names(function.__code__):
+        value = function.__globals__.get(name, MISSING)
+        if value is MISSING:  # a builtin, a name of the engine, or an error to raise there
+            if home in _MAIN_HOMES:
+                withheld[name] = ""  # it may have come with an earlier function
+            continue
+        if isinstance(value, ModuleType):
+            submodules = submodules_of(value, function.__code__)
+            supplied[name] = _Package(value, submodules) if submodules else value
+            continue
+        if isinstance(value, FunctionType | type):
+            supplied[name] = value
+            continue
+        if (module := _module_with(name, value)) is not None:
+            supplied[name] = _Attribute(module, name)
+            continue
+        try:
+            supplied[name] = _data_to_send(value, share, is_of_main=home in _MAIN_HOMES)
+        except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
+            pass_on_signal_error(error)
+            if home in MAIN_MODULES or goes_by_value(home):
+                withheld[name] = f"cannot be pickled ({error})"
+            else:
+                supplied[name] = _Attribute(home, name)
+    return supplied, withheld
+
+
+def _reduce_function(
+    function: FunctionType, own_globals: dict[int, dict[str, object]], share: Share | None
+) -> tuple[object, ...]:
+    own = None
+    home = _home_of(function)
+    if home not in _MAIN_HOMES:
+        # Use one dict for all functions of a module, so that they share their globals.
+        own = own_globals.setdefault(id(function.__globals__), {"__name__": home})
+    cells = _contents_of_cells(function)
+    for content in cells.values():
+        _refuse(content)
+    supplied, withheld = _globals_to_send(function, home, share)
+    if share is None or share.note(function):
+        copied = (name for name, sent in supplied.items() if type(sent) is not _Attribute)
+        values = _values_of(function, cells) | {k: function.__globals__.get(k) for k in copied}
+        warn_of_generators(function.__name__, values, function)
+    if home in _MAIN_HOMES:
+        note_shipped(function, global_names(function.__code__))
+    state = FunctionState(
+        function.__name__,
+        function.__qualname__,
+        function.__module__,
+        function.__doc__,
+        function.__defaults__,
+        function.__kwdefaults__,
+        cells,
+        dict(vars(function)),
+        supplied,
+        withheld,
+        source_of(function),
+    )
+    made_of = (function.__code__, own, len(function.__closure__ or ()))
+    return (_make_function, made_of, tuple(state), None, None, _set_function)
+
+
+def _contents_of_cells(function: FunctionType) -> dict[int, object]:
+    """Return the values in a function's closure by their positions."""
+    cells = {}
+    for number, cell in enumerate(function.__closure__ or ()):
+        with contextlib.suppress(ValueError):  # an empty cell: the variable has no value yet
+            cells[number] = cell.cell_contents
+    return cells
+
+
+def _refuse(value: object) -> None:
+    """Raise TypeError if a function uses a client of its program itself."""
+    if type(value) in unsendable.kinds:
+        raise TypeError(unsendable.NOT_SENT)
+
+
+def _values_of(function: FunctionType, cells: dict[int, object]) -> dict[str, object]:
+    """Return the contents of a function's cells and its defaults, by name."""
+    names = function.__code__.co_freevars
+    values = {names[number]: value for number, value in cells.items()}
+    values |= function.__kwdefaults__ or {}
+    if function.__defaults__:
+        arguments = function.__code__.co_varnames[: function.__code__.co_argcount]
+        values |= zip(
+            arguments[-len(function.__defaults__) :], function.__defaults__, strict=True
+        )
+    return values
+
+
+def _make_function(
+    code: CodeType, own: dict[str, object] | None, cell_count: int
+) -> FunctionType:
+    namespace = current_supplies().namespace
+    if own is not None:
+        # C code that imports something, such as numpy's, expects it there.
+        own.setdefault("__builtins__", builtins)
+        namespace = own
+    cells = tuple(CellType() for _ in range(cell_count))
+    return FunctionType(code, namespace, None, None, cells)
+
+
+def _set_function(function: FunctionType, values: tuple[object, ...]) -> None:
+    state = FunctionState(*with_fixed_arrays(values, 1))  # type: ignore[misc]
+    function.__name__ = state.name
+    function.__qualname__ = state.qualname
+    function.__module__ = state.module  # type: ignore[assignment]
+    function.__doc__ = state.doc
+    function.__defaults__ = state.defaults
+    function.__kwdefaults__ = state.kwdefaults
+    vars(function).update(state.attributes)
+    for number, content in state.cells.items():
+        assert function.__closure__ is not None
+        function.__closure__[number].cell_contents = content
+    show_source(*state.source)
+    supplies = current_supplies()
+    if function.__globals__ is supplies.namespace:
+        supplies.take(Globals(state.supplied, state.withheld))
+    else:
+        function.__globals__.update(plain(state.supplied))
+        supplies.explain(state.withheld)
+
+
+# -- the picklers -------------------------------------------------------------------------
+
+
+class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
+    """Pickles functions and classes by value if they cannot be imported.
+
+    Parameters
+    ----------
+    reduce_class
+        Returns how to create a class, or None if this pickler has to know.
+
+    Attributes
+    ----------
+    has_functions
+        Whether it has met a function that goes by value.
+    """
+
+    has_functions = False
+
+    def __init__(
+        self,
+        file: io.BytesIO,
+        buffer_callback: Callable[[pickle.PickleBuffer], object],
+        share: Share | None = None,
+        reduce_class: Callable[[type], object] = lambda _: None,
+    ) -> None:
+        super().__init__(file, protocol=5, buffer_callback=buffer_callback)
+        self._reduce_class = reduce_class
+        if RUN_PATH in sys.modules:  # as with __main__, receivers cannot import it
+            cloudpickle.register_pickle_by_value(sys.modules[RUN_PATH])
+        self._own_globals: dict[int, dict[str, object]] = {}
+        self._share = share
+        self._reducers = reducers(is_bare=False)
+        if share is not None:  # otherwise it is not a function that is sent
+            self._reducers = self._reducers | dict.fromkeys(unsendable.kinds, reduce_left)
+
+    def reducer_override(self, obj: object) -> object:
+        """Return, for pickle, how to create an equal object, or NotImplemented."""
+        kind = type(obj)
+        if kind is FunctionType and not is_importable(obj):  # type: ignore[arg-type]
+            if is_dispatcher(obj):  # type: ignore[arg-type]
+                return reduce_dispatcher(obj)
+            return self._reduce_function(obj)  # type: ignore[arg-type]
+        if kind in _REDUCERS:
+            return _REDUCERS[kind](obj)
+        if kind is CACHED and not is_importable(obj):  # type: ignore[arg-type]
+            inside = obj.__wrapped__  # type: ignore[attr-defined]
+            is_by_value = type(inside) is FunctionType and not is_importable(inside)
+            return reduce_cached(obj, self._reduce_function(inside) if is_by_value else None)
+        if kind in (MethodType, BuiltinFunctionType):
+            # If nothing else works, cloudpickle handles more cases than pickle.
+            found = reduce_method_of_left(obj) or by_name(obj) or by_class(obj)  # type: ignore[arg-type]
+            return found or super().reducer_override(obj)
+        if kind in self._reducers:
+            return self._reducers[kind](obj)
+        if issubclass(kind, type):
+            return self._reduce_class(obj) or self._reduce_whole_class(obj)  # type: ignore[arg-type]
+        return super().reducer_override(obj) if kind is FunctionType else NotImplemented
+
+    def _reduce_whole_class(self, kind: object) -> object:
+        found = super().reducer_override(kind)
+        if type(found) is not tuple or len(found) == 2:  # by name, or built in
+            return found
+        found[2][0].pop("__slotnames__", None)  # which pickle has noted there
+        if "__slots__" in vars(kind):
+            found = _with_slots(kind, found)
+        digest = digest_of_state(found[2])
+        return with_mark(kind, found, digest, is_in_function=self._share is not None)
+
+    def _reduce_function(self, function: FunctionType) -> tuple[object, ...]:
+        self.has_functions = True
+        return _reduce_function(function, self._own_globals, self._share)
+
+
+class _StateProbe(ByValuePickler):
+    """Reads the state of a class, to notice each change.
+
+    Other classes have states of their own. Nor do the global variables of the program belong to
+    it, which the receiver assigns anyway.
+    """
+
+    def __init__(self, scale: Scale) -> None:
+        super().__init__(scale, scale.add_buffer, reduce_class=lambda kind: (id, (id(kind),)))  # type: ignore[arg-type]
+        self._reducers = self._reducers | dict.fromkeys(unsendable.kinds, reduce_left)
+
+    def _reduce_function(self, function: FunctionType) -> tuple[object, ...]:
+        if _home_of(function) not in _MAIN_HOMES:
+            return super()._reduce_function(function)
+        names = (function.__name__, function.__qualname__, function.__doc__)
+        given = (function.__defaults__, function.__kwdefaults__, vars(function))
+        state = (*names, *given, _contents_of_cells(function))
+        return (id, (function.__code__,), state, None, None, None)
+
+
+def digest_of_state(state: object) -> Digest:
+    """Return a digest of functions, or of a class's state as cloudpickle has found it."""
+    scale = Scale(keeps=True)
+    try:
+        _StateProbe(scale).dump(state)
+    except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
+        pass_on_signal_error(error)
+    return scale.digest()
+
+
+def _with_slots(kind: Any, found: Any) -> object:  # noqa: ANN401 - as cloudpickle returns it
+    """Let cloudpickle create a class with its slots, as it does not do by itself.
+
+    Without them, the objects of the receiver have a ``__dict__``. The sender could not unpickle
+    them, because its own have none.
+    """
+    match found:
+        case (make, (metaclass, name, bases, dict(namespace), *rest), *others) if (
+            metaclass is type(kind) and resolve_bases(bases) == kind.__bases__
+        ):
+            slots = {"__slots__": kind.__slots__}
+            return (make, (metaclass, name, bases, namespace | slots, *rest), *others)
+    return found  # by name, an enumeration, or a NamedTuple, which sets its own
+
+
+def reduce_memoryview(view: memoryview) -> tuple[object, ...]:
+    """Return how to make an equal, read-only view; contiguous memory is not copied."""
+    if not _can_be_cast(view) and (array := _as_array(view)) is not None:
+        return (_make_memoryview_of, (array,))
+    flat = view.cast("B") if view.c_contiguous and view.nbytes else memoryview(view.tobytes())
+    return (_make_memoryview, (pickle.PickleBuffer(flat), view.format, view.shape))
+
+
+def _can_be_cast(view: memoryview) -> bool:
+    """Whether a view of bytes can be made such a one."""
+    try:
+        memoryview(bytes(view.itemsize)).cast(view.format)  # type: ignore[call-overload]
+    except (ValueError, TypeError):
+        return False
+    return view.ndim == 1 or view.nbytes > 0
+
+
+def _as_array(view: memoryview) -> object:
+    """Return an array of numpy that has the view's format and shape; None if there is none."""
+    numpy = sys.modules.get("numpy")
+    if numpy is None:
+        return None
+    try:
+        return numpy.asarray(view, order="C")
+    except ValueError:
+        return None  # a format unknown to numpy
+
+
+def _make_memoryview_of(array: Any) -> memoryview:  # noqa: ANN401 - of numpy
+    return memoryview(array).toreadonly()
+
+
+def _make_memoryview(buffer: memoryview, code: Any, shape: tuple[int, ...]) -> Any:  # noqa: ANN401
+    view = memoryview(buffer).toreadonly()
+    try:
+        return view.cast(code) if len(shape) == 1 else view.cast(code, shape)
+    except (ValueError, TypeError):
+        return view  # neither memoryview nor numpy can create this format or shape
+
+
+def _find_variable(mark: str, value: object) -> Variable:
+    """Unpickle a variable of a function that an earlier release has stored."""
+    return current_supplies().variable(mark, value)
+
+
+_REDUCERS: dict[type, Callable[[Any], object]] = {
+    CodeType: reduce_code,
+    memoryview: reduce_memoryview,
+    functools.cached_property: reduce_cached_property,
+    functools.singledispatchmethod: reduce_dispatching_method,
+}
+
+
+class Raw:
+    """Wraps bytes, a bytearray or an array.array to send its memory without a copy."""
+
+    def __init__(self, obj: bytes | bytearray | array.array[int]) -> None:
+        self._obj = obj
+
+    def __reduce__(self) -> tuple[object, ...]:
+        buffer = pickle.PickleBuffer(
+            memoryview(self._obj).toreadonly()
+        )  # copied on arrival if necessary
+        if isinstance(self._obj, array.array):
+            return (_make_array, (self._obj.typecode, buffer))
+        return (_make_bytes if isinstance(self._obj, bytes) else bytearray, (buffer,))
+
+
+def _make_array(typecode: str, buffer: memoryview) -> array.array[int]:
+    made: array.array[int] = array.array(typecode)
+    made.frombytes(memoryview(buffer).cast("B"))
+    return made
+
+
+def _make_bytes(buffer: memoryview | bytes) -> bytes:
+    view = memoryview(buffer)
+    if type(view.obj) is bytes and len(view.obj) == view.nbytes:
+        return view.obj
+    return bytes(view)
+
+
+class _Package:
+    """Wraps a package whose listed submodules must be imported as well."""
+
+    def __init__(self, module: ModuleType, submodules: list[str]) -> None:
+        self._module = module
+        self._submodules = submodules
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return (_import_package, (self._module, self._submodules))
+
+
+def _import_package(module: ModuleType, submodules: list[str]) -> ModuleType:
+    for name in submodules:
+        try:
+            __import__(name)
+        except ImportError:
+            continue  # if the code needs it, its own error is clearer
+    return module
+
+
+def _module_with(name: str, value: object) -> str | None:
+    """Return the installed module of an object that was imported from it, as `os.environ`.
+
+    A copy of the object would have no effect on its library, or could not work at all.
+    """
+    module = type(value).__module__
+    if not isinstance(module, str) or module == "builtins" or is_own(module):
+        return None
+    while module:
+        if vars(sys.modules.get(module, object)).get(name, MISSING) is value:
+            return module
+        module = module.rpartition(".")[0]
+    return None
+
+
+class _Attribute:
+    """Replaces a global value that is not sent, because the receiver can import it."""
+
+    def __init__(self, module: str | None, name: str) -> None:
+        self._where = (module, name)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return (import_attribute, self._where)
+
+
+# -- which global values stay at home -----------------------------------------------------
+
+
+class _TooLarge(Exception):
+    """Stops a measurement."""
+
+
+class Scale:
+    """A file that only measures what is written to it, and computes its digest."""
+
+    def __init__(self, nbytes_max: int | None = None, *, keeps: bool = False) -> None:
+        self._left = math.inf if nbytes_max is None else nbytes_max
+        self._written: list[bytes | memoryview] | None = [] if keeps else None
+
+    def write(self, data: bytes) -> int:
+        """Count bytes; raise an error if there are too many."""
+        self._add(memoryview(data))
+        return len(data)
+
+    def add_buffer(self, buffer: pickle.PickleBuffer) -> None:
+        """Count the bytes of a buffer; raise an error if there are too many."""
+        self._add(buffer.raw())
+
+    def digest(self) -> Digest:
+        """Return the digest of everything, if it was kept."""
+        return digest_of(self._written or ())
+
+    def _add(self, data: memoryview) -> None:
+        self._left -= data.nbytes
+        if self._left < 0:
+            raise _TooLarge
+        if self._written is not None:
+            self._written.append(data)
+
+
+class DataPickler(ByValuePickler):
+    """Pickles a value without the code that goes by value, which may refer to the value again.
+
+    Attributes
+    ----------
+    outside
+        The objects that were left out. The receiver must put them into `outsides`.
+    """
+
+    def __init__(
+        self,
+        file: io.BytesIO | Scale,
+        buffer_callback: Callable[[pickle.PickleBuffer], object],
+        *,
+        is_bare: bool = False,
+        leaves_clients: bool = True,
+    ) -> None:
+        super().__init__(file, buffer_callback)  # type: ignore[arg-type]
+        left = unsendable.kinds if leaves_clients else ()
+        self._reducers = reducers(is_bare=is_bare) | dict.fromkeys(left, reduce_left)
+        self.outside: list[object] = []
+
+    def put_outside(self, obj: object) -> tuple[object, ...]:
+        """Return, for pickle, how to get an object that is left out."""
+        self.outside.append(obj)
+        return (_outside, (len(self.outside) - 1,))
+
+    def reducer_override(self, obj: object) -> object:
+        """Return, for pickle, how to create an equal object, or NotImplemented."""
+        if issubclass(type(obj), (FunctionType, CACHED, type)) and is_sent_by_value(obj):
+            return self.put_outside(obj)
+        return super().reducer_override(obj)
+
+
+outsides: list[Sequence[object]] = []
+"""What was left out of the values that are being unpickled. A global, as pickle calls us."""
+
+
+def _outside(number: int) -> object:
+    return outsides[-1][number]
+
+
+def dump_linked(
+    pickler: pickle.Pickler, file: io.BytesIO, obj: object, links: Sequence[Link]
+) -> None:
+    """Pickle an object with stand-ins for some objects in it; the first link of each counts.
+
+    pickle has no hook for lists and dicts. So the stand-ins are pickled first and popped from
+    the stack, and then the memo is told that they are the objects themselves.
+    """
+    if links:
+        first = {id(each): (each, stand_in) for each, stand_in in reversed(links)}
+        pickler.dump([stand_in for _, stand_in in reversed(first.values())])
+        file.seek(-len(pickle.STOP), io.SEEK_CUR)
+        file.write(pickle.POP)
+        memo = pickler.memo.copy()
+        for key, (each, stand_in) in first.items():
+            number, _ = memo.pop(id(stand_in))
+            if key in memo:  # the size of the memo is the next number, so it must not shrink
+                memo[id(stand_in)] = (memo[key][0], stand_in)
+            memo[key] = (number, each)
+        pickler.memo = memo
+    pickler.dump(obj)
+
+
+def _data_to_send(value: object, share: Share | None, *, is_of_main: bool) -> object:
+    """Return a value, or what stands for it; raise if it cannot be pickled."""
+    if type(value) in (int, float, bool, type(None)):
+        return value
+    _refuse(value)
+    if share is not None:
+        return share.value(value, is_of_main=is_of_main)
+    scale = Scale()
+    DataPickler(scale, scale.add_buffer, leaves_clients=False).dump(value)
+    return value

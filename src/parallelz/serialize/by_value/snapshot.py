@@ -1,0 +1,268 @@
+"""Notices whether anything has changed that a function or class refers to.
+
+Whoever sends code again must know that. Pickling it each time is a hundred times slower.
+
+Objects that never change are compared by identity, also the items of lists and dictionaries
+that have no others. Whatever else can change in place, such as a DataFrame, is pickled, which
+takes microseconds, and the pickles are compared. The data of arrays are compared where they
+are, because a copy takes ten times as long.
+"""
+
+from __future__ import annotations
+
+import abc
+import enum
+import functools
+import gc
+import io
+import operator
+import pickle
+import sys
+from collections.abc import Callable, Iterable
+from types import FunctionType, ModuleType
+from typing import Any
+
+from parallelz.serialize.by_value.captured import ATOMS, PARTS_OF, Survey, own_parts, walk
+from parallelz.serialize.by_value.pickler import (
+    VALUE_BYTES_MAX,
+    DataPickler,
+    global_names,
+    goes_by_value,
+    is_sent_by_value,
+)
+from parallelz.serialize.modules.imported_names import imports_of
+from parallelz.serialize.mutable_members import Members
+from parallelz.serialize.namespace.injected import MISSING
+from parallelz.serialize.reducers.arrays import is_constant
+from parallelz.serialize.reducers.decorated import CACHED
+from parallelz.serialize.reducers.table import MAIN_MODULES, by_name
+from parallelz.system.signal_errors import pass_on_signal_error
+
+_METACLASSES = (type, abc.ABCMeta, enum.EnumMeta)
+_CHANGING_WRAPPERS = (CACHED, functools.cached_property, functools.partial)
+_REFERENCE_BYTES = 8
+_UNUSED = 2  # references to an object that nothing else needs
+
+
+class Watch:
+    """Everything that a function, class or other object refers to.
+
+    Parameters
+    ----------
+    watched
+        Is sent by value. Its own parts are not watched if it is a function.
+    nbytes_max
+        The most memory for comparing what can change in place.
+
+    Attributes
+    ----------
+    is_complete
+        Whether `is_unchanged` notices every change.
+    imports
+        Names of modules that the functions import when they run.
+    members
+        Those of its data.
+    """
+
+    def __init__(self, watched: object, nbytes_max: int = VALUE_BYTES_MAX) -> None:
+        self.is_complete = True
+        self.imports: list[str] = []
+        self.members: Members = {}
+        self._globals: list[tuple[dict[str, object], str, object]] = []
+        # How to read the parts of an object, the object, and the parts that it had.
+        self._parts: list[tuple[Callable[[Any], Any], Any, list[object]]] = []
+        self._data: list[_Snapshot | _Items] = []
+        self._nbytes_max = self._data_bytes_left = nbytes_max
+        self._module_count: int | None = None  # matters for functions that use a package
+        self._abc_token: object = None  # changes with each `register` of an abstract class
+        survey = Survey(nbytes_max)
+        for each in walk(watched, functools.partial(self._add_data, survey)):
+            self._add(each, is_root=each is watched)
+        if self.is_complete:
+            self._add_members(survey.members())
+
+    @property
+    def nbytes(self) -> int:
+        """The memory that this object needs for comparing."""
+        return self._nbytes_max - self._data_bytes_left
+
+    @functools.cached_property
+    def reads_data(self) -> bool:
+        """Whether any of the functions reads a mutable global value of the program."""
+        return any(
+            id(value) in self.members and namespace.get("__name__") in MAIN_MODULES
+            for namespace, _, value in self._globals
+        )
+
+    def is_unchanged(self) -> bool:
+        """Return whether everything is as it was."""
+        for namespace, name, value in self._globals:
+            if namespace.get(name, MISSING) is not value:
+                return False
+        for read, owner, parts in self._parts:
+            if not are_same(read(owner), parts):
+                return False
+        if self._module_count is not None and self._module_count != len(sys.modules):
+            return False
+        if self._abc_token is not None and self._abc_token != abc.get_cache_token():
+            return False
+        return not self._data or all(each.is_unchanged() for each in self._data)
+
+    def _add(self, found: Any, *, is_root: bool) -> None:  # noqa: ANN401 - what `walk` yields
+        kind = type(found)
+        if kind in _CHANGING_WRAPPERS:
+            self._add_parts(PARTS_OF[kind], found)
+        elif issubclass(kind, ModuleType):
+            if hasattr(found, "__path__"):
+                self._module_count = len(sys.modules)
+            name = found.__name__
+            self.is_complete &= name in sys.modules and not goes_by_value(name)
+        elif kind is FunctionType and is_sent_by_value(found):
+            self.imports += imports_of(found.__code__)
+            for name in global_names(found.__code__):
+                value = found.__globals__.get(name, MISSING)
+                self._globals.append((found.__globals__, name, value))
+            if not is_root:
+                self._add_parts(_code_and_parts, found)
+        elif issubclass(kind, type) and is_sent_by_value(found):
+            self.is_complete &= kind in _METACLASSES
+            self._add_parts(_attributes_of, found)
+            if kind is abc.ABCMeta:
+                self._abc_token = abc.get_cache_token()
+
+    def _add_parts(self, read: Callable[[Any], Any], owner: object) -> None:
+        self._parts.append((read, owner, read(owner)))
+
+    def _add_data(self, survey: Survey, value: object) -> Iterable[object]:
+        """Watch an object that can change in place; return the code in it."""
+        if not self.is_complete or is_constant(value):
+            return ()
+        code: Iterable[object] = ()
+        try:
+            if _Items.suffice_for(value):
+                self._data.append(_Items(value))  # type: ignore[arg-type]
+                self.members[id(value)] = value
+            elif by_name(value) is None:
+                code = survey.code_in(value)
+                if not survey.is_complete:
+                    self.is_complete = False
+                    return code
+                self._data.append(_Snapshot(value))
+            else:
+                return ()
+            self._data_bytes_left -= self._data[-1].nbytes
+            self.is_complete = self._data_bytes_left >= 0
+        except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
+            pass_on_signal_error(error)
+            self.is_complete = False
+        return code
+
+    def _add_members(self, members: Members) -> None:
+        """Notice if a member is replaced by an equal object, which no snapshot shows."""
+        # Only `members` and the call refer to the temporary objects of pickling.
+        lasting = [members[key] for key in members if sys.getrefcount(members[key]) > _UNUSED]
+        self.members.update(zip(map(id, lasting), lasting, strict=True))
+        holders = [m for m in lasting if not ATOMS.issuperset(map(type, gc.get_referents(m)))]
+        if holders:
+            self._add_parts(lambda each: gc.get_referents(*each), holders)
+
+
+def _code_and_parts(function: FunctionType) -> list[object]:
+    return [function.__code__, *own_parts(function)]
+
+
+def _attributes_of(owner: object) -> list[object]:
+    """Return the names and values of an object's own attributes, and the bases of a class."""
+    attributes = vars(owner)
+    return [*attributes, *attributes.values(), getattr(owner, "__bases__", None)]
+
+
+def are_same(now: list[object], before: list[object]) -> bool:
+    """Return whether two lists have the same objects in the same order."""
+    return len(now) == len(before) and all(map(operator.is_, now, before))
+
+
+class _Items:
+    """What is in a list or dictionary, which only contains what never changes."""
+
+    __slots__ = ("_items", "_value")
+
+    def __init__(self, value: list[object] | dict[object, object]) -> None:
+        self._value = value
+        self._items = list(_items_of(value))
+
+    @staticmethod
+    def suffice_for(value: object) -> bool:
+        """Return whether the object is a list or dictionary without other objects."""
+        if type(value) is not list and type(value) is not dict:
+            return False
+        return ATOMS.issuperset(map(type, _items_of(value)))
+
+    @property
+    def nbytes(self) -> int:
+        """The size of this object; it shares the items."""
+        return len(self._items) * _REFERENCE_BYTES
+
+    def is_unchanged(self) -> bool:
+        """Return whether the same items are there, in the same order."""
+        return are_same(_items_of(self._value), self._items)
+
+
+def _items_of(value: list[object] | dict[object, object]) -> list[object]:
+    return [*value, *value.values()] if isinstance(value, dict) else value
+
+
+class _Snapshot:
+    """The state of an object that can change in place.
+
+    Raises
+    ------
+    Exception
+        What the object raises if it cannot be pickled.
+    """
+
+    __slots__ = ("_buffers", "_code", "_pickled", "_value", "nbytes")
+
+    def __init__(self, value: object) -> None:
+        self._value = value
+        buffers: list[pickle.PickleBuffer] = []
+        self._code: list[object] | None = None  # None: pickle itself suffices, which is faster
+        try:
+            self._pickled = pickle.dumps(value, 5, buffer_callback=buffers.append)
+        except (pickle.PicklingError, AttributeError, TypeError):  # a lambda, for example
+            buffers.clear()
+            self._pickled, self._code = _dump_without_code(value, buffers)
+        self._buffers = [bytes(buffer.raw()) for buffer in buffers]
+        self.nbytes = len(self._pickled) + sum(map(len, self._buffers))
+
+    def is_unchanged(self) -> bool:
+        """Return whether the object is as it was."""
+        now: list[pickle.PickleBuffer] = []
+        try:
+            if self._code is None:
+                pickled = pickle.dumps(self._value, 5, buffer_callback=now.append)
+            else:
+                pickled, code = _dump_without_code(self._value, now)
+                if not are_same(code, self._code):
+                    return False
+            return (
+                pickled == self._pickled
+                and len(now) == len(self._buffers)
+                and all(map(_are_equal, self._buffers, now))
+            )
+        except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
+            pass_on_signal_error(error)
+            return False
+
+
+def _dump_without_code(value: object, buffers: list[Any]) -> tuple[bytes, list[object]]:
+    file = io.BytesIO()
+    pickler = DataPickler(file, buffers.append)
+    pickler.dump(value)
+    return file.getvalue(), pickler.outside
+
+
+def _are_equal(before: bytes, now: pickle.PickleBuffer) -> bool:
+    raw = now.raw()
+    # Python compares the items of a memoryview one by one, but here the memory as a whole.
+    return len(before) == len(raw) and before.startswith(raw)

@@ -1,0 +1,241 @@
+"""Exceptions are described on the engine and rebuilt on the client.
+
+An exception is not pickled itself, because unpickling calls its constructor, which often does
+not accept ``args``. Instead, its class, `args` and attributes travel, with the traceback as
+text. If the class cannot be sent or created on the client, the text is still there. The cause
+or context of the exception travels in the same way.
+"""
+
+from __future__ import annotations
+
+import builtins
+import re
+import traceback
+from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple
+
+from parallelz import errors
+from parallelz.errors import (
+    PACKAGE_DIR,
+    Chained,
+    ExceptionState,
+    RemoteError,
+    TaskAborted,
+    remote_error,
+)
+from parallelz.ids import EngineId
+from parallelz.protocol.buffers import view_of
+from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.messages import ErrorInfo
+from parallelz.protocol.safe_strings import clip, printable, repr_of, text_of
+from parallelz.serialize import payload
+from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.payload import Payload
+
+CHAIN_LENGTH_MAX = 10
+CHAINED_LENGTH = 1000  # characters of the text of a cause or context
+
+READ_ONLY_HINT = (
+    "This array is read-only, as arrays from another process are, and some of pandas; use a"
+    " copy instead: x = x.copy()"
+)
+UNSEEN_HINT = (
+    "To fill an array of your program, return the values; it does not see what tasks change."
+)
+_NUMBA_REFUSES = re.compile(
+    r"(Cannot modify|Cannot unify|No matching definition for) .*readonly array\("
+)
+
+
+def describe(
+    error: BaseException, skip_frames_of: Collection[str] = ()
+) -> tuple[ErrorInfo, Payload | None]:
+    """Describe an exception as text, and as a payload for `rebuild`.
+
+    Parameters
+    ----------
+    skip_frames_of
+        Prefixes of file names. The outermost frames of the traceback are omitted while they are
+        in such files or in parallelz itself.
+
+    Returns
+    -------
+    tuple
+        The payload is None if `error` is not an `Exception` or its class cannot be sent. Parts
+        that cannot be pickled are replaced by their repr.
+    """
+    if add_read_only_hint(error):
+        _add_note(error, UNSEEN_HINT)
+    if isinstance(error, NameError) and isinstance(error.name, str):
+        _add_note(error, current_supplies().hint(error.name))
+    report = traceback.TracebackException.from_exception(error)
+    _trim(report, (PACKAGE_DIR, *skip_frames_of), set())
+    text = "".join(report.format())
+    info = ErrorInfo(type(error).__name__, clip(text_of(error)), clip(text))
+    return info, _pickle(error)
+
+
+def rebuild(
+    error: ErrorInfo,
+    data: bytes = b"",
+    frames: Sequence[Buffer] = (),
+    engine: EngineId = EngineId(-1),  # noqa: B008 - a plain int
+    *,
+    method: str = "apply",
+    host: str = "",
+    pid: int = 0,
+) -> RemoteError | TaskAborted:
+    """Return the exception to raise on the client.
+
+    Parameters
+    ----------
+    data, frames
+        The payload from `describe`; may be empty.
+    engine
+        The engine on which it was raised; -1: none.
+    method
+        Name of the function that was called.
+
+    Returns
+    -------
+    RemoteError or TaskAborted
+        A `RemoteError` is also an instance of the original class if that is built in, belongs
+        to `errors`, or can be created here. If it cannot, the text says so.
+    """
+    where: dict[str, object] | None = None
+    if engine >= 0:
+        where = {"engine_id": int(engine), "method": method, "host": host, "pid": pid}
+    text = error.traceback
+    state = _state_by_name(error)
+    if data or frames:
+        try:
+            loaded = payload.load(data, frames)
+            assert isinstance(loaded, ExceptionState)
+            state = loaded
+        except (Exception, SystemExit) as cause:  # noqa: BLE001 - runs the code of the user's classes
+            text += (
+                f"\n(The {error.ename} cannot be created here, so this is only its text: "
+                f"{type(cause).__name__}: {cause})\n"
+            )
+    if state is not None and state.original is TaskAborted:
+        return TaskAborted(*map(str, state.args))
+    return remote_error(state, error.ename, error.evalue, text, where)
+
+
+class FailedItem(NamedTuple):
+    """Replaces the result of a failed item in a chunk that returns exceptions."""
+
+    error: ErrorInfo
+    payload: Payload | None
+
+    @classmethod
+    def of(cls, error: BaseException, skip_frames_of: Collection[str] = ()) -> FailedItem:
+        """Describe an exception in one object that can be pickled."""
+        info, pickled = describe(error, skip_frames_of)
+        if pickled is not None:
+            pickled = Payload(
+                pickled.data, [bytes(view_of(buffer)) for buffer in pickled.buffers]
+            )
+        return cls(info, pickled)
+
+    def rebuild(
+        self, engine: EngineId, *, method: str = "map", host: str = "", pid: int = 0
+    ) -> RemoteError | TaskAborted:
+        """Return the exception; see the function `rebuild`."""
+        data, frames = self.payload or (b"", ())
+        return rebuild(self.error, data, frames, engine, method=method, host=host, pid=pid)
+
+
+def _trim(
+    report: traceback.TracebackException, skipped: tuple[str, ...], seen: set[int]
+) -> None:
+    if id(report) in seen:
+        return
+    seen.add(id(report))
+    while report.stack and report.stack[0].filename.startswith(skipped):
+        del report.stack[0]
+    for frame in report.stack:  # a terminal would obey control characters in their names
+        frame.filename, frame.name = printable(frame.filename), printable(frame.name)
+    for other in (report.__cause__, report.__context__, *(report.exceptions or ())):
+        if other is not None:
+            _trim(other, skipped, seen)
+
+
+def add_read_only_hint(error: BaseException) -> bool:
+    """Add a note if an array was read-only; return whether a note was added."""
+    text = text_of(error)
+    is_one = isinstance(error, ValueError) and "read-only" in text
+    is_one = is_one or ("readonly array(" in text and _NUMBA_REFUSES.search(text) is not None)
+    return is_one and _add_note(error, READ_ONLY_HINT)
+
+
+def _add_note(error: BaseException, note: str) -> bool:
+    if not note or note in getattr(error, "__notes__", ()):
+        return False
+    error.add_note(note)
+    return True
+
+
+def _pickle(error: BaseException) -> Payload | None:
+    if not isinstance(error, Exception):
+        return None
+    try:
+        state = _chained_state(error, {id(error)})
+        try:
+            return payload.dump(state)
+        except BaseException:  # noqa: BLE001 - the user's __reduce__ may raise SystemExit
+            return payload.dump(_sendable(state))
+    except BaseException:  # noqa: BLE001 - the class cannot be sent, or its code fails
+        return None
+
+
+def _chained_state(error: BaseException, seen: set[int]) -> ExceptionState:
+    """Return the state of an exception, including its cause or context."""
+    state = errors.exception_state(error)
+    cause, context = error.__cause__, error.__context__
+    if cause is not None:
+        return state._replace(cause=_chained(cause, seen))
+    if context is not None and not error.__suppress_context__:
+        return state._replace(context=_chained(context, seen))
+    return state
+
+
+def _chained(error: BaseException, seen: set[int]) -> Chained | None:
+    if id(error) in seen or len(seen) > CHAIN_LENGTH_MAX:
+        return None
+    seen.add(id(error))
+    return Chained(
+        _chained_state(error, seen), type(error).__name__, clip(text_of(error), CHAINED_LENGTH)
+    )
+
+
+def _sendable(state: ExceptionState) -> ExceptionState:
+    args = tuple(arg if _can_be_sent(arg) else repr_of(arg) for arg in state.args)
+    attributes = {
+        name: value if _can_be_sent(value) else repr_of(value)
+        for name, value in state.attributes.items()
+    }
+    behind = [
+        chained if chained is not None and _can_be_sent(chained) else None
+        for chained in (state.cause, state.context)
+    ]
+    return ExceptionState(state.original, args, attributes, *behind)
+
+
+def _can_be_sent(value: object) -> bool:
+    try:
+        payload.dump(value)
+    except BaseException:  # noqa: BLE001 - the user's __reduce__ may raise SystemExit
+        return False
+    return True
+
+
+def _state_by_name(error: ErrorInfo) -> ExceptionState | None:
+    """Return the state of an error that arrived as text, if its class is a known one."""
+    classes: Mapping[str, object] = {**vars(builtins), **vars(errors)}
+    found = classes.get(error.ename)
+    if not isinstance(found, type) or not issubclass(found, Exception):
+        return None
+    if issubclass(found, RemoteError | UnicodeError | ExceptionGroup):
+        return None  # these need more than a text
+    return ExceptionState(found, (error.evalue,), {})

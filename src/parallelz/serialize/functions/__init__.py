@@ -1,0 +1,4 @@
+"""Definitions: pickled functions, which are cached, sent once and named by digest.
+
+Read `definitions` first.
+"""

@@ -1,0 +1,88 @@
+"""Large values that are sent separately from the functions and calls that need them.
+
+Each is a separate definition, which is sent first and once per engine. Nothing tells whether a
+value has changed, so it is read each time it is needed. Comparing it with the copy that was
+sent takes a tenth of the time of a digest.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable
+
+from parallelz.errors import SerializationError
+from parallelz.ids import Digest
+from parallelz.serialize.functions.definitions import Definition, define
+from parallelz.serialize.payload import Payload
+
+REMEMBERED_COUNT_MAX = 64
+"""For how many values the last sent state is remembered."""
+
+ARGUMENT = "argument"
+
+
+class LargeValues:
+    """Creates the definitions of large values.
+
+    Parameters
+    ----------
+    copy_of
+        Returns the copy that was sent for a digest, or None if it no longer exists.
+    """
+
+    def __init__(self, copy_of: Callable[[Digest], Payload | None]) -> None:
+        self._copy_of = copy_of
+        # By kind and id. The id may belong to another object now, so the bytes are compared.
+        self._sent: OrderedDict[tuple[str, int], Digest] = OrderedDict()
+
+    def of_global(self, value: object, pickled: Payload) -> Definition:
+        """Return the definition of a global value in its current state."""
+        key = ("data", id(value))
+        return self._unchanged(key, pickled) or self._new(key, pickled)
+
+    def of_argument(self, value: object, pickled: Payload) -> Definition:
+        """Return the definition of an argument in its current state."""
+        key = (ARGUMENT, id(value))
+        return self._unchanged(key, pickled) or self._new(key, pickled)
+
+    def of_unchanged_argument(self, value: object, pickled: Payload) -> Definition | None:
+        """Return the definition of an argument, or None if it has changed since it was sent.
+
+        A program that changes an array between calls will probably do so again, and then a copy
+        is useless.
+        """
+        key = (ARGUMENT, id(value))
+        if self._copy(key) is None:
+            return self._new(key, pickled)
+        return self._unchanged(key, pickled)
+
+    def forget_argument(self, value: object) -> None:
+        """Forget the state of another object that had the same id."""
+        self._sent.pop((ARGUMENT, id(value)), None)
+
+    def _copy(self, key: tuple[str, int]) -> Payload | None:
+        digest = self._sent.get(key)
+        return None if digest is None else self._copy_of(digest)
+
+    def _unchanged(self, key: tuple[str, int], pickled: Payload) -> Definition | None:
+        digest = self._sent.get(key)
+        copy = None if digest is None else self._copy_of(digest)
+        try:
+            if digest is None or copy is None or not copy.equals(pickled):
+                return None
+        except SerializationError:  # the shared memory with the copy was removed
+            return None
+        self._remember(key, digest)
+        return Definition(digest, key[0], copy)
+
+    def _new(self, key: tuple[str, int], pickled: Payload) -> Definition:
+        definition = define(key[0], pickled)
+        self._remember(key, definition.digest)
+        return definition
+
+    def _remember(self, key: tuple[str, int], digest: Digest) -> None:
+        """Note what was sent last. Another thread may have forgotten the value meanwhile."""
+        self._sent.pop(key, None)  # so that it becomes the latest
+        self._sent[key] = digest
+        if len(self._sent) > REMEMBERED_COUNT_MAX:
+            self._sent.popitem(last=False)

@@ -1,0 +1,121 @@
+"""Lets the tasks of a map over the items of a global value use one copy of it per engine.
+
+A joint call (`graphs`) gets its own copy of the global values that its arguments overlap, which
+takes quadratic time in such a map. But most tasks only read them. So an engine *lends* one copy
+to task after task, and goes back to a copy for each as soon as it sees that one was changed.
+
+It compares the arguments before and after each task, so these always arrive as they were sent.
+It compares the rest at doubling intervals; as with any global value, a task may see what an
+earlier one has left there in between.
+"""
+
+from __future__ import annotations
+
+import itertools
+import operator
+import os
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from parallelz.ids import Digest
+from parallelz.serialize import payload
+from parallelz.serialize.by_value.captured import Survey
+from parallelz.serialize.by_value.pickler import DataPickler, Scale
+from parallelz.serialize.functions.object_graph import Reduced
+from parallelz.serialize.mutable_members import Members, overlap
+from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.payload import JOINT, Call, Payload
+from parallelz.system.signal_errors import pass_on_signal_error
+
+RATIO_MIN = 16
+"""A loan pays off for this many tasks, if it has this many times the members of each."""
+
+
+class Offer:
+    """Pickles joint calls as links to a function and its data, which were pickled once.
+
+    Parameters
+    ----------
+    part
+        Arrives as a function that loads a copy of ``(function, list(members.values()))``.
+    reached
+        All members of the function.
+    """
+
+    def __init__(self, part: object, members: Members, reached: Members) -> None:
+        self._key = (os.urandom(8), part)
+        self._members = members
+        self._numbers = dict(zip(members, itertools.count()))
+        self._others = {key: reached[key] for key in reached.keys() - members.keys()}
+
+    def dump(self, call: Call) -> Payload | None:
+        """Return a joint call, or None unless it is small, has no code, and fits this offer."""
+        survey = Survey()
+        survey.code_in(call)
+        memo = survey.memo()
+        common = sorted(memo.keys() & self._numbers.keys(), key=self._numbers.__getitem__)
+        is_small = survey.is_complete and 0 < len(common) * RATIO_MIN <= len(self._members)
+        if not is_small or overlap(self._others, memo):
+            return None
+        numbers = [self._numbers[key] for key in common]
+        lent = Reduced(lambda: (_borrow, (*self._key, numbers)))
+
+        def link(place: int) -> Reduced:
+            return Reduced(lambda: (operator.getitem, (lent, place)))
+
+        links = [(self._members[key], link(place)) for place, key in enumerate(common, 1)]
+        pickled = payload.dump((JOINT, (*call, link(0)), {}), links=links)
+        has_code = any(mark in pickled.data for mark in payload.marks_of_program())
+        return None if pickled.buffers or has_code else pickled
+
+
+# -- on the engine ------------------------------------------------------------------------
+
+
+class _Loan:
+    """A copy of a function and its members, and a second one that no task gets."""
+
+    def __init__(self, load: Callable[[], Any]) -> None:
+        self._originals = load()[1]
+        with current_supplies().collecting() as self._globals:
+            self._function, self._members = load()
+        self._digest = _digest_of(self._members)
+        self._count = 0
+        self._latest: tuple[list[object], Digest | None] = ([], _digest_of([]))
+
+    def lend(self, numbers: Sequence[int]) -> list[object] | None:
+        """Return the function and these members, or None if a task has changed something."""
+        lent = [self._members[number] for number in numbers]
+        expected = [self._latest, (lent, _digest_of([self._originals[n] for n in numbers]))]
+        if self._count.bit_count() == 1:
+            expected.append((self._members, self._digest))
+        if any(digest is None or _digest_of(each) != digest for each, digest in expected):
+            return None
+        self._count += 1
+        self._latest = expected[1]
+        current_supplies().take(self._globals)
+        return [self._function, *lent]
+
+
+def _borrow(key: bytes, load: Callable[[], Any], numbers: Sequence[int]) -> list[object]:
+    # Only that of the latest map is kept. None: its tasks change their data.
+    loans: dict[bytes, _Loan | None] = current_supplies().loans
+    if key not in loans:
+        loans.clear()
+        loans[key] = _Loan(load)
+    if (loan := loans[key]) is not None and (lent := loan.lend(numbers)) is not None:
+        return lent
+    loans[key] = None
+    function, members = load()
+    return [function, *(members[number] for number in numbers)]
+
+
+def _digest_of(members: list[object]) -> Digest | None:
+    scale = Scale(keeps=True)
+    pickler = DataPickler(scale, scale.add_buffer)
+    try:
+        pickler.dump(members)
+    except Exception as error:  # noqa: BLE001 - a task may have put anything there
+        pass_on_signal_error(error)
+        return None
+    return scale.digest()

@@ -1,0 +1,387 @@
+"""Pickles the values of a function or call separately, without changing the graph of objects.
+
+Global values are pickled one by one, so that an engine can keep each for all functions that
+read it. So are large arguments, which are sent only once. But an optimizer must still refer to
+its model afterwards. So each such `Graph` is pickled together with a list of its members, and a
+later pickle that meets one of them contains a *link* to this list instead of a copy.
+
+Each task gets its own copy of its arguments and of what its function carries. If these overlap
+a global value, the task gets its own copy of that, too, and of all values that overlap it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import itertools
+import math
+import pickle
+from collections.abc import Callable, Iterable, Sequence
+from functools import cached_property, partial
+from types import FunctionType
+from typing import Any, Protocol
+
+from parallelz.ids import Digest, digest_of
+from parallelz.protocol.buffers import size_of, view_of
+from parallelz.serialize import payload
+from parallelz.serialize.by_value.captured import members_of
+from parallelz.serialize.by_value.pickler import (
+    VALUE_BYTES_MAX,
+    DataPickler,
+    Link,
+    digest_of_state,
+    dump_linked,
+    outsides,
+)
+from parallelz.serialize.by_value.writers import writers_among
+from parallelz.serialize.mutable_members import Members, Memo, members_in, overlap
+from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.namespace.variables import (
+    COPY,
+    Sent,
+    SentVariables,
+    Variable,
+    can_change,
+)
+from parallelz.serialize.payload import Payload
+from parallelz.serialize.reducers.arrays import with_fixed_arrays
+
+
+class Placed(Protocol):
+    """Stands for a pickle that is sent as a part; arrives as a function that loads it."""
+
+    @property
+    def digest(self) -> Digest:
+        """The digest of the part."""
+        ...
+
+
+Place = Callable[["Graph"], Placed | None]
+"""Returns the part for a graph, or None if it is not worth one."""
+
+
+class Graph(Variable):
+    """A value that is pickled by itself; it arrives as a `Variable`.
+
+    Parameters
+    ----------
+    bases, links
+        Graphs that it overlaps, and links to the members that it has in common with them.
+    is_copy
+        Whether each task gets its own copy.
+    is_shared
+        Whether other objects refer to its arrays, which must then stay writable.
+
+    Attributes
+    ----------
+    own
+        Its members, except those to which it has links.
+    outside
+        Its bases, links and code, which the surrounding pickle provides.
+    part
+        The part that has its pickle. None: the surrounding pickle has it.
+    """
+
+    def __init__(
+        self,
+        value: object,
+        bases: Sequence[Graph] = (),
+        links: Sequence[Link] = (),
+        *,
+        is_copy: bool = False,
+        is_shared: bool = False,
+    ) -> None:
+        super().__init__(COPY if is_copy else "", value)
+        self.is_shared = is_shared
+        self.is_bare = not is_shared and payload.is_bare(value)
+        self.part: Placed | None = None
+        file = io.BytesIO()
+        buffers: list[pickle.PickleBuffer] = []
+        pickler = DataPickler(file, buffers.append, is_bare=self.is_bare)
+        self.outside = pickler.outside
+        self.outside += bases
+        stand_ins = [(each, Reduced(partial(pickler.put_outside, to))) for each, to in links]
+
+        def tail() -> object:  # pickle calls it when it has read the value
+            self.own = members_in(pickler.memo.copy())
+            for each, _ in links:
+                self.own.pop(id(each), None)
+            self.code = [each for each in self.outside if type(each) not in (Graph, Reduced)]
+            marks = [self.mark, *(base.mark for base in bases)]
+            version = repr((marks, self.code and digest_of_state(self.code)))
+            return (tuple, ((list(self.own.values()), version),))
+
+        whole = Reduced(lambda: (_arrived, (value, Reduced(tail))))
+        try:
+            dump_linked(pickler, file, whole, [*stand_ins, *payload.raw_links(value)])
+        finally:
+            pickler.clear_memo()  # which refers to the pickler, and would keep large data
+        self.pickled = payload.lay_out(file.getvalue(), buffers)
+
+    @cached_property
+    def _numbers(self) -> dict[int, int]:
+        return dict(zip(self.own, itertools.count()))
+
+    def links_for(self, members: Members) -> list[Link]:
+        """Return links for those of the members that are its own."""
+        common = sorted((self._numbers[key], key) for key in self.own.keys() & members.keys())
+        return [(members[key], self.link(number)) for number, key in common]
+
+    def link(self, number: int | None = None) -> object:
+        """Return what is unpickled as one of its members, or as the whole value."""
+        return Reduced(lambda: (_member, (self, number)))
+
+    @property
+    def is_large(self) -> bool:
+        """Whether the value is worth a part."""
+        return self.pickled.nbytes > VALUE_BYTES_MAX
+
+    @property
+    def object_bytes(self) -> int:
+        """The size of the pickle without the memory of large arrays."""
+        return len(self.pickled.data) or size_of(self.pickled.buffers[0])
+
+    def __reduce__(self) -> tuple[object, ...]:
+        load: object = self.part
+        if load is None:
+            data, frames = self.pickled
+            views = [*map(view_of, frames)]
+            # As bytes, because `serialize.modules.user_modules` searches the pickle for names
+            # of modules.
+            load = partial(payload.load, data or bytes(views.pop(0)), views)
+        # A new list each time, because its code may read this value, and needs it complete.
+        return (_variable, (self.mark, load, [*self.outside], self.is_shared or self.is_bare))
+
+
+class Reduced:
+    """Is pickled as whatever a function returns at that moment."""
+
+    __slots__ = ("_reduce",)
+
+    def __init__(self, reduce: Callable[[], Any]) -> None:
+        self._reduce = reduce
+
+    def __reduce__(self) -> Any:  # noqa: ANN401 - a reduce value
+        return self._reduce()
+
+    def __hash__(self) -> int:
+        return id(self)  # with its own hash and no `__dict__`, it does not count as a member
+
+
+class Splitter:
+    """Pickles functions and calls with their global values as graphs; a `Share`.
+
+    It pickles each value only once, so it must not be used after a value has changed.
+
+    Parameters
+    ----------
+    variables
+        Marks the global values.
+
+    Attributes
+    ----------
+    members
+        Those of the latest object and of its global values.
+    """
+
+    def __init__(self, variables: SentVariables) -> None:
+        self.members: list[Members] = []
+        self._variables = variables
+        self._made: dict[tuple[object, ...], Graph] = {}
+        self._values: dict[int, Graph] = {}  # each by itself
+        self._of_main: set[int] = set()
+        self._functions: dict[FunctionType, None] = {}
+        self._final: dict[int, Graph] | None = None  # None: still collecting the values
+
+    def dump(
+        self, obj: object, carried: Sequence[object], place: Place, apart: Iterable[object] = ()
+    ) -> tuple[Payload, list[Graph]]:
+        """Pickle an object; return the pickle and the graphs in it.
+
+        Parameters
+        ----------
+        carried
+            What each task gets its own copy of.
+        apart
+            Large values in `carried` that are worth a graph.
+        """
+        roots = {id(each): self.graph_of(each, is_copy=True) for each in apart}
+        self._values, self._final = dict(roots), None
+        memo: Memo = {}
+        # The first pass finds the global values, and which members the rest has.
+        stubs = [(each.value, [*each.code]) for each in roots.values()]
+        pickled = payload.dump(obj, self, links=stubs, memo=memo)
+        outer = {key: each for key, each in members_in(memo).items() if key not in roots}
+        self.members = [outer, *(each.own for each in self._values.values())]
+        if not self._values:
+            return pickled, []
+        common = {
+            key: outer[key] for own in self.members[1:] for key in outer.keys() & own.keys()
+        }
+        if common:
+            self._drop_cyclic(common)
+            roots = {key: each for key, each in roots.items() if key in self._values}
+        final = self._final = self._link(common, carried, set(roots), place)
+        links = [(each.value, final[key].link()) for key, each in roots.items()]
+        for graph in sorted(final.values(), key=lambda each: each.mark != COPY):
+            links += graph.links_for(common)
+        return payload.dump(obj, self, links=links), list(final.values())
+
+    def note(self, function: FunctionType) -> bool:
+        """Note a function that is pickled by value; return whether it is new."""
+        is_new = function not in self._functions
+        self._functions[function] = None
+        return is_new
+
+    def value(self, value: object, *, is_of_main: bool) -> object:
+        """Return what stands for a global value; raise an error if it cannot be pickled."""
+        if self._final is not None and id(value) in self._final:
+            return self._final[id(value)]
+        graph = self._values.get(id(value)) or self.graph_of(value)
+        if self._final is not None or not (graph.own or graph.is_large):
+            return value
+        self._values.setdefault(id(value), graph)
+        if is_of_main:
+            self._of_main.add(id(value))
+        return [*graph.code]  # whose functions have global values, too
+
+    def graph_of(
+        self,
+        value: object,
+        bases: Sequence[Graph] = (),
+        *,
+        is_copy: bool = False,
+        is_shared: bool = False,
+    ) -> Graph:
+        """Return a `Graph`; the same one for the same arguments."""
+        is_shared = is_shared and payload.may_have_bare_arrays(value)
+        key = (id(value), is_copy, is_shared, *map(id, bases))
+        if key not in self._made:
+            links = [to for base in bases for to in base.links_for(self._values[id(value)].own)]
+            self._made[key] = Graph(value, bases, links, is_copy=is_copy, is_shared=is_shared)
+        return self._made[key]
+
+    def _drop_cyclic(self, common: Members) -> None:
+        """Leave values to the surrounding pickle if their own code holds members of them.
+
+        A class with a list of its objects is an example. Neither could be unpickled first.
+        """
+        cyclic = []
+        for graph in list(self._values.values()):
+            if graph.code and overlap(graph.own, common):
+                held: Memo = {}
+                payload.dump(graph.code, self, memo=held)
+                cyclic += [graph.own] if overlap(graph.own, held) else []
+        for key in self._connected(cyclic):
+            del self._values[key]
+
+    def _connected(self, waiting: list[Members]) -> set[int]:
+        """Return the ids of the values that overlap these members, also through others."""
+        values, found = self._values, set[int]()
+        while waiting:
+            members = waiting.pop()
+            more = [k for k in values.keys() - found if overlap(values[k].own, members)]
+            found.update(more)
+            waiting += (values[key].own for key in more)
+        return found
+
+    def _link(
+        self, common: Members, carried: Sequence[object], copies: set[int], place: Place
+    ) -> dict[int, Graph]:
+        """Return the final graphs of the collected values, by the ids of these.
+
+        Parameters
+        ----------
+        common
+            Those of their members that the surrounding pickle has, too.
+        """
+        values = self._values
+        others = tuple(each for each in carried if id(each) not in copies)
+        reached = members_of(others, is_carried=True) if common else {}
+        if all(map(payload.is_bare, carried)):
+            common = {key: each for key, each in common.items() if key not in reached}
+        copies |= self._connected([reached, *(values[key].own for key in copies)])
+        earlier = self._add_earlier([values[key] for key in values.keys() - copies])
+        # Engines may have changed the values that they know, so the others link to those.
+        ages = {k: earlier[k].age for k in earlier.keys() & values if not values[k].is_large}
+        order = sorted(values, key=lambda k: (ages.get(k, math.inf), len(values[k].own)))
+        neighbours = _overlapping({key: values[key].own for key in order})
+        final: dict[int, Graph] = {}
+        for key in order:
+            alone, is_copy = values[key], key in copies
+            near = [k for k in neighbours[key] if (k in copies) == is_copy]
+            bases = [final[k] for k in near if k in final and overlap(alone.own, final[k].own)]
+            is_shared = (
+                overlap(alone.own, common)
+                or not all(values[k].is_bare for k in near)
+                or (key in earlier and earlier[key].is_shared)
+            )
+            final[key] = self.graph_of(alone.value, bases, is_copy=is_copy, is_shared=is_shared)
+            final[key].part = final[key].part or place(final[key])
+            self._mark(final[key], is_linked=bool(near) or key in earlier)
+        return final
+
+    def _add_earlier(self, graphs: Sequence[Graph]) -> dict[int, Sent]:
+        """Add the variables of earlier functions that these overlap, and return them."""
+        earlier = self._variables.overlapping({id(each.value): each.own for each in graphs})
+        for key in earlier.keys() - self._values.keys():
+            with contextlib.suppress(Exception):  # it has changed, and cannot be pickled
+                if not self.graph_of(earlier[key].value).is_large:
+                    self.value(earlier[key].value, is_of_main=True)
+        return earlier
+
+    def _mark(self, graph: Graph, *, is_linked: bool) -> None:
+        """Give a graph a mark if engines should keep it."""
+        if graph.mark:
+            return
+        if graph.part is not None:
+            graph.mark = graph.part.digest.hex()
+        elif id(graph.value) in self._of_main:
+            # Each definition has its own function objects, which code may look for in a value.
+            has_functions = not all(isinstance(each, type) for each in graph.code)
+            if is_linked or (can_change(graph.value) and not has_functions):
+                digest = digest_of([graph.pickled.data, *map(view_of, graph.pickled.buffers)])
+                sent = Sent(graph.value, graph.own, graph.is_shared, digest)
+                graph.mark = self._variables.mark(sent, writers_among(self._functions))
+
+
+def _overlapping(values: dict[int, Members]) -> dict[int, list[int]]:
+    """Return for each value those that it overlaps, in order."""
+    found: dict[int, list[int]] = {key: [] for key in values}
+    for one, other in itertools.combinations(values, 2):
+        if overlap(values[one], values[other]):
+            found[one].append(other)
+            found[other].append(one)
+    return found
+
+
+# -- on the receiving side ----------------------------------------------------------------
+
+
+def _arrived(value: object, tail: tuple[list[object], str]) -> Variable:
+    return Variable("", value, tail[0], outsides[-1])
+
+
+def _variable(
+    mark: str,
+    load: Callable[[], Variable],
+    outside: Sequence[object],
+    is_fixed: bool,  # noqa: FBT001
+) -> Variable:
+    """Return the variable with this mark, which tasks may have changed, or a new one."""
+    is_kept = mark not in ("", COPY)
+    variable = current_supplies().variable(mark, None) if is_kept else Variable(mark, None)
+    if variable.members is None:
+        outsides.append(outside)
+        try:
+            loaded = load()
+        finally:
+            outsides.pop()
+        variable.value = loaded.value if is_fixed else with_fixed_arrays(loaded.value, 1)
+        variable.members, variable.needs = loaded.members, loaded.needs
+    return variable
+
+
+def _member(variable: Variable, number: int | None) -> object:
+    assert variable.members is not None
+    return variable.value if number is None else variable.members[number]

@@ -1,0 +1,98 @@
+"""Results of other tasks as arguments, inserted where the task runs.
+
+If an argument is a result that is not ready, the client pickles a `TaskInput` in its place,
+which names inputs of the task by number. The values come with the task. Each is pickled
+separately, and only the engine unpickles it. When the engine unpickles the arguments inside
+`providing`, each `TaskInput` becomes its value, wherever it stands in the arguments.
+
+Only one thread may do this at a time: the main thread of an engine.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Literal, cast
+
+from parallelz.errors import SerializationError
+from parallelz.protocol.buffers import own_views_of
+from parallelz.protocol.envelope import Buffer
+from parallelz.serialize import payload
+
+How = Literal["single", "list", "chunks"]
+PickledInput = tuple[bytes, Sequence[Buffer]]
+
+_MISSING = object()
+
+
+@dataclass(frozen=True, slots=True)
+class TaskInput:
+    """A placeholder for results of other tasks; it unpickles to their values."""
+
+    first: int  # index of the first one in `TaskOptions.inputs`
+    count: int
+    how: How  # one value, a list of values, or several lists joined
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return take, (self.first, self.count, self.how)
+
+
+class _Inputs:
+    """The inputs of the task whose arguments are being unpickled."""
+
+    def __init__(self, pickled: Sequence[PickledInput]) -> None:
+        self._pickled = pickled
+        self._values = [_MISSING] * len(pickled)
+
+    def value(self, number: int) -> object:
+        if not 0 <= number < len(self._values):
+            raise SerializationError(
+                f"the task needs input {number + 1}, but only {len(self._values)} inputs"
+                " arrived with it"
+            )
+        if self._values[number] is _MISSING:
+            self._values[number] = self._load(number)
+        return self._values[number]
+
+    def _load(self, number: int) -> object:
+        try:
+            data, frames = self._pickled[number]
+            # Other tasks here may have the same input, in the same shared memory.
+            own = own_views_of(frames, are_ours=True)
+            return payload.load(data, own, are_ours=True)
+        except Exception as error:
+            raise SerializationError(
+                f"input {number + 1} of {len(self._pickled)}, the result of another task,"
+                f" cannot be unpickled here: {type(error).__name__}: {error}"
+            ) from error
+
+
+_current = _Inputs(())
+
+
+@contextlib.contextmanager
+def providing(pickled: Sequence[PickledInput]) -> Iterator[None]:
+    """Let `take` find these inputs in the block; each is unpickled at most once."""
+    global _current  # pickle cannot pass an argument to `take`
+    before, _current = _current, _Inputs(pickled)
+    try:
+        yield
+    finally:
+        _current = before
+
+
+def take(first: int, count: int, how: How) -> object:
+    """Return the value of a `TaskInput`. Pickle calls this function.
+
+    Raises
+    ------
+    SerializationError
+        If there is no such input, or it cannot be unpickled. The message names the input.
+    """
+    if how == "single":
+        return _current.value(first)
+    values = [_current.value(number) for number in range(first, first + count)]
+    if how == "list":
+        return values
+    return [item for chunk in values for item in cast("list[object]", chunk)]

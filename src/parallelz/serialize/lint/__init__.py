@@ -1,0 +1,1 @@
+"""Warns about state in the user's modules that would differ on engines."""

@@ -1,0 +1,237 @@
+"""Finds what functions read from the user's modules, and warns if engines have other values.
+
+Each engine imports these modules itself. So it does not see that a program has changed one of
+their variables, as in ``config.N = 5`` or ``config.options.update(...)``.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import sys
+from collections.abc import Container, Iterable, Iterator, Mapping, Set
+from types import FunctionType, ModuleType
+from typing import NamedTuple
+
+from parallelz.serialize.by_value.captured import walk
+from parallelz.serialize.by_value.pickler import (
+    global_names,
+    goes_by_value,
+    is_importable,
+    words_of,
+)
+from parallelz.serialize.lint.module_constants import (
+    Constant,
+    Literal,
+    Setting,
+    changed_in,
+    constants_in,
+    settings_in,
+    used_by_import,
+)
+from parallelz.serialize.modules import user_modules
+from parallelz.serialize.modules.imported_names import imports_of
+from parallelz.serialize.modules.user_modules import OwnModules, is_own
+from parallelz.serialize.namespace.injected import MISSING
+from parallelz.serialize.reducers.table import MAIN_MODULES
+from parallelz.system.warn_user import warn_user
+
+WATCHED_COUNT_MAX = 50
+"""Looking at one constant takes a third of a microsecond."""
+
+_SHARED = (int, float, complex, str, bytes, type(None))
+"""Types whose equal objects may be the same one by chance."""
+
+
+FunctionName = tuple[str, str]
+"""The module of a function, and its name there."""
+
+
+class ModuleValue(NamedTuple):
+    """A variable of a module, or an attribute of a class there, and its value here."""
+
+    module: str
+    name: str  # of an attribute: ``Class.name``
+    value: object
+    readers: frozenset[str]  # modules of functions that engines import and that lead to it
+
+
+class ModuleConstant(NamedTuple):
+    """A variable whose value only the source of its module sets."""
+
+    read: ModuleValue
+    constant: Constant
+    fits: bool  # whether it still has this value
+
+    def is_unchanged(self) -> bool:
+        """Return whether the program has not changed it since."""
+        module, name, value, _ = self.read
+        found: object = sys.modules.get(module)
+        if "." in name:
+            owner, _, name = name.rpartition(".")
+            found = getattr(found, owner, MISSING)
+        if getattr(found, name, MISSING) is not value:
+            return False
+        return isinstance(value, _SHARED) or self.constant.fits(value) == self.fits
+
+
+def values_read_by(function: FunctionType) -> Iterator[ModuleValue]:
+    """Yield what a function and its helpers read from modules, and what is not sent along."""
+    seen: set[int] = set()
+    sent = (each for each in walk(function) if type(each) is FunctionType)
+    helpers = (each for each in sent if is_own(each.__module__))
+    waiting: list[tuple[object, frozenset[str]]] = [
+        (each, frozenset()) for each in (*helpers, function)
+    ]
+    while waiting:
+        found, readers = waiting.pop()
+        if id(found) in seen:
+            continue
+        seen.add(id(found))
+        if isinstance(found, type):
+            for name, value in list(vars(found).items()):
+                methods = [m for m in walk(value, is_carried=True) if type(m) is FunctionType]
+                if methods:
+                    waiting += ((method, readers) for method in methods)
+                elif found.__module__ not in MAIN_MODULES:
+                    where = f"{found.__qualname__}.{name}"
+                    yield ModuleValue(found.__module__, where, value, readers)
+        elif isinstance(found, FunctionType):
+            for each in _named_in(found, readers):
+                is_code = isinstance(each.value, FunctionType | type)
+                if is_code and is_own(each.value.__module__):
+                    waiting.append((each.value, each.readers))
+                yield each
+
+
+def _named_in(function: FunctionType, readers: frozenset[str]) -> Iterator[ModuleValue]:
+    home = function.__globals__.get("__name__") or ""
+    if is_importable(function):
+        readers = readers | {home}
+    found = [(name, function.__globals__.get(name)) for name in global_names(function.__code__)]
+    words = words_of(function.__code__)
+    for name, value in [*found, *_imported_by(function, words)]:
+        if isinstance(value, ModuleType):
+            if is_own(value.__name__):
+                names = words & vars(value).keys()
+                yield from (
+                    ModuleValue(value.__name__, each, vars(value)[each], readers)
+                    for each in names
+                )
+        elif home not in MAIN_MODULES or isinstance(value, FunctionType | type):
+            yield ModuleValue(home, name, value, readers)
+
+
+def _imported_by(function: FunctionType, words: Set[str]) -> Iterator[tuple[str, ModuleType]]:
+    """Yield the user's modules that a function itself imports, if the program has them, too."""
+    for name in imports_of(function.__code__):
+        module = sys.modules.get(name)
+        if module is not None and is_own(name):
+            yield name, module
+            inside = [vars(module).get(each) for each in words]
+            yield from (
+                (each.__name__, each) for each in inside if isinstance(each, ModuleType)
+            )
+
+
+def constants_among(
+    values: Iterable[ModuleValue], run_there: Container[FunctionName]
+) -> list[ModuleConstant]:
+    """Return the variables whose values on engines are known from the source of their module.
+
+    Parameters
+    ----------
+    run_there
+        Functions that engines run, which may set variables there.
+    """
+    found = []
+    for each in map(_at_home, values):
+        constant = _constants_of(each.module).get(each.name)
+        if constant is None or not _importing(each):
+            continue
+        setters = constant.setters if isinstance(constant, Setting) else ()
+        if not any((each.module, setter) in run_there for setter in setters):
+            found.append(ModuleConstant(each, constant, constant.fits(each.value)))
+    return found
+
+
+def functions_among(values: Iterable[ModuleValue]) -> Iterator[FunctionName]:
+    """Yield the functions of the user's modules."""
+    for _, _, value, _ in values:
+        if isinstance(value, FunctionType) and is_own(value.__module__):
+            yield value.__module__, value.__qualname__
+
+
+def _at_home(value: ModuleValue) -> ModuleValue:
+    """Return the variable of another own module from which an object was imported."""
+    if isinstance(value.value, _SHARED) or value.name in _constants_of(value.module):
+        return value
+    for module in user_modules.current().sources:
+        if vars(sys.modules.get(module, object)).get(value.name, MISSING) is value.value:
+            return value._replace(module=module)
+    return value
+
+
+def _importing(value: ModuleValue) -> list[str]:
+    """Return the modules that engines import to read this value; none if it is sent."""
+    modules = {value.module, *value.readers}
+    return sorted(
+        each for each in modules if each not in MAIN_MODULES and not goes_by_value(each)
+    )
+
+
+def warn_of_assignments(function_name: str, constants: Iterable[ModuleConstant]) -> None:
+    """Warn about constants of modules that have another value on engines."""
+    changed = [each for each in constants if not each.fits]
+    if not changed:
+        return
+    facts = (f"{read.module}.{read.name} is {constant}" for read, constant, _ in changed)
+    there = ", ".join(dict.fromkeys(facts))
+    modules = dict.fromkeys(name for each in changed for name in _importing(each.read))
+    calls = " and ".join(f"cloudpickle.register_pickle_by_value({name})" for name in modules)
+    warn_user(
+        f"{function_name} uses what your program has changed in a module. Engines do not see"
+        f" this, because they import the module themselves: there, {there}. Pass the values"
+        f" as arguments instead, or let the code go by value: {calls}"
+    )
+
+
+def watched_among(constants: Iterable[ModuleConstant]) -> list[ModuleConstant]:
+    """Return those to look at before each call, which must not take long."""
+    literals = {
+        (each.read.module, each.read.name): each
+        for each in constants
+        if isinstance(each.constant, Literal)
+    }
+    return list(itertools.islice(literals.values(), WATCHED_COUNT_MAX))
+
+
+def _constants_of(module: str) -> Mapping[str, Constant]:
+    own = user_modules.current()
+    return _constants_among(own, module) if module in own.sources else {}
+
+
+@functools.lru_cache(maxsize=256)
+def _constants_among(own: OwnModules, module: str) -> Mapping[str, Constant]:
+    text = own.sources[module].text or ""
+    # Engines may import the modules that change it, too.
+    own_name = module.rpartition(".")[2]
+    others = [each.text or "" for name, each in own.sources.items() if name != module]
+    others = [other for other in others if own_name in other]
+    changed = frozenset[str]().union(*(changed_in(each, by_import=True) for each in others))
+    used = used_by_import(text).union(*map(used_by_import, others))
+    found: dict[str, Constant] = {
+        name: setting
+        for name, setting in settings_in(text).items()
+        if used.isdisjoint(setting.setters)
+    }
+    found |= {
+        name: constant
+        for name, constant in constants_in(text).items()
+        if changed_in(text).isdisjoint(name.split("."))
+    }
+    return {
+        name: constant
+        for name, constant in found.items()
+        if changed.isdisjoint(name.split("."))
+    }

@@ -1,0 +1,146 @@
+"""What engines get of the user's own modules: bundles.
+
+A *bundle* is a top-level module or package of a client, with all modules inside it, in one
+state. Its digest also covers the bundles that it uses, so a module whose helper has changed is
+another bundle. `Modules` are the bundles that a function may need, and travel with it.
+"""
+
+from __future__ import annotations
+
+import functools
+import importlib.util
+import pickle
+import weakref
+import zlib
+from collections.abc import Mapping, Sequence
+from types import MappingProxyType, ModuleType
+from typing import NamedTuple, Protocol
+
+from parallelz.ids import Digest, digest_of
+from parallelz.serialize.modules.program_settings import Settings
+from parallelz.serialize.modules.uploads import Upload
+
+Imported = Mapping[str, ModuleType]
+
+
+class Source(NamedTuple):
+    """The source of a module."""
+
+    filename: str  # "": a namespace package, which has no file
+    digest: Digest
+    text: str | None  # None: it was too large to be sent
+    is_package: bool
+
+    def is_in(self, file: str | None) -> bool:
+        """Return whether a file of this host has the same text."""
+        try:
+            with open(file or "", "rb") as opened:
+                text = importlib.util.decode_source(opened.read())
+        except (OSError, SyntaxError, UnicodeError):
+            return False
+        return digest_of([text.encode()]) == self.digest
+
+
+class Bundle:
+    """A top-level module or package of a client in one state.
+
+    Attributes
+    ----------
+    uses
+        Names of the other bundles that it imports, also indirectly.
+    upload
+        The file or directory with it that the user has uploaded, if there is one.
+    imported
+        Its modules that were imported here, as they were when it was last taken out of
+        `sys.modules`. None: none yet, or they were dropped.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        digest: Digest,
+        uses: Sequence[str],
+        sources: Mapping[str, Source],
+        upload: Upload | None = None,
+    ) -> None:
+        self.name = name
+        self.digest = digest
+        self.uses = uses
+        self.sources = sources
+        self.upload = upload
+        self.imported: Imported | None = None
+        self.users: weakref.WeakSet[Modules] = weakref.WeakSet()
+
+    def drop(self) -> None:
+        """Forget its imported modules, and the functions that use them."""
+        self.imported = None
+        for modules in list(self.users):
+            for function in list(modules.functions):
+                function.unload()
+
+
+class Loaded(Protocol):
+    """A function that was unpickled with its modules."""
+
+    def unload(self) -> None:
+        """Forget the function, so that the next call unpickles it again."""
+
+
+class Modules:
+    """The bundles that a function may need, and the settings of its program.
+
+    Parameters
+    ----------
+    program
+        Names the program of the client. "": one without modules of its own.
+    """
+
+    def __init__(
+        self,
+        bundles: Sequence[Bundle],
+        program: str = "",
+        settings: Settings = MappingProxyType({}),
+    ) -> None:
+        self.program = program
+        self.settings = settings
+        self.bundles = {bundle.name: bundle for bundle in bundles}
+        self.functions: weakref.WeakSet[Loaded] = weakref.WeakSet()
+        for bundle in bundles:
+            bundle.users.add(self)
+
+    @functools.cached_property
+    def packed(self) -> bytes:
+        """The bundles and settings as compressed bytes."""
+        plain = [
+            (each.name, each.digest, each.uses, {k: tuple(s) for k, s in each.sources.items()})
+            for each in self.bundles.values()
+        ]
+        return zlib.compress(pickle.dumps((self.program, dict(self.settings), plain), 5))
+
+    def __reduce__(self) -> tuple[object, ...]:
+        uploads = {name: b.upload for name, b in self.bundles.items() if b.upload is not None}
+        return (_receive, (digest_of([self.packed]), self.packed, uploads))
+
+
+_received: weakref.WeakValueDictionary[Digest, Modules] = weakref.WeakValueDictionary()
+_bundles: weakref.WeakValueDictionary[Digest, Bundle] = weakref.WeakValueDictionary()
+
+
+def _receive(digest: Digest, packed: bytes, uploads: Mapping[str, Upload]) -> Modules:
+    """Return the modules with this digest, the same object each time."""
+    modules = _received.get(digest)
+    if modules is None:
+        bundles = []
+        program, settings, all_plain = pickle.loads(zlib.decompress(packed))
+        for name, state, uses, sources in all_plain:
+            bundle = _bundles.get(state)
+            if bundle is None:
+                plain = {each: Source(*source) for each, source in sources.items()}
+                bundle = Bundle(name, state, uses, plain, uploads.get(name))
+                _bundles[state] = bundle
+            bundles.append(bundle)
+        modules = _received[digest] = Modules(bundles, program, settings)
+    return modules
+
+
+NO_MODULES = Modules([])

@@ -1,0 +1,160 @@
+"""Reads the files of the user's own modules."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib.machinery
+import importlib.util
+import os
+import struct
+import sys
+import sysconfig
+from collections.abc import Iterable, Mapping
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from pathlib import Path
+from typing import Any
+
+from parallelz.errors import PACKAGE_DIR
+from parallelz.ids import digest_of
+from parallelz.serialize.modules.bundles import Source
+from parallelz.serialize.modules.imported_names import has_late_imports, imports_in
+
+_STANDARD_LIBRARY = tuple(
+    sysconfig.get_path(name) + os.sep for name in ("stdlib", "platstdlib")
+)
+_PACKAGE_DIRS = tuple(f"{os.sep}{name}{os.sep}" for name in ("site-packages", "dist-packages"))
+
+
+def is_own_file(file: str | None) -> bool:
+    """Return whether a file is neither in the standard library nor in an installed package.
+
+    Packages may be installed elsewhere than in this environment: for the user, in the system's
+    Python, or in a directory that a cluster's administrators add to the path. Parallelz may be
+    installed from a checkout.
+    """
+    return (
+        file is not None
+        and file.endswith(".py")
+        and not file.startswith((*_STANDARD_LIBRARY, PACKAGE_DIR))
+        and not any(part in file for part in _PACKAGE_DIRS)
+        and not file.startswith(_targets(tuple(sys.path)))
+    )
+
+
+@functools.lru_cache(maxsize=1)
+def _targets(path: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the directories into which packages were installed by `pip install --target`."""
+    found = []
+    for directory in map(str, filter(None, path)):
+        with contextlib.suppress(OSError):
+            if any(name.endswith(".dist-info") for name in os.listdir(directory)):
+                found.append(directory.rstrip(os.sep) + os.sep)
+    return tuple(found)
+
+
+def source_of(spec: ModuleSpec) -> Source | None:
+    """Return the source of a module as it is in its file; None if there is none."""
+    try:
+        data = spec.loader.get_data(spec.origin)  # type: ignore[union-attr]
+        return source_with(spec, importlib.util.decode_source(data))
+    except (AttributeError, OSError, SyntaxError, UnicodeError):
+        return None
+
+
+def has_changed(spec: ModuleSpec) -> bool:
+    """Return whether a file has changed since it was imported.
+
+    Python notes in its cache which state of the file it has compiled.
+    """
+    if type(spec.loader) is not SourceFileLoader or sys.dont_write_bytecode:
+        return False
+    try:
+        with open(spec.cached or "", "rb") as cached:
+            flags, time_s, size = struct.unpack("<4x3I", cached.read(16))
+        status = os.stat(spec.origin or "")
+        is_written = os.access(os.path.dirname(spec.cached or ""), os.W_OK)
+    except (OSError, struct.error):
+        return False
+    now = (int(status.st_mtime) & 0xFFFFFFFF, status.st_size & 0xFFFFFFFF)
+    return is_written and flags == 0 and now != (time_s, size)
+
+
+def source_with(spec: ModuleSpec, text: str) -> Source:
+    """Return the source of a module that has this text."""
+    is_package = spec.submodule_search_locations is not None
+    return Source(spec.origin or "", digest_of([text.encode()]), text, is_package)
+
+
+def add_late(
+    sources: dict[str, Source], wanted: Iterable[str], known: dict[str, Source]
+) -> None:
+    """Add the own modules that others import only when their functions run.
+
+    Their files may change while a program is running, so they are read once, as at an import.
+    """
+    waiting = [*wanted]
+    for name, source in sources.items():
+        if has_late_imports(source.text or ""):
+            waiting += _imports_of(name, source)
+    for name in waiting:  # it grows meanwhile
+        if name in sources or name in sys.modules:
+            continue
+        spec = None if name in known else _find(name, sources)
+        if spec is not None and is_own_file(spec.origin) and (found := source_of(spec)):
+            known[name] = found
+        if name in known:
+            sources[name] = known[name]
+            waiting += _imports_of(name, known[name])
+
+
+def _imports_of(name: str, source: Source) -> tuple[str, ...]:
+    package = name if source.is_package else name.rpartition(".")[0]
+    return imports_in(source.text or "", package)
+
+
+def module_in(path: Path) -> str | None:
+    """Return the name by which a file or directory can be imported; None if it cannot."""
+    name, _, ending = path.name.partition(".")
+    if path.is_dir():
+        is_module = any(path.glob("*.py"))
+    else:
+        is_module = f".{ending}" in importlib.machinery.all_suffixes()
+    return name if is_module and name.isidentifier() else None
+
+
+def sources_in(path: Path) -> dict[str, Source]:
+    """Return the sources of a module, or of all modules in a package, by name."""
+    found = {}
+    for file in sorted(path.rglob("*.py")) if path.is_dir() else [path]:
+        parts = file.relative_to(path.parent).with_suffix("").parts
+        name = ".".join(parts).removesuffix(".__init__")
+        spec = importlib.util.spec_from_file_location(name, file)
+        source = None if spec is None else source_of(spec)
+        if source is not None:
+            found[name] = source
+    return found
+
+
+def _find(name: str, sources: Mapping[str, Source]) -> ModuleSpec | None:
+    """Find a module without importing anything."""
+    parent = name.rpartition(".")[0]
+    path: Any = None
+    if parent in sources:
+        source = sources[parent]
+        path = [os.path.dirname(source.filename)] if source.is_package else []
+    elif parent:
+        path = getattr(sys.modules.get(parent), "__path__", [])
+    if parent and not path:
+        return None  # the name of something in a module, not of a module
+    specs = (finder.find_spec(name, path, None) for finder in sys.meta_path)
+    return next(filter(None, specs), None)
+
+
+def add_namespaces(sources: dict[str, Source]) -> None:
+    """Add the packages without a file in which own modules are."""
+    for name in list(sources):
+        while name := name.rpartition(".")[0]:
+            spec = getattr(sys.modules.get(name), "__spec__", None)
+            if name not in sources and getattr(spec, "origin", None) is None:
+                sources[name] = Source("", digest_of([]), "", is_package=True)

@@ -1,0 +1,222 @@
+"""Lets an engine import the own modules of the client whose task it is running.
+
+Before an engine runs a task, it puts the task's `bundles` into `sys.modules`, beside those that
+earlier tasks of the same program have brought, and takes out all others. So each task runs the
+code that its client had when it submitted the task, even if the client has reloaded a module
+since then, or if another client has a different module with the same name. A bundle keeps its
+imported modules while it is out, and with them their variables.
+
+A module is imported from a file of the engine if that has the same text, because then its data
+files and compiled neighbours are there, too. Otherwise the engine runs the text that was sent.
+"""
+
+from __future__ import annotations
+
+import importlib.util
+import linecache
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from importlib.abc import MetaPathFinder
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from types import CodeType, ModuleType
+
+from parallelz.serialize.modules.autoreload import renew_variables
+from parallelz.serialize.modules.bundles import NO_MODULES, Bundle, Imported, Modules
+from parallelz.serialize.modules.program_settings import EngineSettings
+
+STATES_COUNT_MAX = 3
+"""Of how many states of a bundle an engine keeps the imported modules: the latest ones."""
+
+PROGRAMS_COUNT_MAX = 16
+"""Of how many programs an engine remembers the bundles: the latest ones."""
+
+
+class Importable:
+    """The modules of clients that this process can import now.
+
+    Attributes
+    ----------
+    modules
+        Those of the running task. None: the last change was interrupted.
+    placed
+        The bundles that are in `sys.modules`, by name.
+    started_s
+        Unix time when this engine started. If a file has changed since then, nothing tells
+        which state of it the engine has imported. None: this process is no engine, so it keeps
+        its own modules.
+    """
+
+    def __init__(self) -> None:
+        self.modules: Modules | None = NO_MODULES
+        self.placed: dict[str, Bundle] = {}
+        self.started_s: float | None = None
+        # What the engine has imported by itself under the names of bundles.
+        self._own: dict[str, Imported] = {}
+        self._brought: dict[str, Mapping[str, Bundle]] = {}  # by program
+        self._latest: dict[str, Bundle] = {}  # to which the engine's variables refer
+        self._kept: dict[str, list[Bundle]] = {}
+        self._settings = EngineSettings()
+
+    def begin_program(self) -> None:
+        """Undo the settings that tasks of other programs have left in this process."""
+        self._settings.restore()
+
+    def use(self, modules: Modules) -> None:
+        """Make these modules importable, and no others of clients.
+
+        The next call completes one that was interrupted.
+        """
+        if modules is self.modules or self.started_s is None:
+            return
+        self.modules = None
+        self._settings.use(modules.settings)  # first, because modules may read them
+        if _finder not in sys.meta_path:
+            sys.meta_path.insert(sys.meta_path.index(PathFinder), _finder)
+        bundles = self._all_of(modules)
+        for name in {**self.placed, **bundles}:
+            if self.placed.get(name) is not bundles.get(name):
+                self._take_out(name)
+                if name not in bundles:
+                    sys.modules.update(self._own[name])
+        for name, bundle in bundles.items():
+            if name not in self.placed:
+                self._put_in(bundle, bundles)
+        for name, bundle in bundles.items():
+            latest = self._latest.get(name)
+            if latest is not bundle:
+                renew_variables((latest.imported if latest else self._own[name]) or {})
+                self._latest[name] = bundle
+        self.modules = modules
+
+    def _all_of(self, modules: Modules) -> Mapping[str, Bundle]:
+        """Return these modules, and others that the same program has brought earlier."""
+        if not modules.program:
+            return modules.bundles
+        bundles = {**self._brought.pop(modules.program, {}), **modules.bundles}
+        self._brought[modules.program] = bundles
+        if len(self._brought) > PROGRAMS_COUNT_MAX:
+            del self._brought[next(iter(self._brought))]
+        return bundles
+
+    def _take_out(self, name: str) -> None:
+        """Take a top-level module, and all modules inside it, out of `sys.modules`."""
+        imported = {
+            each: module
+            for each, module in sys.modules.copy().items()
+            if f"{each}.".startswith(f"{name}.")
+        }
+        if name in self.placed:
+            self.placed[name].imported = imported
+        else:
+            self._own[name] = imported
+        for each in imported:
+            sys.modules.pop(each, None)
+        self.placed.pop(name, None)
+
+    def _put_in(self, bundle: Bundle, bundles: Mapping[str, Bundle]) -> None:
+        if bundle.imported is None:
+            bundle.imported = self._own[bundle.name] if self._has(bundle, bundles) else {}
+        self.placed[bundle.name] = bundle
+        sys.modules.update(bundle.imported)
+        self._keep(bundle)
+
+    def _has(self, bundle: Bundle, bundles: Mapping[str, Bundle]) -> bool:
+        """Return whether the engine itself has imported the same code as the client."""
+        return all(
+            self._runs(name, module, bundles[top])
+            for top in (bundle.name, *bundle.uses)
+            for name, module in self._own[top].items()
+        )
+
+    def _runs(self, name: str, module: ModuleType, bundle: Bundle) -> bool:
+        source = bundle.sources.get(name)
+        file = getattr(module, "__file__", None)
+        if source is None or not file:
+            return True  # the client has not imported it, or it is a namespace package
+        return source.is_in(file) and os.stat(file).st_mtime < (self.started_s or 0.0)
+
+    def _keep(self, bundle: Bundle) -> None:
+        """Note that a bundle is the latest of its name; drop the modules of the oldest."""
+        kept = [each for each in self._kept.get(bundle.name, ()) if each is not bundle]
+        self._kept[bundle.name] = [*kept, bundle][-STATES_COUNT_MAX:]
+        for oldest in kept[: 1 - STATES_COUNT_MAX]:
+            oldest.drop()
+
+
+importable = Importable()
+
+
+class _Finder(MetaPathFinder):
+    """Finds the modules of the bundles that are in place."""
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        """Return the spec of a module that a client has sent, or None."""
+        bundle = importable.placed.get(fullname.partition(".")[0])
+        source = None if bundle is None else bundle.sources.get(fullname)
+        upload = None if bundle is None else bundle.upload
+        if source is None and upload is None:
+            return None
+        if path is None and upload is not None:
+            path = [os.path.dirname(upload)]
+        behind = sys.meta_path[sys.meta_path.index(self) + 1 :]
+        specs = (finder.find_spec(fullname, path, target) for finder in behind)
+        found = next(filter(None, specs), None)
+        if source is None:
+            return found  # it is not written in Python
+        if not source.filename:
+            return found or ModuleSpec(fullname, None, is_package=True)
+        if found is not None:
+            is_reload = target is not None  # somebody wants the present file
+            if is_reload or source.is_in(found.origin):
+                return found
+        # An uploaded file has changed since then, but its neighbours are there.
+        file = found.origin if found and found.origin and upload else source.filename
+        return importlib.util.spec_from_file_location(
+            fullname,
+            file,
+            loader=_Loader(fullname, file, source.text),
+            submodule_search_locations=[os.path.dirname(file)] if source.is_package else None,
+        )
+
+
+_finder = _Finder()
+
+
+class _Loader(SourceFileLoader):
+    """Runs a text that a client has sent. Data files come from the client's directory."""
+
+    def __init__(self, name: str, path: str, text: str | None) -> None:
+        super().__init__(name, path)
+        self._text = text
+
+    def get_data(self, path: str) -> bytes:
+        """Return the text, which a task may send on, or the content of another file."""
+        if path == self.path and self._text is not None:
+            return self._text.encode()
+        return super().get_data(path)
+
+    def get_source(self, fullname: str) -> str | None:
+        """Return the text, for tracebacks."""
+        return self._text
+
+    def get_code(self, fullname: str) -> CodeType:
+        """Return the compiled text.
+
+        Raises
+        ------
+        ImportError
+            If it was not sent.
+        """
+        if self._text is None:
+            raise ImportError(
+                f"this engine has no module {fullname!r} with the text that the client has, and"
+                " the package is too large to be sent: install it here, or upload it",
+                name=fullname,
+            )
+        lines = self._text.splitlines(keepends=True)
+        # Without a modification time, `linecache.checkcache` keeps the entry.
+        linecache.cache[self.path] = (len(self._text), None, lines, self.path)
+        return compile(self._text, self.path, "exec", dont_inherit=True)

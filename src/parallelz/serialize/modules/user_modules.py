@@ -1,0 +1,311 @@
+"""Knows the user's own modules, which are not installed packages, and what functions need.
+
+Engines may have been started in another directory, or may have imported another state of a
+module. So each function is sent with the sources of the own modules that it may need, and
+engines run these (`importer`).
+
+A module runs the code that its file had when it was imported, whatever the user has written
+since then. So a file is read only once per import, as early as possible.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import re
+import sys
+from collections.abc import Iterable, Iterator, Mapping
+from importlib.machinery import ModuleSpec
+from pathlib import Path
+from types import FrameType, FunctionType, ModuleType
+from typing import NamedTuple
+
+from parallelz.ids import digest_of
+from parallelz.serialize.modules.bundles import NO_MODULES, Bundle, Modules, Source
+from parallelz.serialize.modules.files import (
+    add_late,
+    add_namespaces,
+    has_changed,
+    is_own_file,
+    module_in,
+    source_of,
+    source_with,
+    sources_in,
+)
+from parallelz.serialize.modules.program_settings import ARGUMENTS, ProgramSettings, Settings
+from parallelz.serialize.modules.uploads import Upload
+from parallelz.serialize.reducers.table import MAIN_MODULES
+from parallelz.system.warn_user import warn_user
+
+TEXTS_LENGTH_MAX = 8 * 1024 * 1024
+"""Total length of the modules in a package. If there is more, only their digests are sent."""
+
+_MAIN_MARK = b"__main__"
+_WORD = re.compile(r"[^\W\d]\w*")
+
+
+class OwnModules:
+    """The user's own modules, in the state in which this process runs them.
+
+    Parameters
+    ----------
+    sources
+        Their sources by name.
+    wanted
+        Top-level modules that any function may need.
+    uploads
+        The files or directories of those that the user has uploaded.
+    settings
+        Those of the program, which go with its functions.
+    """
+
+    def __init__(
+        self,
+        sources: Mapping[str, Source],
+        wanted: frozenset[str],
+        uploads: Mapping[str, Upload],
+        settings: Settings,
+    ) -> None:
+        self.sources = sources
+        self.wanted = wanted
+        self.uploads = uploads
+        self.settings = settings
+        self.content = (sources, wanted, uploads, settings)  # for comparing
+        # By top-level name.
+        self._inside: dict[str, dict[str, Source]] = {name: {} for name in uploads}
+        for name, source in sorted(sources.items()):
+            self._inside.setdefault(_top(name), {})[name] = source
+        self._made: dict[tuple[frozenset[str], tuple[str, ...]], Modules] = {}
+
+    def needed_by(self, pickled: bytes) -> Modules:
+        """Return the modules that a pickled function or its arguments may need."""
+        names: set[str] = set()
+        if self._inside:
+            names = {name for name in self._inside if name.encode() in pickled}
+            # Arguments may be instances of classes that the user has imported.
+            names |= self._mentioned_by(sys.modules["__main__"]) | self._calling() | self.wanted
+        is_own = names or _MAIN_MARK in pickled
+        arguments = tuple(sys.argv) if is_own else ()
+        if not (is_own or self.settings or self._inside):
+            return NO_MODULES
+        key = (frozenset(names), arguments)
+        made = self._made.get(key)
+        if made is None:
+            made = self._made[key] = self._together(names, arguments)
+        return made
+
+    def _calling(self) -> set[str]:
+        """Return the own module that is making the present call, if there is one."""
+        frame: FrameType | None = sys._getframe()
+        while frame is not None:
+            name = _top(frame.f_globals.get("__name__") or "")
+            if name in self._inside:
+                return {name}
+            frame = frame.f_back
+        return set()
+
+    def _mentioned_by(self, module: ModuleType) -> set[str]:
+        found = set()
+        for value in list(vars(module).values()):
+            kind = type(value)  # not `isinstance`, which asks the object; that may raise
+            if issubclass(kind, ModuleType):
+                name: object = value.__name__
+            elif issubclass(kind, FunctionType | type):
+                name = value.__module__
+            else:
+                name = kind.__module__
+            if isinstance(name, str):
+                found.add(_top(name))
+        return found & self._inside.keys()
+
+    def _together(self, names: Iterable[str], arguments: tuple[str, ...]) -> Modules:
+        """Return these top-level modules and all that they use."""
+        uses = {name: self._used_by(name) for name in names}
+        chosen = sorted(set(uses).union(*uses.values()))
+        main = getattr(sys.modules["__main__"], "__file__", None)
+        settings = {**self.settings, **({ARGUMENTS: [*arguments]} if arguments else {})}
+        bundles = [self._bundle(name) for name in chosen]
+        return Modules(bundles, os.path.abspath(main or ""), settings)
+
+    def _bundle(self, name: str) -> Bundle:
+        sources = self._inside[name]
+        if sum(len(source.text or "") for source in sources.values()) > TEXTS_LENGTH_MAX:
+            sources = {each: source._replace(text=None) for each, source in sources.items()}
+        uses = sorted(self._used_by(name))
+        covered = [
+            part
+            for top in (name, *uses)
+            for each, source in self._inside[top].items()
+            for part in (each.encode(), source.filename.encode(), source.digest)
+        ]
+        covered += [self.uploads[top].digest for top in (name, *uses) if top in self.uploads]
+        return Bundle(name, digest_of(covered), uses, sources, self.uploads.get(name))
+
+    def _used_by(self, name: str) -> set[str]:
+        """Return the other top-level modules whose names occur in one, and in those, etc."""
+        found = {name}
+        waiting = [name]
+        while waiting:
+            for source in self._inside[waiting.pop()].values():
+                new = (_words_in(source.text or "") & self._inside.keys()) - found
+                found |= new
+                waiting += new
+        return found - {name}
+
+
+def _top(name: str) -> str:
+    return name.partition(".")[0]
+
+
+@functools.lru_cache(maxsize=4096)
+def _words_in(text: str) -> frozenset[str]:
+    return frozenset(_WORD.findall(text))
+
+
+# -- what is imported here ----------------------------------------------------------------
+
+
+class _Known(NamedTuple):
+    """An imported module, as it was when its source was read."""
+
+    spec: ModuleSpec  # each import and reload creates another one
+    source: Source
+    patched: str | None  # see `_patched_text`
+
+
+class _Watch:
+    """Notices when the user imports, removes or reloads their own modules."""
+
+    def __init__(self) -> None:
+        self._now = OwnModules({}, frozenset(), {}, {})
+        self._settings = ProgramSettings()
+        self._count = 0
+        self._last: object = None
+        self._spec: object = None
+        self._known: dict[str, _Known] = {}
+        self._wanted: dict[str, None] = {}
+        self._late: dict[str, Source] = {}  # of modules that are not imported here
+        self._uploads: dict[str, Upload] = {}
+        self._uploaded: dict[str, Source] = {}
+
+    def current(self) -> OwnModules:
+        """Return the own modules, which are the same object until one of them changes.
+
+        This runs for each task. It suffices to look at the end of `sys.modules`, because each
+        import and each reload puts its module there.
+        """
+        modules = sys.modules
+        while True:
+            try:  # not `suppress`, which is slower
+                last = next(reversed(modules.values()))
+                break
+            except RuntimeError:  # another thread is importing a module
+                continue
+        spec = getattr(last, "__spec__", None)
+        if (
+            last is self._last
+            and spec is self._spec
+            and len(modules) == self._count
+            and not self._settings.have_changed()
+        ):
+            return self._now
+        self._count, self._last, self._spec = len(modules), last, spec
+        return self._look()
+
+    def want(self, names: Iterable[str]) -> bool:
+        """Send these modules, too, if they are own ones, even if they are not imported here.
+
+        Return whether this changes anything.
+        """
+        new = [name for name in names if name not in self._wanted]
+        before = self._now
+        if new:
+            self._wanted |= dict.fromkeys(new)
+            self._look()
+        return self._now is not before
+
+    def bring(self, upload: Upload) -> None:
+        """Make an uploaded module or package importable in all tasks."""
+        path = Path(upload)
+        name = module_in(path)
+        if name is not None:
+            self._uploads = {**self._uploads, name: upload}
+            others = {k: v for k, v in self._uploaded.items() if _top(k) != name}
+            self._uploaded = others | sources_in(path)
+            self._look()
+
+    def end_cell(self) -> None:
+        """Read the modules that a cell has imported, and look for changes at the next call."""
+        self.current()
+        self._count = 0
+        self._late.clear()
+
+    def _look(self) -> OwnModules:
+        """Read the modules that are new or have changed; return the present state."""
+        known = {name: self._read(name, spec) for name, spec in _own_specs()}
+        self._known = {name: each for name, each in known.items() if each is not None}
+        sources = self._uploaded | {name: each.source for name, each in self._known.items()}
+        add_late(sources, self._wanted, self._late)
+        add_namespaces(sources)
+        wanted = frozenset(_top(name) for name in self._wanted if name in sources)
+        settings = self._settings.current()
+        now = OwnModules(sources, wanted | self._uploads.keys(), self._uploads, settings)
+        before = self._now
+        if now.content == before.content:
+            return before
+        self._now = now
+        return now
+
+    def _read(self, name: str, spec: ModuleSpec) -> _Known | None:
+        known, patched = self._known.get(name), _patched_text(name)
+        if known is None or known.spec is not spec:
+            source = source_of(spec)
+            if source is not None and source.text != patched and has_changed(spec):
+                warn_user(
+                    f"{spec.origin} has changed since this program imported it, and engines use"
+                    f" the new file. To use it here, too, call importlib.reload({name})"
+                )
+            return None if source is None else _Known(spec, source, patched)
+        if patched is None or known.patched in (None, patched):
+            return known._replace(patched=patched)
+        return _Known(spec, source_with(spec, patched), patched)
+
+
+_watch = _Watch()
+current = _watch.current
+want = _watch.want
+bring = _watch.bring
+end_cell = _watch.end_cell
+
+
+def is_own(module_name: str | None) -> bool:
+    """Return whether a module is a script, a notebook or another module of the user."""
+    return module_name in MAIN_MODULES or module_name in current().sources
+
+
+def _own_specs() -> Iterator[tuple[str, ModuleSpec]]:
+    """Yield the user's own modules among those that are imported."""
+    for name, module in sys.modules.copy().items():
+        spec: ModuleSpec | None = getattr(module, "__spec__", None)
+        if (
+            spec is not None
+            and is_own_file(getattr(spec, "origin", None))
+            and name not in MAIN_MODULES
+        ):
+            yield name, spec
+
+
+def _patched_text(name: str) -> str | None:
+    """Return the text that IPython's autoreload has last seen of a module.
+
+    It often changes the functions of a module in place, without importing the module again.
+    """
+    if "IPython.extensions.autoreload" not in sys.modules:
+        return None
+    shell = sys.modules["IPython"].get_ipython()
+    with contextlib.suppress(AttributeError, KeyError):  # another version of IPython
+        reloader = shell.magics_manager.registry["AutoreloadMagics"]._reloader
+        text: str | None = reloader.deduper_reloader.source_by_modname.get(name)
+        return text
+    return None

@@ -1,0 +1,1 @@
+"""The globals that functions bring to an engine, and their versions."""

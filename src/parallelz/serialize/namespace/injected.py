@@ -1,0 +1,224 @@
+"""The names in an engine's namespace that came with functions, and those that users have set.
+
+Functions of ``__main__`` use the namespace as their globals. The names that came with them are
+*supplied*: assigned there, unless the user has set them.
+
+Several programs may use the same engine, also one after the other. What another program has
+set there must not replace the values of the program that calls a function. So these *cover* it
+while functions of this program run. The same holds for names of IPython, such as ``_`` and
+``exit``.
+"""
+
+from __future__ import annotations
+
+import builtins
+import contextlib
+import re
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
+from weakref import WeakValueDictionary
+
+from parallelz.serialize.namespace.variables import Variable
+from parallelz.serialize.reducers.arrays import with_fixed_arrays
+
+MISSING = object()
+_OF_SHELL = re.compile(r"_+|_i+|_i?\d+|_[iod]h|In|Out")
+_HOME_OF_EXIT = "IPython.core.autocall"  # and of `quit`; users may have set these names, too
+
+
+class Globals(NamedTuple):
+    """Values that were sent with a function and its helpers, and why others were not."""
+
+    supplied: dict[str, object]  # also `Restored`, by keys that are no names
+    withheld: dict[str, str]  # reasons; "": the program has no such variable
+
+
+class Restored(NamedTuple):
+    """What a function needs besides variables, such as the state of a class."""
+
+    restore: Callable[[], None]
+
+
+class _Owned(NamedTuple):
+    program: str  # "": it was there before the first program
+    value: object
+
+
+class Supplies:
+    """The names in a namespace that came with functions, as opposed to those set by users."""
+
+    def __init__(self, namespace: dict[str, object]) -> None:
+        self.namespace = namespace
+        self.collected: Globals | None = None  # of the function being loaded
+        self.loans: dict[bytes, Any] = {}  # see `serialize.functions.loans`
+        self._supplied: dict[str, object] = {}
+        self._required: dict[str, object] = {}  # the program need not have them
+        # By their marks, as long as a function refers to them.
+        self._variables: WeakValueDictionary[str, Variable] = WeakValueDictionary()
+        self._withheld: dict[str, str] = {}
+        self._program = ""  # whose tasks run now
+        self._owned: dict[str, _Owned] = {}  # names that users had set when `_program` began
+        self._covered: dict[str, object] = {}  # values that supplied or withheld ones cover
+
+    def serve(self, program: str) -> None:
+        """Prepare for tasks of another program."""
+        self.uncover()
+        self.loans.clear()
+        self.withhold(dict.fromkeys(vars(builtins).keys() & self._supplied.keys(), ""))
+        known, self._owned = self._owned, {}
+        for name, value in self.namespace.copy().items():
+            if value is not self._supplied.get(name, MISSING):
+                owned = known.get(name)
+                if owned is None or owned.value is not value:
+                    owned = _Owned(self._program, value)
+                self._owned[name] = owned
+        self._program = program
+
+    def uncover(self) -> None:
+        """Show the names that users have set, instead of values that cover them."""
+        for name, value in self._covered.items():
+            # Otherwise a task has assigned to the name.
+            if self.namespace.get(name, MISSING) is self._supplied.get(name, MISSING):
+                self.namespace[name] = value
+                self._supplied.pop(name, None)
+        self._covered.clear()
+
+    def claim(self, names: Iterable[str]) -> None:
+        """Note that the present program has set these names."""
+        for name in names:
+            self._supplied.pop(name, None)
+            self._owned.pop(name, None)
+            self._covered.pop(name, None)
+
+    def forget(self) -> None:
+        """Note that the namespace is about to be cleared."""
+        self.loans.clear()
+        self._supplied.clear()
+        self._required.clear()
+        self._owned.clear()
+        self._covered.clear()
+
+    def forget_replaced(self) -> None:
+        """Free the values that are not in the namespace any more. They may be large."""
+        for name, owned in list(self._owned.items()):
+            if name not in self._covered and self.namespace.get(name) is not owned.value:
+                del self._owned[name]
+
+    def _cover(self, name: str, present: object) -> bool:
+        """Keep a value for later if it does not count for this program; return whether."""
+        owned = self._owned.get(name)
+        is_of_other = (
+            owned is not None
+            and owned.value is present
+            and owned.program not in ("", self._program)
+        )
+        is_of_shell = _OF_SHELL.fullmatch(name) or type(present).__module__ == _HOME_OF_EXIT
+        if is_of_other or is_of_shell:
+            self._covered[name] = present
+            return True
+        return False
+
+    def take(self, sent: Globals) -> None:
+        """Use the values that have arrived with a function."""
+        self.supply(sent.supplied)
+        self.withhold(sent.withheld)
+        if self.collected is not None:
+            self.collected.supplied.update(sent.supplied)
+            self.collected.withheld.update(sent.withheld)
+
+    @contextlib.contextmanager
+    def collecting(self) -> Iterator[Globals]:
+        """Collect the values that arrive meanwhile."""
+        before, self.collected = self.collected, Globals({}, {})
+        try:
+            yield self.collected
+        finally:
+            self.collected = before
+
+    def supply(self, values: Mapping[str, object]) -> None:
+        """Assign these names, except those that the user has set."""
+        for name, sent in values.items():
+            if type(sent) is Restored:
+                sent.restore()
+                continue
+            value = sent.value if type(sent) is Variable else sent
+            present = self.namespace.get(name, MISSING)
+            if present is value:
+                continue
+            is_free = present is MISSING or present is self._supplied.get(name, MISSING)
+            if is_free or self._cover(name, present):
+                self.namespace[name] = self._supplied[name] = value
+
+    def require(self, values: Mapping[str, object]) -> None:
+        """Assign the names that a function gets by `parallelz.require`."""
+        self._required.update(values)
+        self.supply(values)
+
+    def restore_later(self, key: str, restore: Callable[[], None]) -> None:
+        """Call `restore` before each further call of the function that is being loaded."""
+        if self.collected is not None:
+            self.collected.supplied[key] = Restored(restore)
+
+    def variable(self, mark: str, value: object) -> Variable:
+        """Return the variable with this mark, which tasks may have changed, or a new one."""
+        known = self._variables.get(mark)
+        if known is None:
+            known = self._variables[mark] = Variable(mark, with_fixed_arrays(value))
+        return known
+
+    def withhold(self, reasons: Mapping[str, str]) -> None:
+        """Note why these names were not sent, and delete earlier supplied values."""
+        self._withheld.update(reasons)
+        for name in reasons.keys() & self.namespace.keys():
+            present = self.namespace[name]
+            is_missing = not reasons[name] and not hasattr(builtins, name)
+            if is_missing and present is self._required.get(name, MISSING):
+                continue
+            if present is self._supplied.pop(name, MISSING) or (
+                not is_missing and self._cover(name, present)
+            ):
+                del self.namespace[name]
+
+    def explain(self, reasons: Mapping[str, str]) -> None:
+        """Note why these names were not sent with a function of another module."""
+        self._withheld.update(reasons)
+
+    def renew(self, name: str, value: object) -> None:
+        """Replace a value by its newer version, whoever has set the name."""
+        if self._supplied.get(name, MISSING) is self.namespace.get(name):
+            self._supplied[name] = value
+        self.namespace[name] = value
+
+    def drop(self, name: str, reason: str) -> None:
+        """Delete a name, whoever has set it, and note why."""
+        self._supplied.pop(name, None)
+        self.namespace.pop(name, None)
+        self._withheld[name] = reason
+
+    def hint(self, name: str) -> str:
+        """Return why a name was not sent, or "" if nothing is known about it."""
+        reason = self._withheld.get(name)
+        return f"the client did not send its {name!r}, because it {reason}" if reason else ""
+
+
+_current = Supplies(sys.modules["__main__"].__dict__)
+
+
+def current_supplies() -> Supplies:
+    """Return the supplies of the namespace that functions of ``__main__`` use here."""
+    return _current
+
+
+def set_namespace(namespace: dict[str, object]) -> Supplies:
+    """Set the globals of functions of ``__main__`` that are unpickled from now on."""
+    if _current.namespace is not namespace:
+        use_supplies(Supplies(namespace))
+    return _current
+
+
+def use_supplies(supplies: Supplies) -> Supplies:
+    """Use these supplies for functions of ``__main__``; return the previous ones."""
+    global _current
+    before, _current = _current, supplies
+    return before

@@ -1,0 +1,150 @@
+"""Values of global variables that tasks may change, such as a dictionary that they fill.
+
+All functions of a program that read a variable must see the same object on an engine, as they
+do at home. But each function is sent with a copy. So the copies have a mark that tells which
+variable they belong to, and the engine uses only the first one. If the program changes the
+value or assigns a new one, the mark changes, and the engine uses the new copy. It also does so
+if the user defines a function anew that may have changed the value there, because results that
+it has kept would be out of date.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections import OrderedDict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from parallelz.serialize.mutable_members import Members, overlap
+from parallelz.serialize.reducers.arrays import array_type
+from parallelz.serialize.reducers.decorated import CACHED
+
+REMEMBERED_COUNT_MAX = 512
+
+
+COPY = "copy"
+"""The mark of a value of which each task gets its own copy."""
+
+
+class Variable:
+    """The value of a global variable, and its mark.
+
+    Attributes
+    ----------
+    members, needs
+        On engines: the objects to which other values may have links, and the variables to which
+        this one has links, which it keeps alive; see `serialize.functions.object_graph`.
+    """
+
+    def __init__(
+        self,
+        mark: str,
+        value: object,
+        members: Sequence[object] | None = None,
+        needs: Sequence[object] = (),
+    ) -> None:
+        self.mark = mark
+        self.value = value
+        self.members = members
+        self.needs = needs
+
+
+def plain(values: Mapping[str, object]) -> dict[str, object]:
+    """Return the values without their marks."""
+    return {
+        name: value.value if type(value) is Variable else value
+        for name, value in values.items()
+    }
+
+
+def can_change(value: object) -> bool:
+    """Return whether functions are supposed to change objects of this kind.
+
+    Those that have a hash of their content, such as texts and dates, are not. Arrays are
+    read-only on engines.
+    """
+    kind = type(value)
+    is_by_identity = kind.__hash__ in (None, object.__hash__)
+    return is_by_identity and kind is not array_type() and kind is not CACHED
+
+
+@dataclass
+class Sent:
+    """A value as it was last sent."""
+
+    value: object  # keeps it alive, so that its id is not reused
+    members: Members
+    is_shared: bool  # see `Graph`
+    digest: bytes  # changes if the value changes
+    mark: str = ""
+    age: int = 0  # lower for values that were first sent earlier
+    writers: dict[str, object] = field(default_factory=dict)  # may have changed it on engines
+
+
+class SentVariables:
+    """Marks the variables of a program.
+
+    Parameters
+    ----------
+    owner
+        Distinguishes its marks from those of all other programs.
+    """
+
+    def __init__(self, owner: str) -> None:
+        self._owner = owner
+        self._counter = itertools.count()
+        self._sent: OrderedDict[int, Sent] = OrderedDict()  # by the id of the value
+
+    def mark(self, sent: Sent, writers: Mapping[str, object]) -> str:
+        """Return the mark of a value that is being sent with functions that may change it."""
+        known = self._sent.pop(id(sent.value), None)
+        count = next(self._counter)
+        sent.mark, sent.age = f"{self._owner}/{count}", count if known is None else known.age
+        if (
+            known is not None
+            and known.digest == sent.digest
+            and all(known.writers.get(name, code) == code for name, code in writers.items())
+        ):
+            sent.mark, sent.writers = known.mark, known.writers
+        sent.writers.update(writers)
+        self._sent[id(sent.value)] = sent
+        if len(self._sent) > REMEMBERED_COUNT_MAX:
+            self._sent.popitem(last=False)
+        return sent.mark
+
+    def overlapping(self, values: Mapping[int, Members]) -> dict[int, Sent]:
+        """Return these values as they were sent, and those that they overlap, by their ids."""
+        others = dict(self._sent) if values else {}
+        found = {key: others.pop(key) for key in values if key in others}
+        waiting = list(values.values())
+        while waiting:
+            members = waiting.pop()
+            for key in [k for k, sent in others.items() if overlap(sent.members, members)]:
+                found[key] = others.pop(key)
+                waiting.append(found[key].members)
+        return found
+
+    def is_latest(self, variable: Variable) -> bool:
+        """Return whether a function that is sent now would have this variable.
+
+        Any thread may call this at any time.
+        """
+        known = self._sent.get(id(variable.value))
+        if known is None or known.mark != variable.mark:
+            return False
+        with contextlib.suppress(KeyError):  # another thread is sending it
+            self._sent.move_to_end(id(variable.value))
+        return True
+
+
+class SentTogether(NamedTuple):
+    """The variables in one definition."""
+
+    among: SentVariables
+    variables: Sequence[Variable]
+
+    def are_latest(self) -> bool:
+        """Return whether a function that is sent now would have the same variables."""
+        return not self.variables or all(map(self.among.is_latest, self.variables))

@@ -1,0 +1,648 @@
+"""Converts Python objects to buffers and back.
+
+This uses pickle protocol 5, which does not copy the memory of arrays. Objects that pickle does
+not support use cloudpickle and the rules for functions in `pickling`.
+
+Small buffers travel as `data` inside the envelope, and large ones in separate frames. `data`
+(or the first frame, if that is large) is the pickle itself. If there are buffers that are too
+small for a frame or must be writable on arrival, it is a *block*::
+
+    1, 3 spare bytes, count of buffers (4 bytes), length of each (8 bytes; LARGE: next frame)
+    the small buffers, each at a multiple of 16
+    the pickle
+
+Buffers that are writable when they are pickled are writable on arrival, which CHANGEABLE in
+their length marks. The receiver gives them separate memory, and shares the memory of others.
+`arrays` decides which arrays are writable.
+"""
+
+from __future__ import annotations
+
+import array
+import functools
+import io
+import itertools
+import operator
+import pickle
+import struct
+from collections.abc import Callable, Iterable, Sequence
+from types import FunctionType, MethodType
+from typing import Any, NamedTuple, TypeVar, cast
+
+from cloudpickle import list_registry_pickle_by_value
+
+from parallelz.errors import SerializationError
+from parallelz.ids import Digest
+from parallelz.protocol.buffers import (
+    INLINE_BYTES_MAX,
+    Buffer,
+    Frame,
+    own_views_of,
+    size_of,
+    view_of,
+)
+from parallelz.protocol.missing_buffer import check_present
+from parallelz.protocol.safe_strings import brief_repr, text_of
+from parallelz.serialize.by_value.class_cache import Classes, PickledClasses, arrived_class
+from parallelz.serialize.by_value.pickler import ByValuePickler, Link, Raw, Share, dump_linked
+from parallelz.serialize.memo_prefix import without_unused
+from parallelz.serialize.mutable_members import Memo
+from parallelz.serialize.reducers.arrays import array_type, with_fixed_arrays
+from parallelz.serialize.reducers.dill_fallback import dump_otherwise
+from parallelz.serialize.reducers.table import RUN_PATH, reducers, serializers
+from parallelz.system.signal_errors import pass_on_signal_error
+
+T = TypeVar("T")
+
+_BLOCK = 1
+_PICKLE = 0x80  # the first bytes of every pickle
+PLAIN_PROTOCOL = 3
+"""A pickle with this protocol has only built-in types, so nobody has to search it."""
+_LARGE = 2**62
+_CHANGEABLE = 2**63
+_ALIGNMENT = 16  # marks arrays and the memory of bytes objects
+_MAIN_MARKS = (b"_main__", RUN_PATH.encode())  # these names mean other modules elsewhere
+_RAW_TYPES = frozenset([bytes, bytearray, array.array])
+_RAW, _ARRAYS, _OTHERS = 1, 2, 4  # kinds of things in an object, see `_survey`
+NUMPY_MARK = b"numpy"  # occurs in every small pickle with a writable array
+SIMPLE_TYPES = frozenset([type(None), bool, int, float, str])
+"""Types whose objects contain nothing special."""
+_SEARCHED_TYPES = frozenset([tuple, list, dict])
+_SEARCHED_LENGTH_MAX = 64
+_COMPARED_BYTES = 64 * 1024  # per step, so that the copy stays in the processor's cache
+_ARGUMENTS_DEPTH = 4  # joblib has arguments in a call in a list in a call
+_SEARCHED_DEPTH = 3  # (kind, arguments, keyword arguments) and what is right inside arguments
+
+Call = tuple[int, tuple[object, ...], dict[str, object]]
+"""The content of a task's payload: kind, arguments, keyword arguments."""
+
+PLAIN, BOUND, CHUNK, BOUND_CHUNK, JOINT = range(5)
+"""Kinds of tasks: ``f(*args)``, ``f(namespace, *args)``, and the same for each of a chunk.
+
+The arguments of a joint call are ``(kind, args, kwargs, f)``: a call that shares objects with
+its function, and a copy of the function that is pickled together with it.
+"""
+
+
+class Payload(NamedTuple):
+    """A pickled object: data for a message, and buffers for frames."""
+
+    data: bytes
+    buffers: Sequence[Buffer]
+
+    @property
+    def frame_count(self) -> int:
+        """The number of frames."""
+        return len(self.buffers)
+
+    @property
+    def nbytes(self) -> int:
+        """The total size in bytes."""
+        return len(self.data) + sum(map(size_of, self.buffers))
+
+    def equals(self, other: Payload) -> bool:
+        """Return whether two payloads have equal bytes. Ten times faster than a digest."""
+        return (
+            self.data == other.data
+            and list(map(size_of, self.buffers)) == list(map(size_of, other.buffers))
+            and all(map(are_equal, self.buffers, other.buffers))
+        )
+
+
+def are_equal(one: Buffer, other: Buffer) -> bool:
+    """Return whether two buffers of the same size have equal bytes."""
+    views = view_of(one), view_of(other)
+    starts = range(0, views[0].nbytes, _COMPARED_BYTES)
+    # Python compares memoryviews item by item, but bytes at the speed of memory.
+    return all(
+        bytes(views[0][start : start + _COMPARED_BYTES])
+        == bytes(views[1][start : start + _COMPARED_BYTES])
+        for start in starts
+    )
+
+
+def register_serializer(
+    kind: type[T],
+    serialize: Callable[[T], object],
+    deserialize: Callable[..., T],
+) -> None:
+    """Set how this process sends objects of exactly this type.
+
+    Parameters
+    ----------
+    serialize
+        Returns another object to send, which must be picklable. The memory of any
+        `pickle.PickleBuffer` in it is not copied.
+    deserialize
+        Converts that object back on the receiving side, where it need not be registered. It
+        gets a memoryview for each `PickleBuffer`, which is writable if the original was.
+    """
+    serializers[kind] = (serialize, deserialize)
+
+
+def dump(
+    obj: object,
+    share: Share | None = None,
+    classes: Classes | None = None,
+    *,
+    links: Sequence[Link] = (),
+    memo: Memo | None = None,
+) -> Payload:
+    """Pickle an object. Large buffers are not copied, so do not change them before sending.
+
+    Parameters
+    ----------
+    share
+        Returns placeholders for the global values of functions. None: pickle the values with
+        the functions.
+    classes
+        Gets the classes of the program that the object needs, and that the receiver must have
+        (`BroughtClass`). None: include them.
+    links
+        Objects in it for which placeholders are pickled.
+    memo
+        Gets the objects that were pickled.
+
+    Raises
+    ------
+    SerializationError
+        If a part cannot be pickled. The message names it, such as ``argument 1, ['lock']`` for
+        ``(kind, args, kwargs)``.
+    """
+    if type(obj) in SIMPLE_TYPES and not serializers:
+        return _dump_simple(obj)
+    buffers: list[pickle.PickleBuffer] = []
+    found = _survey((obj,), _SEARCHED_DEPTH)
+    links = [*links, *raw_links(obj)] if found & _RAW else links
+    by_value = classes is not None and _classes.has_objects_in(cast("Call", obj)[1])
+    try:
+        if not by_value:
+            if found or serializers or links or memo is not None:
+                stream = _dump_by_name(obj, buffers, found, links, memo)
+            else:
+                stream = pickle.dumps(obj, 5)
+            by_value = any(stream.find(mark) >= 0 for mark in marks_of_program())
+    except Exception as error:  # noqa: BLE001 - the user's own __reduce__ may raise anything
+        pass_on_signal_error(error)
+        by_value = True
+    if by_value:
+        buffers.clear()
+        try:
+            stream = _dump_by_value(obj, buffers, share, classes, links, memo)
+        except Exception as error:
+            pass_on_signal_error(error)
+            buffers.clear()
+            try:
+                otherwise = dump_otherwise(obj)
+            except Exception as last:
+                raise _explained(obj, last) from last
+            if otherwise is None:
+                raise _explained(obj, error) from error
+            stream = otherwise
+    if not buffers and len(stream) < INLINE_BYTES_MAX:
+        return Payload(stream, ())
+    return lay_out(stream, buffers)
+
+
+def dump_simple_call(call: Call) -> bytes | None:
+    """Pickle a call whose arguments are only numbers and short texts, much faster than `dump`.
+
+    Return None if it has other arguments.
+    """
+    _, args, kwargs = call
+    if kwargs or serializers or not SIMPLE_TYPES.issuperset(map(type, args)):
+        return None
+    try:
+        stream = pickle.dumps(call, PLAIN_PROTOCOL)
+    except OverflowError:  # a string of more than 4 GiB
+        return None
+    return stream if len(stream) < INLINE_BYTES_MAX else None
+
+
+def dump_small(obj: object) -> bytes | None:
+    """Pickle a number or a short text, much faster than `dump`; return None for others."""
+    is_long = type(obj) is str and len(obj) >= INLINE_BYTES_MAX
+    if type(obj) in SIMPLE_TYPES and not (is_long or serializers):
+        stream = pickle.dumps(obj, PLAIN_PROTOCOL)
+        if len(stream) < INLINE_BYTES_MAX:
+            return stream
+    return None
+
+
+def _dump_simple(obj: object) -> Payload:
+    stream = pickle.dumps(obj, 5)
+    return Payload(stream, ()) if len(stream) < INLINE_BYTES_MAX else lay_out(stream, ())
+
+
+def load(data: bytes, frames: Sequence[Buffer] = (), *, are_ours: bool = False) -> object:
+    """Unpickle an object. Bare arrays are read-only, and arrays inside other objects writable.
+
+    Parameters
+    ----------
+    are_ours
+        Whether nobody else will ever read the frames. Then writable arrays use their memory,
+        and otherwise a copy.
+    """
+    if data and not frames and data[0] == _PICKLE:
+        try:
+            loaded = pickle.loads(data)
+        except (
+            ImportError,
+            AttributeError,
+        ):  # perhaps for a class of another item
+            if (own := without_unused(data)) == data:
+                raise
+            loaded = pickle.loads(own)
+        has_arrays = data[1] != PLAIN_PROTOCOL and data.find(NUMPY_MARK) >= 0
+        return with_fixed_arrays(loaded) if has_arrays else loaded
+    pickled, buffers = pickle_in(data, frames, are_ours=are_ours)
+    return with_fixed_arrays(pickle.loads(pickled, buffers=buffers))
+
+
+def pickle_in(
+    data: bytes, frames: Sequence[Buffer], *, are_ours: bool = False
+) -> tuple[Frame, list[memoryview]]:
+    """Return the pickle in a payload, and its buffers; see `load`."""
+    check_present(frames)
+    block: Frame = data
+    if not block:
+        block, frames = view_of(frames[0]), frames[1:]
+    if memoryview(block)[0] == _PICKLE:
+        return block, [*map(view_of, frames)]
+    return _take_apart(memoryview(block).toreadonly(), frames, are_ours)
+
+
+def _take_apart(
+    block: memoryview,
+    frames: Sequence[Buffer],
+    are_ours: bool,  # noqa: FBT001
+) -> tuple[memoryview, list[memoryview]]:
+    """Split a block into the pickle and its buffers."""
+    (count,) = struct.unpack_from("<I", block, 4)
+    lengths = struct.unpack_from(f"<{count}Q", block, 8)
+    large = [length for length in lengths if length & _LARGE]
+    marked = list(zip(large, frames, strict=True))
+    own = iter(own_views_of([f for n, f in marked if n & _CHANGEABLE], are_ours=are_ours))
+    views = iter([next(own) if n & _CHANGEABLE else view_of(f) for n, f in marked])
+    buffers: list[memoryview] = []
+    position = 8 + 8 * count
+    for length in lengths:
+        if length & _LARGE:
+            buffers.append(next(views))
+            continue
+        position += -position % _ALIGNMENT
+        end = position + (length & ~_CHANGEABLE)
+        small = block[position:end]
+        buffers.append(memoryview(bytearray(small)) if length & _CHANGEABLE else small)
+        position = end
+    return block[position:], buffers
+
+
+def block_of(
+    stream: bytes, buffers: Sequence[pickle.PickleBuffer], bytes_max: int
+) -> bytes | None:
+    """Return a block that includes all buffers, or None if it may exceed `bytes_max`."""
+    views = [buffer.raw() for buffer in buffers]
+    nbytes = len(stream) + sum(view.nbytes + 2 * _ALIGNMENT for view in views)
+    return _block(stream, views, bytes_max) if nbytes <= bytes_max else None
+
+
+def _block(stream: bytes, views: Sequence[memoryview], large_bytes: int) -> bytes:
+    """Return a block that includes the buffers which are smaller than `large_bytes`."""
+    lengths = [
+        (view.nbytes if view.nbytes < large_bytes else _LARGE)
+        | (0 if view.readonly else _CHANGEABLE)
+        for view in views
+    ]
+    header = struct.pack(f"<BxxxI{len(views)}Q", _BLOCK, len(views), *lengths)
+    parts: list[Frame] = [header]
+    position = len(header)
+    for view in views:
+        if view.nbytes < large_bytes:
+            gap = -position % _ALIGNMENT
+            parts += (bytes(gap), view)
+            position += gap + view.nbytes
+    return b"".join([*parts, stream])
+
+
+def lay_out(stream: bytes, buffers: Sequence[pickle.PickleBuffer]) -> Payload:
+    """Return the payload for a pickle and its buffers."""
+    views = [buffer.raw() for buffer in buffers]
+    large = [view for view in views if view.nbytes >= INLINE_BYTES_MAX]
+    if len(large) < len(views) or not all(view.readonly for view in large):
+        stream = _block(stream, views, INLINE_BYTES_MAX)
+    if len(stream) < INLINE_BYTES_MAX:
+        return Payload(stream, tuple(large))
+    return Payload(b"", (stream, *large))
+
+
+def marks_of_program() -> Sequence[bytes]:
+    """Return the names of modules whose objects must be sent by value, as pickles have them."""
+    registered = list_registry_pickle_by_value()
+    return (
+        (*_MAIN_MARKS, *(name.encode() for name in registered)) if registered else _MAIN_MARKS
+    )
+
+
+def _dump(
+    pickler: pickle.Pickler,
+    file: io.BytesIO,
+    obj: object,
+    links: Sequence[Link],
+    memo: Memo | None,
+) -> bytes:
+    dump_linked(pickler, file, obj, links)
+    if memo is not None:
+        memo.update(pickler.memo.copy())
+    return file.getvalue()
+
+
+def _dump_by_name(
+    obj: object,
+    buffers: list[pickle.PickleBuffer],
+    found: int,
+    links: Sequence[Link],
+    memo: Memo | None,
+) -> bytes:
+    file = io.BytesIO()
+    pickler = pickle.Pickler(file, 5, buffer_callback=buffers.append)
+    if found or serializers or links:
+        pickler.dispatch_table = reducers(is_bare=not found & _OTHERS)  # type: ignore[assignment]
+    return _dump(pickler, file, obj, links, memo)
+
+
+def _dump_by_value(
+    obj: object,
+    buffers: list[pickle.PickleBuffer],
+    share: Share | None = None,
+    classes: Classes | None = None,
+    links: Sequence[Link] = (),
+    memo: Memo | None = None,
+) -> bytes:
+    def reduce_class(kind: type) -> object:
+        if classes is not None and (known := classes.get(id(kind))) is not None:
+            return (_class_of, (known.id, known.digest))
+        # A function and the classes that it uses may refer to the same objects.
+        is_with_code = share is not None or pickler.has_functions  # noqa: F821 - it is deleted later
+        pickled = None if is_with_code else _classes.find(kind)
+        if pickled is None or classes is None:
+            return None if pickled is None else (_class_of, tuple(pickled))
+        classes[id(kind)] = pickled
+        return (_class_of, (pickled.id, pickled.digest))
+
+    file = io.BytesIO()
+    pickler = ByValuePickler(file, buffers.append, share, reduce_class)
+    try:
+        stream = _dump(pickler, file, obj, links, memo)
+        shared = classes and members_of_classes(classes)
+        if not shared or shared.isdisjoint(pickler.memo.copy()):
+            return stream
+    finally:
+        # It and `reduce_class` refer to each other, and would keep large data for a while.
+        del pickler
+    # The object overlaps what its class refers to, so they must be in one pickle.
+    buffers.clear()
+    file = io.BytesIO()
+    return _dump(ByValuePickler(file, buffers.append), file, obj, links, memo)
+
+
+def members_of_classes(classes: Iterable[int]) -> set[int]:
+    """Return the ids of objects that must be pickled together with the classes of these ids."""
+    return _classes.members_of(classes)
+
+
+def _dump_class(kind: type) -> bytes | None:
+    """Pickle a class with everything to which it refers, unless that fails or is large."""
+    file = io.BytesIO()
+    buffers: list[pickle.PickleBuffer] = []
+    try:
+        ByValuePickler(file, buffers.append).dump(kind)
+    except Exception as error:  # noqa: BLE001 - the user's own __reduce__ may raise anything
+        pass_on_signal_error(error)
+        return None
+    pickled = lay_out(file.getvalue(), buffers)
+    return None if pickled.buffers else pickled.data
+
+
+def reduce_class(kind: type, classes: Classes) -> tuple[object, ...] | None:
+    """Add a class of the program to `classes`, and return how pickle can refer to it.
+
+    Return None if the class must be pickled in place.
+    """
+    pickled = classes.get(id(kind)) or _classes.find(kind)
+    if pickled is None:
+        return None
+    classes[id(kind)] = pickled
+    return (_class_of, (pickled.id, pickled.digest))
+
+
+def _class_of(class_id: str, digest: Digest, data: bytes | None = None) -> object:
+    return arrived_class(class_id, digest, data, cast("Callable[[bytes], type]", load))
+
+
+_classes = PickledClasses(_dump_class)
+
+
+# -- what is in it ------------------------------------------------------------------------
+
+
+def replaced_in(call: Call, look: Callable[[object], object]) -> Call:
+    """Apply `look` to each argument of a call, and to items of lists, tuples and dicts.
+
+    If `look` replaces such a container, its items are not visited.
+    """
+    kind, args, kwargs = call
+    if kind in (CHUNK, BOUND_CHUNK):  # the arguments of a chunk, in columns
+        columns = [
+            _replaced_inside(column, look, _ARGUMENTS_DEPTH)
+            if type(column) in (tuple, list)
+            else column
+            for column in args
+        ]
+        return kind, tuple(columns), kwargs
+    made = tuple(_replaced(argument, look, _ARGUMENTS_DEPTH) for argument in args)
+    named = {name: _replaced(each, look, _ARGUMENTS_DEPTH) for name, each in kwargs.items()}
+    return kind, made, named
+
+
+def _replaced(argument: Any, look: Callable[[object], object], depth: int) -> object:  # noqa: ANN401 - any object
+    found = look(argument)
+    is_searched = depth and found is argument and type(argument) in _SEARCHED_TYPES
+    if not is_searched or len(argument) > _SEARCHED_LENGTH_MAX:
+        return found
+    return _replaced_inside(argument, look, depth)
+
+
+def _replaced_inside(container: Any, look: Callable[[object], object], depth: int) -> object:  # noqa: ANN401 - a tuple, list or dict
+    is_dict = type(container) is dict
+    items = list(container.values() if is_dict else container)
+    made = [_replaced(item, look, depth - 1) for item in items]
+    if all(map(operator.is_, made, items)):
+        return container
+    return dict(zip(container, made, strict=True)) if is_dict else type(container)(made)
+
+
+def _survey(items: Iterable[object], depth: int) -> int:
+    """Return which kinds of objects there are, down to `depth`.
+
+    0: only objects that need no help from this module. `_RAW`: large bytes and similar objects,
+    which pickle would copy. `_ARRAYS`: arrays. `_OTHERS`: objects that may contain arrays.
+    """
+    found = 0
+    for item in items:
+        kind = type(item)
+        if kind in SIMPLE_TYPES:
+            continue
+        if kind in _SEARCHED_TYPES:
+            found |= _survey_inside(item, depth)
+        elif kind in _RAW_TYPES:
+            found |= _RAW if memoryview(item).nbytes >= INLINE_BYTES_MAX else 0  # type: ignore[arg-type]
+        elif kind is array_type():
+            found |= _OTHERS if item.dtype.hasobject else _ARRAYS  # type: ignore[attr-defined]
+        else:
+            found |= _OTHERS
+    return found
+
+
+def _survey_inside(container: Any, depth: int) -> int:  # noqa: ANN401 - a tuple, list or dict
+    if not container:
+        return 0
+    if not depth:
+        return _OTHERS
+    items = container
+    found = 0
+    if type(container) is dict:
+        items = container.values()
+        found = 0 if SIMPLE_TYPES.issuperset(map(type, container)) else _OTHERS
+    if len(container) <= _SEARCHED_LENGTH_MAX:
+        return found | _survey(items, depth - 1)
+    # Long lists usually contain only numbers or only arrays, and checking each item would take
+    # as long as pickling it.
+    (first,) = itertools.islice(items, 1)
+    if type(first) is array_type() and set(map(type, items)) == {array_type()}:
+        return found | _survey(items, 0)
+    return _OTHERS
+
+
+def is_bare(obj: object) -> bool:
+    """Return whether all arrays in an object are certainly bare; see `arrays`."""
+    return not _survey((obj,), _SEARCHED_DEPTH) & _OTHERS
+
+
+def may_have_bare_arrays(obj: object) -> bool:
+    """Return whether an object is an array, or a container that may have some."""
+    is_container = type(obj) in _SEARCHED_TYPES or type(obj) is array_type()
+    return is_container and bool(_survey((obj,), _SEARCHED_DEPTH) & (_ARRAYS | _OTHERS))
+
+
+def raw_links(obj: Any, depth: int = _SEARCHED_DEPTH) -> list[Link]:  # noqa: ANN401 - any object
+    """Return links that replace large bytes and similar objects by `Raw`."""
+    if type(obj) in _RAW_TYPES:
+        return [(obj, Raw(obj))] if memoryview(obj).nbytes >= INLINE_BYTES_MAX else []
+    if not depth or type(obj) not in _SEARCHED_TYPES or len(obj) > _SEARCHED_LENGTH_MAX:
+        return []
+    items = obj.values() if type(obj) is dict else obj
+    return [link for item in items for link in raw_links(item, depth - 1)]
+
+
+# -- which part cannot be pickled ---------------------------------------------------------
+
+
+def _explained(obj: object, error: Exception) -> SerializationError:
+    path: tuple[str, ...] = ()
+    cause = error
+    if not _is_recursion(error):
+        try:
+            path, cause = _locate(obj, (), error, frozenset())
+        except Exception:  # noqa: BLE001 - the user's __class__ or __dict__ may raise
+            path, cause = (), error
+    reason = _reason(cause)
+    told = path
+    match obj:
+        case (int(), tuple(), dict()) if len(path) > 1:
+            told = (f"argument {path[1][1:-1]}", *path[2:])
+    explained = SerializationError(say_what_is_wrong(told, reason))
+    explained.path, explained.reason = path, reason
+    return explained
+
+
+def say_what_is_wrong(path: tuple[str, ...], reason: str) -> str:
+    """Return a text for the path to a part that cannot be pickled."""
+    if not path:
+        return reason
+    where = path[0]
+    for above, label in itertools.pairwise(path):
+        joined = label[0] in "[." and above[0] in "[."
+        where += label if joined else f", {label}"
+    return f"{where}: {reason}"
+
+
+def _is_recursion(error: Exception) -> bool:
+    # cloudpickle raises another error from this one.
+    return isinstance(error, RecursionError) or isinstance(error.__cause__, RecursionError)
+
+
+def _reason(error: Exception) -> str:
+    if _is_recursion(error):
+        return "it is nested too deeply to be pickled"
+    text = text_of(error)
+    if "'generator'" in text:
+        text += "; make a list of it first: list(...)"
+    if "'coroutine'" in text:
+        text += "; run it first, in the function that makes it: asyncio.run(...)"
+    # These errors of pickle are complete sentences.
+    is_plain = isinstance(error, TypeError | AttributeError | pickle.PickleError)
+    return text if is_plain else f"{type(error).__name__}: {text}"
+
+
+def _locate(
+    obj: object, path: tuple[str, ...], error: Exception, above: frozenset[int]
+) -> tuple[tuple[str, ...], Exception]:
+    """Return the path to the innermost part that cannot be pickled, and its error."""
+    above |= {id(obj)}
+    parts = [(label, part) for label, part in _parts_of(obj) if id(part) not in above]
+    failure = None
+    while parts:
+        half = (len(parts) + 1) // 2
+        failure = _failure_of([part for _, part in parts[:half]])
+        if len(parts) == 1:
+            break
+        parts = parts[:half] if failure else parts[half:]
+    if failure is None:
+        return path, error
+    label, part = parts[0]
+    return _locate(part, (*path, label), _failure_of(part) or failure, above)
+
+
+def _failure_of(obj: object) -> Exception | None:
+    try:
+        _dump_by_value(obj, [])
+    except Exception as error:  # noqa: BLE001 - the user's own __reduce__ may raise anything
+        return error
+    return None
+
+
+def _parts_of(obj: object) -> list[tuple[str, object]]:
+    if isinstance(obj, dict):
+        return [(f"[{brief_repr(key)}]", value) for key, value in obj.items()]
+    if isinstance(obj, list | tuple):
+        return [(f"[{number}]", item) for number, item in enumerate(obj)]
+    if isinstance(obj, set | frozenset):
+        return [(f"element {brief_repr(item)}", item) for item in obj]
+    if isinstance(obj, FunctionType):
+        variables = zip(obj.__code__.co_freevars, obj.__closure__ or (), strict=True)
+        return [
+            *((f"variable {name!r} of {obj.__name__}", cell) for name, cell in variables),
+            *((f"default of {obj.__name__}", value) for value in obj.__defaults__ or ()),
+        ]
+    if isinstance(obj, MethodType):
+        return [(f"self{label}", part) for label, part in _parts_of(obj.__self__)]
+    if isinstance(obj, functools.partial):
+        named = [(f"{name}=", value) for name, value in obj.keywords.items()]
+        return [("function", obj.func), *_parts_of(obj.args), *named]
+    if isinstance(type(obj).__reduce__, FunctionType):
+        return []  # it has its own __reduce__
+    attributes = getattr(obj, "__dict__", None)
+    if isinstance(attributes, dict) and not isinstance(obj, type):
+        return [(f".{name}", value) for name, value in attributes.items()]
+    return []

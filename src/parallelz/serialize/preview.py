@@ -1,0 +1,217 @@
+"""Describes pickled values without running any of their code.
+
+A pickle names functions to call while it is opened, so opening one that a stranger wrote runs
+the stranger's code. Here every name in a pickle becomes a `Thing`, which only remembers how it
+was called. Numbers, texts and containers look as usual, other objects are shown by the name of
+their class, and no module of the user is imported.
+"""
+
+from __future__ import annotations
+
+import datetime
+import decimal
+import io
+import pickle
+import struct
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+from parallelz.serialize.payload import CHUNK, JOINT, pickle_in
+from parallelz.serialize.writable_arrays import WRITABLE
+
+ITEMS_COUNT_MAX = 20  # of each container
+TEXT_LENGTH_MAX = 500  # of each text
+LENGTH_MAX = 4000  # of a description
+DEPTH_MAX = 6
+
+_PLAIN = {  # what cannot do harm, whatever its arguments are
+    ("builtins", "complex"): complex,
+    ("builtins", "range"): range,
+    ("builtins", "slice"): slice,
+    ("datetime", "date"): datetime.date,
+    ("datetime", "datetime"): datetime.datetime,
+    ("datetime", "time"): datetime.time,
+    ("datetime", "timedelta"): datetime.timedelta,
+    ("datetime", "timezone"): datetime.timezone,
+    ("decimal", "Decimal"): decimal.Decimal,
+}
+
+
+class Thing:
+    """Stands for a function, a class or an object in a pickle.
+
+    Attributes
+    ----------
+    name
+        Name of the function or class.
+    given
+        The arguments of the call that created the object.
+    """
+
+    name = ""
+    given: tuple[object, ...]
+
+    def __new__(cls, *args: object, **kwargs: object) -> Thing:
+        """Remember how an object is created."""
+        made = object.__new__(cls)
+        made.given = args
+        return made
+
+    def __init__(self, *args: object, **kwargs: object) -> None:
+        pass
+
+    def __call__(self, *args: object, **kwargs: object) -> Thing:
+        """Remember that the object was called."""
+        return type(self)(*args)
+
+    def __setstate__(self, state: object) -> None:
+        """Ignore attributes."""
+
+    def __setitem__(self, key: object, value: object) -> None:
+        """Ignore items, as the following methods do."""
+
+    def append(self, item: object) -> None:
+        """Ignore an item."""
+
+    def extend(self, items: object) -> None:
+        """Ignore items."""
+
+    def add(self, item: object) -> None:
+        """Ignore an item."""
+
+
+class _Reader(pickle.Unpickler):
+    def __init__(self, file: io.BytesIO, buffers: Iterable[memoryview]) -> None:
+        super().__init__(file, buffers=buffers)
+        self._things: dict[tuple[str, str], type] = {}
+
+    def find_class(self, module: str, name: str) -> Any:  # noqa: ANN401 - as in pickle
+        plain = _PLAIN.get((module, name))
+        if plain is not None:
+            return plain
+        key = (module, name)
+        if key not in self._things:
+            self._things[key] = type("Thing", (Thing,), {"name": name})
+        return self._things[key]
+
+    def persistent_load(self, pid: object) -> Thing:
+        return Thing(pid)
+
+
+def describe_value(data: bytes, frames: Sequence[bytes] = ()) -> str:
+    """Return a short text for a pickled value, or why there is none."""
+    value, trouble = _read(data, frames)
+    return trouble or _clipped(_text(value, DEPTH_MAX), LENGTH_MAX)
+
+
+def describe_call(data: bytes, frames: Sequence[bytes] = ()) -> list[tuple[str, str]]:
+    """Return the names and descriptions of a task's arguments.
+
+    The name of a positional argument is "". An argument of a map with several items per task is
+    the list of its items.
+    """
+    value, trouble = _read(data, frames)
+    match value:
+        case (int(kind), (*call, _), _) if kind == JOINT:
+            value = call
+    match value:
+        case (int(kind), tuple(args), dict(kwargs)) if not trouble:
+            kwargs.pop(WRITABLE, None)
+            names = [*("" for _ in args), *map(str, kwargs)]
+            if kind >= CHUNK:
+                names = [name or "items" for name in names]
+            values = [*args, *kwargs.values()]
+            each = max(LENGTH_MAX // max(len(values), 1), 100)
+            shown = [_clipped(_text(value, DEPTH_MAX), each) for value in values]
+            return list(zip(names, shown, strict=True))[:ITEMS_COUNT_MAX]
+    return [("", trouble or "it is not in the usual form")]
+
+
+def chunk_length(data: bytes, frames: Sequence[bytes] = ()) -> int | None:
+    """Return how many items of a map a task has; None if its arguments do not show that."""
+    match _read(data, frames)[0]:
+        case (int(kind), tuple(), dict()) if kind < CHUNK:
+            return 1
+        case (int(), (list() | tuple() | range() as items, *_), dict()):
+            return len(items)
+        case (
+            int(),
+            (Thing(name="_make_array", given=(_, _, (int(length), *_), *_)), *_),
+            dict(),
+        ):
+            return length
+        case _:
+            return None
+
+
+def _read(data: bytes, frames: Sequence[bytes]) -> tuple[object, str]:
+    try:
+        pickled, buffers = pickle_in(data, frames)
+        return _Reader(io.BytesIO(pickled), buffers).load(), ""
+    except (
+        *(pickle.UnpicklingError, struct.error, EOFError, RecursionError, MemoryError),
+        *(ValueError, TypeError, AttributeError, LookupError, ArithmeticError),
+    ) as error:
+        return None, f"<cannot be shown: {type(error).__name__}>"
+
+
+# -- as text ------------------------------------------------------------------------------
+
+
+def _text(value: object, depth: int) -> str:
+    match value:
+        case str():
+            return repr(_clipped(value, TEXT_LENGTH_MAX))
+        case bytes() | bytearray() | memoryview():
+            return f"<{len(value):,} bytes>" if len(value) > 40 else repr(bytes(value))
+        case type() if issubclass(value, Thing):
+            return str(value.name)
+        case Thing():
+            return _thing_text(value, depth)
+        case dict() | list() | tuple() | set() | frozenset():
+            return _container_text(value, depth)
+        case int() if value.bit_length() > 1000:
+            return f"<a number of {value.bit_length():,} bits>"
+    return _clipped(repr(value), TEXT_LENGTH_MAX)
+
+
+def _thing_text(thing: Thing, depth: int) -> str:
+    match thing.name, thing.given:
+        case "_make_array", (_, dtype, tuple(shape), *_):
+            kind = dtype.given[0] if isinstance(dtype, Thing) and dtype.given else dtype
+            return f"<array of {kind}, shape {shape}>"
+        case (("_make_function" | "_make_skeleton_class" | "_builtin_type"), _):
+            return "<function or class>"
+        case (("_reconstruct" | "__newobj__" | "_reconstructor"), (type() as kind, *_)):
+            return f"<{_text(kind, 0)}>"
+        case name, given if given and depth:
+            return f"{name}({', '.join(_some(given, depth))})"
+        case name, _:
+            return f"<{name}>"
+
+
+def _container_text(value: Any, depth: int) -> str:  # noqa: ANN401 - a container
+    left, right = "[]" if type(value) is list else "()" if type(value) is tuple else "{}"
+    if not value:
+        return f"{left}{right}" if type(value) in (dict, list, tuple) else "set()"
+    if not depth:
+        return f"{left}...{right}"
+    comma = "," if type(value) is tuple and len(value) == 1 else ""
+    return f"{left}{', '.join(_some(value, depth))}{comma}{right}"
+
+
+def _some(items: Any, depth: int) -> Iterator[str]:  # noqa: ANN401 - a container
+    length = 0
+    for number, item in enumerate(items):
+        if number == ITEMS_COUNT_MAX or length > LENGTH_MAX:
+            yield f"... {len(items) - number:,} more"
+            return
+        text = _text(item, depth - 1)
+        if isinstance(items, Mapping):
+            text = f"{text}: {_text(items[item], depth - 1)}"
+        length += len(text)
+        yield text
+
+
+def _clipped(text: str, length_max: int) -> str:
+    return text if len(text) <= length_max else f"{text[:length_max]}..."

@@ -1,0 +1,1 @@
+"""How to pickle types that pickle gets wrong or copies needlessly; `table` lists them all."""

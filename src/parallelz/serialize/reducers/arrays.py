@@ -1,0 +1,227 @@
+"""Pickles numpy arrays without copying them.
+
+numpy itself copies arrays that it cannot export as a buffer: dates, and arrays with gaps
+between their items. Here the bytes of every array are sent as they are.
+
+*Bare* arrays are read-only where they arrive, so that all readers can share the same memory. An
+array is bare if it is the value itself, or an item of a list, tuple or dict that is the value.
+Arrays inside any other object, such as a table or a model, are writable, because the methods of
+that object may change them.
+
+numpy is never imported before there is an array.
+"""
+
+from __future__ import annotations
+
+import functools
+import operator
+import pickle
+import sys
+from collections.abc import Callable
+from typing import Any, Literal
+
+from parallelz.protocol.buffers import INLINE_BYTES_MAX, Frame
+
+Array = Any
+"""A numpy array. The type is not named, because numpy may not be installed."""
+
+_CONTAINERS = frozenset([list, tuple, dict])
+_ONE_REFERENCE = 2  # `sys.getrefcount` also counts its own argument
+
+
+def array_type() -> type | None:
+    """Return the type of numpy arrays, or None if numpy is not imported."""
+    return getattr(sys.modules.get("numpy"), "ndarray", None)
+
+
+def is_constant(value: Array) -> bool:
+    """Return whether this is an array that cannot be changed by accident any more."""
+    is_array = type(value) is array_type()
+    return is_array and not (
+        value.flags.writeable or value.base is not None or value.dtype.hasobject
+    )
+
+
+def reduce_bare_array(array: Array) -> tuple[object, ...]:
+    """Return, for pickle, how to create an equal, read-only array."""
+    return _reduce(array, is_bare=True)
+
+
+def reduce_inner_array(array: Array) -> tuple[object, ...]:
+    """Return, for pickle, how to create an equal, writable array."""
+    return _reduce(array, is_bare=False)
+
+
+def reducers_of_subclasses() -> dict[type, Callable[[Array], object]]:
+    """Return how pickle can send the arrays of numpy's own subclasses without a copy."""
+    kinds = {
+        getattr(sys.modules.get("numpy.ma"), "MaskedArray", None): _reduce_masked,
+        getattr(sys.modules.get("numpy"), "recarray", None): _reduce_records,
+    }
+    return {kind: reduce for kind, reduce in kinds.items() if kind is not None}
+
+
+def reducers_of_scalars() -> dict[type, Callable[[Array], object]]:
+    """Return how pickle can send the usual numbers of numpy without their dtypes."""
+    numpy = sys.modules.get("numpy")
+    names = ("float64", "int64", "int32", "complex128") if numpy else ()
+    return {getattr(numpy, name, type(None)): _reduce_scalar for name in names}
+
+
+def _reduce_scalar(number: Array) -> tuple[object, ...]:
+    return (type(number), (number.item(),))
+
+
+def _reduce_records(records: Array) -> tuple[object, ...]:
+    return (_make_records, (records.view(array_type()), records.dtype))
+
+
+def _make_records(array: Array, dtype: Array) -> Array:
+    import numpy
+
+    return array.view(dtype, numpy.recarray)
+
+
+def _reduce_masked(masked: Array) -> tuple[object, ...]:
+    if type(masked.data) is not array_type():
+        return masked.__reduce__()  # type: ignore[no-any-return]
+    mask = masked._mask
+    state = {name: getattr(masked, name) for name in ("_fill_value", "_hardmask", "_optinfo")}
+    return (_make_masked, (masked.data, mask if mask.ndim else None, state))
+
+
+def _make_masked(data: Array, mask: Array, state: dict[str, object]) -> Array:
+    import numpy
+
+    made = numpy.ma.MaskedArray(data, numpy.ma.nomask if mask is None else mask)
+    vars(made).update(state)
+    return made
+
+
+def _reduce(array: Array, *, is_bare: bool) -> tuple[object, ...]:
+    dtype = array.dtype
+    if dtype.hasobject or not dtype.itemsize:
+        return array.__reduce_ex__(5)  # type: ignore[no-any-return]
+    if array.nbytes < INLINE_BYTES_MAX:
+        return _reduce_small(array, is_bare=is_bare)
+    if not array.flags.forc:
+        array = array.copy("C")
+    is_fortran = not array.flags.c_contiguous
+    memory = (array.T if is_fortran else array).reshape(-1).view("u1")
+    if is_bare:
+        memory.flags.writeable = False
+    elif not memory.flags.writeable:
+        memory = _writeable(memory)
+    buffer = pickle.PickleBuffer(memory)
+    return (_make_array, (buffer, dtype, array.shape, "F" if is_fortran else "C"))
+
+
+def _reduce_small(array: Array, *, is_bare: bool) -> tuple[object, ...]:
+    """Return how to create an equal array from a copy of its bytes, which is cheaper."""
+    order = "F" if array.flags.fnc else "C"
+    data = array.tobytes(order)
+    if is_bare:
+        # Pickling a dtype would double the time. Also, without it the pickle does not mention
+        # numpy, so `payload.load` need not search it for writable arrays.
+        kind = _names_of_types().get(id(array.dtype), array.dtype)
+        return (_make_array, (data, kind, array.shape, order))
+    return (_make_array, (bytearray(data), array.dtype, array.shape, order))
+
+
+@functools.cache
+def _names_of_types() -> dict[int, str]:
+    """Return the names of numeric dtypes by the id of numpy's own dtype objects."""
+    import numpy
+
+    codes = numpy.typecodes
+    types = map(numpy.dtype, f"?{codes['AllInteger']}{codes['AllFloat']}")
+    return {id(each): each.str for each in types}
+
+
+def _writeable(memory: Array) -> Array:
+    """Return the same bytes in a writable array, because pickle must export a writable buffer.
+
+    A bare array that has arrived here is read-only, but its memory usually is writable.
+    """
+    try:
+        memory.flags.writeable = True
+    except ValueError:
+        return memory.copy()
+    return memory
+
+
+def _make_array(
+    buffer: Frame, dtype: Array, shape: tuple[int, ...], order: Literal["C", "F"]
+) -> Array:
+    import numpy
+
+    return numpy.ndarray(shape, dtype, buffer, order=order)
+
+
+def is_left_alone(view: memoryview) -> bool:
+    """Return whether the user's code cannot change this memory any more.
+
+    This is true if it was never writable, or if only this view still refers to its array.
+    """
+    exporter: Any = view.obj
+    while isinstance(exporter, memoryview):
+        exporter = exporter.obj
+    if type(exporter) is not array_type():
+        return memoryview(exporter).readonly
+    return _is_alone(exporter)
+
+
+def _is_alone(memory: Array) -> bool:
+    """Return whether only this view refers to an array."""
+    is_view = type(memory.base) is array_type()
+    is_of_owner = is_view and memory.base.base is None
+    return is_of_owner and sys.getrefcount(memory.base) <= _ONE_REFERENCE
+
+
+def with_fixed_arrays(obj: object, holders: int = 0) -> object:
+    """Make the bare arrays in an object read-only after it was unpickled.
+
+    An array may also belong to a neighbour, as in ``(model, model.weights)``. The neighbour
+    keeps its writable array, and the bare array becomes a read-only view of the same memory.
+    A list or dict that a neighbour refers to as well stays as it is.
+
+    Parameters
+    ----------
+    holders
+        How many references to each container do not count, such as that of pickle's memo.
+    """
+    array = array_type()
+    if array is None:
+        return obj
+    return _fixed(obj, _CONTAINERS | {array}, _ONE_REFERENCE + holders, {})
+
+
+def _fixed(obj: Any, wanted: frozenset[type], alone: int, views: dict[int, Array]) -> object:  # noqa: ANN401 - any object
+    kind = type(obj)
+    if kind not in _CONTAINERS:
+        if kind not in wanted or not obj.flags.writeable:
+            return obj
+        if id(obj) not in views:
+            views[id(obj)] = obj.view()
+            views[id(obj)].flags.writeable = False
+        return views[id(obj)]
+    items = obj.values() if kind is dict else obj
+    if wanted.isdisjoint(map(type, items)):
+        return obj
+    counts = list(map(sys.getrefcount, items))
+    views[id(obj)] = obj  # it may contain itself
+    fixed = [
+        item
+        if type(item) in _CONTAINERS and (count > alone or id(item) in views)
+        else _fixed(item, wanted, alone, views)
+        for item, count in zip(items, counts, strict=True)
+    ]
+    if not any(map(operator.is_not, fixed, items)):
+        return obj
+    if kind is tuple:
+        return tuple(fixed)
+    if kind is dict:
+        obj.update(zip(list(obj), fixed, strict=True))
+    else:
+        obj[:] = fixed
+    return obj

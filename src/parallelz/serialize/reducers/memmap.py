@@ -1,0 +1,89 @@
+"""Pickles arrays that map a file (`numpy.memmap`).
+
+If the program may write to the file through the array, tasks must, too: their results would be
+lost in a copy, without a word. So such an argument is sent as the name of its file. All other
+mapped arrays are copied, because the receiver may be on another host, or a task may delete the
+file before the client has its result.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import mmap
+import os
+import sys
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
+
+from parallelz.serialize.reducers.arrays import Array, array_type, reduce_inner_array
+
+_are_copied = ContextVar("are_copied", default=False)
+
+
+@contextlib.contextmanager
+def copied() -> Iterator[None]:
+    """Copy all mapped arrays that this thread pickles in the block."""
+    token = _are_copied.set(True)
+    try:
+        yield
+    finally:
+        _are_copied.reset(token)
+
+
+def reducers_of_mapped_files() -> dict[type, Callable[[Array], object]]:
+    """Return how to pickle arrays of `numpy.memmap`, if numpy is imported."""
+    kind = getattr(sys.modules.get("numpy"), "memmap", None)
+    return {} if kind is None else {kind: _reduce_mapped}
+
+
+def _reduce_mapped(array: Array) -> tuple[object, ...]:
+    is_shared = array.mode in ("r+", "w+") and array.flags.writeable and array.size
+    inode = _inode_of(array.filename) if is_shared and not _are_copied.get() else None
+    if inode is None:
+        return reduce_inner_array(array.view(array_type()))
+    steps = [(n - 1) * step for n, step in zip(array.shape, array.strides, strict=True)]
+    before = -sum(min(0, step) for step in steps)  # bytes in front of the first item
+    length = before + sum(max(0, step) for step in steps) + array.itemsize
+    start = array.offset - array.offset % mmap.ALLOCATIONGRANULARITY  # that of the map
+    mapped = sys.modules["numpy"].frombuffer(array._mmap, "u1")
+    start += _address(array) - before - _address(mapped)
+    where = (array.filename, inode, start, length)
+    return (_map_again, (*where, array.dtype, array.shape, before, array.strides))
+
+
+def _inode_of(filename: str | os.PathLike[str] | None) -> int | None:
+    """Return the number of a file, or None if a task cannot open it, such as a deleted one."""
+    try:
+        return None if filename is None else os.stat(filename).st_ino
+    except FileNotFoundError:
+        return None
+
+
+def _address(array: Array) -> int:
+    address: int = array.__array_interface__["data"][0]
+    return address
+
+
+def _map_again(
+    filename: str,
+    inode: int,
+    start: int,
+    length: int,
+    *layout: Array,
+) -> Array:
+    import numpy
+
+    try:
+        is_same = os.stat(filename).st_ino == inode
+        mapped = numpy.memmap(filename, "u1", "r+", start, (length,)) if is_same else None
+    except OSError:
+        mapped = None
+    if mapped is None:
+        raise FileNotFoundError(
+            f"{filename}, the file of a numpy.memmap that is open for writing, is not here. If"
+            " the task only reads the array, open it with mode='r', and it will be copied"
+        )
+    dtype, shape, before, strides = layout
+    array = numpy.ndarray(shape, dtype, mapped, before, strides).view(numpy.memmap)
+    vars(array).update(vars(mapped))
+    return array

@@ -1,0 +1,199 @@
+"""How to pickle types for which pickle's own way is wrong or slow.
+
+* numpy arrays use `arrays`, and types of users what they have registered.
+* Methods that can be imported are pickled by name. For example, ``random.gauss`` is a method of
+  a hidden generator. pickle would copy this generator, and all engines would draw equal
+  numbers.
+* The hidden generators of `random` and numpy themselves are pickled by name, too. Distributions
+  of scipy and models of scikit-learn refer to them.
+"""
+
+from __future__ import annotations
+
+import copyreg
+import sys
+from collections import deque
+from collections.abc import Callable, Mapping
+from types import BuiltinFunctionType, MethodType, ModuleType
+from typing import Any, NamedTuple
+
+from parallelz.serialize.reducers.arrays import (
+    array_type,
+    reduce_bare_array,
+    reduce_inner_array,
+    reducers_of_subclasses,
+)
+from parallelz.serialize.reducers.decorated import reducers_of_compiled
+from parallelz.serialize.reducers.memmap import reducers_of_mapped_files
+from parallelz.serialize.reducers.open_files import reducers_of_open_files
+from parallelz.serialize.reducers.sentinels import reduce_sentinel
+from parallelz.serialize.reducers.tensors import reducers_of_tensors
+
+Reducer = Callable[[Any], object]
+
+RUN_PATH = "<run_path>"
+"""The module of a script that `runpy.run_path` runs. It exists only in the meantime."""
+
+MAIN_MODULES = (None, "__main__", "__mp_main__", RUN_PATH)
+
+serializers: dict[type, tuple[Callable[..., object], Callable[..., object]]] = {}
+"""By exact type: how to convert an object for sending, and back."""
+
+_HIDDEN_GENERATORS = (
+    ("random", "_inst"),
+    ("numpy.random.mtrand", "_rand"),
+    ("torch", "default_generator"),
+)
+copied_generators: deque[object] = deque(maxlen=16)
+"""The latest ones that were pickled by their state."""
+
+_GENERATORS = (
+    ("random", "Random"),
+    ("numpy.random", "RandomState"),
+    ("numpy.random", "Generator"),
+    ("torch", "Generator"),
+)
+
+
+def reducers(*, is_bare: bool) -> dict[type, Reducer]:
+    """Return the current table of reducers for pickle.
+
+    Parameters
+    ----------
+    is_bare
+        Whether all arrays that are pickled are bare; see `arrays`.
+    """
+    global _tables
+    # Every call needs the table, so rebuild it only after an import or a registration.
+    made_of = (array_type(), _hidden_generators(), copyreg.dispatch_table, serializers)
+    if _tables.made_of != made_of or _tables.module_count != len(sys.modules):
+        _tables = _make_tables(*made_of)
+    return _tables.bare if is_bare else _tables.inner
+
+
+class _Tables(NamedTuple):
+    made_of: tuple[object, ...]
+    bare: dict[type, Reducer]
+    inner: dict[type, Reducer]
+    module_count: int = 0
+
+
+_tables = _Tables((), {}, {})
+
+
+def _make_tables(
+    array: type | None,
+    hidden: list[object],
+    general: Mapping[type, Reducer],
+    registered: Mapping[type, object],
+) -> _Tables:
+    table: dict[type, Reducer] = {
+        MethodType: _reduce_method,
+        BuiltinFunctionType: _reduce_method,
+        object: reduce_sentinel,
+        **dict.fromkeys(_types_of_generators(), _reduce_generator),
+        _system_random(): _reduce_stateless,
+        **reducers_of_subclasses(),
+        **reducers_of_mapped_files(),
+        **reducers_of_open_files(),
+        **reducers_of_tensors(),
+        **reducers_of_compiled(),
+        **general,
+        **dict.fromkeys(registered, reduce_registered),
+    }
+    bare, inner = (
+        table if array is None else {array: reducer, **table}
+        for reducer in (reduce_bare_array, reduce_inner_array)
+    )
+    made_of = (array, hidden, dict(general), dict(registered))
+    return _Tables(made_of, bare, inner, len(sys.modules))
+
+
+def reduce_registered(obj: object) -> tuple[object, ...]:
+    """Return how to rebuild an object of a registered type."""
+    serialize, deserialize = serializers[type(obj)]
+    return (deserialize, (serialize(obj),))
+
+
+# -- by name ------------------------------------------------------------------------------
+
+
+def by_name(obj: object) -> tuple[object, ...] | None:
+    """Return how to import a method or a generator, or None if no module contains it."""
+    if isinstance(obj, MethodType | BuiltinFunctionType):
+        owner = obj.__self__
+        if isinstance(owner, ModuleType | type):
+            return None
+        return _imported_method(obj, obj.__module__) or _imported_method(
+            obj, type(owner).__module__
+        )
+    for where, hidden in zip(_HIDDEN_GENERATORS, _hidden_generators(), strict=True):
+        if hidden is obj:
+            return (import_attribute, where)
+    return None
+
+
+def by_class(method: MethodType | BuiltinFunctionType) -> tuple[object, ...] | None:
+    """Return how to get a method from its object, or None if the class has another one."""
+    owner, name = method.__self__, method.__name__
+    function = getattr(method, "__func__", None)
+    attributes = getattr(owner, "__dict__", {})
+    if isinstance(owner, ModuleType | type) or function is None or name in attributes:
+        return None
+    return (getattr, (owner, name)) if getattr(type(owner), name, None) is function else None
+
+
+def _imported_method(
+    method: MethodType | BuiltinFunctionType, module: str | None
+) -> tuple[object, ...] | None:
+    if module in MAIN_MODULES:
+        return None
+    name = method.__name__
+    if vars(sys.modules.get(module, object)).get(name) is method:
+        return (import_attribute, (module, name))
+    return None
+
+
+def import_attribute(module: str, name: str) -> object:
+    """Import a module and return one of its attributes."""
+    __import__(module)
+    return getattr(sys.modules[module], name)
+
+
+def _hidden_generators() -> list[object]:
+    """Return the generators behind the functions of `random`, numpy and torch, or None."""
+    modules = sys.modules
+    return [getattr(modules.get(module), name, None) for module, name in _HIDDEN_GENERATORS]
+
+
+def _reduce_method(method: MethodType | BuiltinFunctionType) -> object:
+    return by_name(method) or method.__reduce__()
+
+
+def _reduce_generator(generator: object) -> object:
+    if (named := by_name(generator)) is not None:
+        return named
+    copied_generators.append(generator)
+    return generator.__reduce_ex__(5)
+
+
+def _reduce_stateless(generator: object) -> object:
+    """Return how to create a generator without state, which draws from the system."""
+    return (type(generator), ())
+
+
+def is_copied_generator(value: object) -> bool:
+    """Return whether this is a random generator whose copy would draw the same numbers."""
+    is_generator = issubclass(type(value), tuple(_types_of_generators()))
+    return is_generator and type(value) is not _system_random() and by_name(value) is None
+
+
+def _types_of_generators() -> list[type]:
+    """Return those that are imported."""
+    found = (getattr(sys.modules.get(module), name, None) for module, name in _GENERATORS)
+    return [kind for kind in found if kind is not None]
+
+
+def _system_random() -> type:
+    """Return the type of generators without state, if `random` is imported."""
+    return getattr(sys.modules.get("random"), "SystemRandom", type(None))

@@ -1,0 +1,52 @@
+"""A scheduler or worker of dask."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pickle
+from typing import Any
+
+from parallelz.sidecars.program import Given, answer, read_given
+from parallelz.system.cores import thread_variables, usable_core_count
+
+
+async def serve(given: Given) -> None:
+    """Run a server of dask until it ends, or must end."""
+    import dask
+    import distributed
+
+    kind: str
+    options: dict[str, Any]
+    kind, engine_count, options = pickle.loads(given.options)
+    if "interface" not in options:
+        options.setdefault("host", given.ip)
+    if kind == "Scheduler":
+        options.setdefault("dashboard_address", f"{given.ip}:8787")  # dask's usual port
+    else:
+        options.setdefault("nthreads", max(usable_core_count() // engine_count, 1))
+        # dask would divide by the cores of this process, which MPI may have bound to one.
+        share = distributed.system.MEMORY_LIMIT // engine_count
+        options.setdefault("memory_limit", given.memory_limit or share)
+    if not dask.config.get("temporary-directory", None):
+        dask.config.set({"temporary-directory": given.directory})
+    must_end = asyncio.Event()
+    asyncio.get_running_loop().add_reader(0, must_end.set)
+    async with getattr(distributed, kind)(**options) as server:
+        answer(server.address)
+        ends = [asyncio.create_task(each) for each in (server.finished(), must_end.wait())]
+        await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+
+
+def main() -> None:
+    """Serve; report an error of the start."""
+    os.environ.update(thread_variables(1, {}))  # dask's own threads use all cores
+    try:
+        asyncio.run(serve(read_given()))
+    except Exception as error:
+        answer("", f"{type(error).__name__}: {error}")
+        raise
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,218 @@
+"""The keeper of a guest: starts it, and ends it with all of its processes.
+
+It is a process of its own, because only that can end a guest whatever the guest is doing. A
+thread inside would have to wait for code that holds the GIL.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+import pickle
+import selectors
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from hmac import compare_digest
+from types import FrameType
+
+import psutil
+
+from parallelz.sidecars.program import Given
+from parallelz.sidecars.start import Answer, Order
+from parallelz.system.calls import allow_many_connections
+
+CHECK_PERIOD_S = 0.5  # whether the guest has ended by itself
+OWNER_WAIT_S = 60.0  # how long the head waits for its client
+GREETING_TIMEOUT_S = 2.0
+LINK_TIMEOUT_S = 10.0
+END_GRACE_S = 3.0  # for a guest, before it is killed
+SOCKET_DIRECTORY_BYTES_MAX = 30  # macOS allows 103, and Ray adds about 70
+OWNER, FOLLOWER = b"o", b"f"
+
+# After ten minutes without a sign of the other host, the connection breaks.
+_KEEP_ALIVE = {"TCP_KEEPIDLE": 300, "TCP_KEEPINTVL": 60, "TCP_KEEPCNT": 5}
+
+
+def greet(head: tuple[str, int], secret: bytes, role: bytes) -> socket.socket:
+    """Connect to the head; while this connection is open, the guests may live."""
+    link = socket.create_connection(head, LINK_TIMEOUT_S)
+    link.sendall(secret + role)
+    _keep_alive(link)
+    return link
+
+
+def _read_greeting(link: socket.socket, length: int) -> bytes:
+    """Return what a new connection says first; a stranger may say nothing, or speak slowly."""
+    give_up_s = time.monotonic() + GREETING_TIMEOUT_S
+    greeting = b""
+    with contextlib.suppress(OSError):
+        while len(greeting) < length:
+            link.settimeout(max(give_up_s - time.monotonic(), 0.001))
+            part = link.recv(length - len(greeting))
+            if not part:
+                break
+            greeting += part
+    return greeting
+
+
+def _keep_alive(link: socket.socket) -> None:
+    link.settimeout(None)
+    link.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in _KEEP_ALIVE.items():
+        if hasattr(socket, name):  # macOS lacks some
+            link.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def wait_for_end(link: socket.socket, timeout_s: float) -> None:
+    """Close one direction of a connection, and wait until the other end has closed it, too."""
+    with contextlib.suppress(OSError):
+        link.shutdown(socket.SHUT_WR)
+        link.settimeout(max(timeout_s, 0.01))
+        while link.recv(1):
+            pass
+    link.close()
+
+
+class Keeper:
+    """Watches one guest, and everybody who may want its end."""
+
+    def __init__(self, order: Order) -> None:
+        self._order = order
+        self._selector = selectors.DefaultSelector()
+        self._followers: list[socket.socket] = []
+        self._listener: socket.socket | None = None
+        self._owner_due_s = math.inf
+        # The guest must end when one of these does.
+        self._selector.register(order.alive_fd, selectors.EVENT_READ)
+        if order.head is None:
+            self._listener = socket.create_server((order.ip, 0))
+            self._selector.register(self._listener, selectors.EVENT_READ)
+            self.ip, port = self._listener.getsockname()[:2]
+            self.head = self.ip, port
+        else:
+            self.head = order.head
+            link = greet(order.head, order.secret, FOLLOWER)
+            self._selector.register(link, selectors.EVENT_READ)
+            self.ip = link.getsockname()[0]
+
+    def watch(self, guest: subprocess.Popen[bytes]) -> None:
+        """Forward the answer of the guest; return when it must end, or has ended."""
+        assert guest.stdout is not None
+        self._selector.register(guest.stdout, selectors.EVENT_READ)
+        while guest.poll() is None and time.monotonic() < self._owner_due_s:
+            for key, _ in self._selector.select(CHECK_PERIOD_S):
+                source = key.fileobj
+                if source is self._listener:
+                    self._admit(self._listener)
+                elif source is guest.stdout:
+                    self._forward(guest.stdout.readline().decode().rstrip("\n"))
+                    self._selector.unregister(source)
+                elif isinstance(source, socket.socket) and source in self._followers:
+                    self._followers.remove(source)
+                    self._selector.unregister(source)
+                else:
+                    return
+
+    def _forward(self, line: str) -> None:
+        address, _, cause = line.partition(" ")
+        if not line:
+            cause = "it ended at once; see the log of the engine"
+        _answer(Answer(address=address, head=self.head, error=cause))
+        if self._listener is not None:
+            self._owner_due_s = time.monotonic() + OWNER_WAIT_S
+
+    def _admit(self, listener: socket.socket) -> None:
+        """Accept a connection of the client or of another keeper; refuse all others."""
+        link, _ = listener.accept()
+        greeting = _read_greeting(link, len(self._order.secret) + 1)
+        if compare_digest(greeting, self._order.secret + OWNER):
+            self._owner_due_s = math.inf
+        elif compare_digest(greeting, self._order.secret + FOLLOWER):
+            self._followers.append(link)
+        else:
+            link.close()
+            return
+        _keep_alive(link)
+        self._selector.register(link, selectors.EVENT_READ)
+
+    def end_followers(self) -> None:
+        """End all other guests, and wait for that."""
+        give_up_s = time.monotonic() + 2 * END_GRACE_S
+        for link in self._followers:
+            with contextlib.suppress(OSError):
+                link.shutdown(socket.SHUT_WR)
+        for link in self._followers:
+            wait_for_end(link, give_up_s - time.monotonic())
+
+
+@contextlib.contextmanager
+def running(order: Order, ip: str) -> Iterator[subprocess.Popen[bytes]]:
+    """Run a guest; at the end, end it and all processes that it has left behind."""
+    directory = socket_directory = tempfile.mkdtemp(prefix="parallelz-")
+    if len(os.fsencode(directory)) > SOCKET_DIRECTORY_BYTES_MAX:  # as on every Mac
+        socket_directory = tempfile.mkdtemp(prefix="parallelz-", dir="/tmp")
+    guest = subprocess.Popen(
+        [sys.executable, "-m", order.module], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    )
+    assert guest.stdin is not None
+    given = Given(order.options, ip, order.memory_limit, directory, socket_directory)
+    try:
+        with contextlib.suppress(BrokenPipeError):
+            guest.stdin.write(pickle.dumps(given))
+            guest.stdin.flush()  # it stays open until the guest must end
+        yield guest
+    finally:
+        with contextlib.suppress(BrokenPipeError):
+            guest.stdin.close()
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            guest.wait(END_GRACE_S)
+        for pid in psutil.pids():
+            with contextlib.suppress(OSError):
+                if os.getsid(pid) == os.getpid() != pid:
+                    os.kill(pid, signal.SIGKILL)
+        guest.wait()
+        for each in {directory, socket_directory}:
+            shutil.rmtree(each, ignore_errors=True)
+
+
+def _answer(answer: Answer) -> None:
+    """Tell who has started this process how it went; that one waits for the end of the pipe."""
+    with contextlib.suppress(BrokenPipeError), open(1, "wb", closefd=False) as pipe:
+        pipe.write(pickle.dumps(answer))
+    os.dup2(2, 1)
+
+
+def _stop(number: int, frame: FrameType | None) -> None:
+    sys.exit(128 + number)
+
+
+def main() -> None:
+    """Keep a guest until nobody needs it any more."""
+    order: Order = pickle.load(sys.stdin.buffer)
+    if os.fork():
+        os._exit(0)  # so that no process has to wait for the keeper
+    os.setsid()  # all processes of this session belong to the guest
+    signal.signal(signal.SIGTERM, _stop)
+    allow_many_connections()
+    try:
+        keeper = Keeper(order)
+    except OSError as error:
+        _answer(Answer(error=f"it cannot connect to {order.head or order.ip}: {error}"))
+        return
+    with running(order, keeper.ip) as guest:
+        try:
+            keeper.watch(guest)
+        finally:
+            keeper.end_followers()
+
+
+if __name__ == "__main__":
+    main()
+    os._exit(0)  # The kernel closes its connections, so whoever waits for that finds it gone.

@@ -1,0 +1,183 @@
+"""Starts a guest from a task of an engine, or from the client's own process."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pickle
+import platform
+import socket
+import subprocess
+import sys
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from parallelz.protocol.connection import ConnectionInfo
+from parallelz.transport.addresses import LOOPBACK, Listening, own_addresses
+from parallelz.transport.sockets import host_id
+
+REACH_TIMEOUT_S = 5.0
+
+
+class Order(NamedTuple):
+    """What a keeper is told.
+
+    Attributes
+    ----------
+    module
+        The guest, a module that is run as a program.
+    options
+        For the guest, pickled: only its own process must be able to unpickle them.
+    secret
+        What the client and all keepers of these guests know.
+    head
+        Address and port of the head. None: this is the head.
+    ip
+        Where the head can be reached.
+    alive_fd
+        A pipe that breaks when the guest must end.
+    memory_limit
+        That of the engines, in bytes.
+    """
+
+    module: str
+    options: bytes
+    secret: bytes
+    head: tuple[str, int] | None
+    ip: str = ""
+    alive_fd: int = -1
+    memory_limit: int | None = None
+
+
+class Answer(NamedTuple):
+    """What became of an order.
+
+    Attributes
+    ----------
+    host, python
+        Where it was to run: the host, and its Python.
+    versions
+        The packages that differ from those of the client; "" if one is not installed.
+    address
+        The address of the guest.
+    head
+        Address and port of the head.
+    error
+        Why the guest did not start.
+    """
+
+    host: str = ""
+    python: str = ""
+    versions: Mapping[str, str] = {}
+    address: str = ""
+    head: tuple[str, int] | None = None
+    error: str = ""
+
+
+class _Surroundings(NamedTuple):
+    """What an engine knows, and its guests must know."""
+
+    info: ConnectionInfo
+    alive_fd: int
+    memory_limit: int | None
+
+
+_surroundings: list[_Surroundings] = []
+
+
+def serve(info: ConnectionInfo, alive_fd: int | None, memory_limit: int | None) -> None:
+    """Set what guests of this engine need.
+
+    Parameters
+    ----------
+    alive_fd
+        Read end of a pipe that breaks when the supervisor ends. None: there is no supervisor,
+        so guests end with the engine.
+    """
+    if alive_fd is None:
+        alive_fd, _ = os.pipe()
+    _surroundings[:] = [_Surroundings(info, alive_fd, memory_limit)]
+
+
+def versions_of(packages: Iterable[str]) -> dict[str, str]:
+    """Return the installed versions, and that of Python; "" if a package is missing."""
+    from importlib import metadata  # slow to import, and engines import this module
+
+    found = {"python": ".".join(platform.python_version_tuple()[:2])}
+    for package in packages:
+        found[package] = ""
+        with contextlib.suppress(metadata.PackageNotFoundError):
+            found[package] = metadata.version(package)
+    return found
+
+
+def start_beside(order: Order, versions: Mapping[str, str], towards: str) -> Answer:
+    """Start a guest beside this engine; return when it works, or why it does not.
+
+    Parameters
+    ----------
+    versions
+        Those of the client, which must be the same here.
+    towards
+        The client's address, as far as the controller's host can tell. "": all is on one host.
+    """
+    info, alive_fd, memory_limit = _surroundings[0]
+    here = versions_of(set(versions) - {"python"})
+    answer = Answer(platform.node(), sys.executable)
+    if different := {name: here[name] for name in versions if here[name] != versions[name]}:
+        return answer._replace(versions=different)
+    ip = _own_address(info, towards) if towards else LOOPBACK
+    order = order._replace(ip=ip, alive_fd=alive_fd, memory_limit=memory_limit)
+    kept = keep(order)
+    return kept._replace(host=answer.host, python=answer.python)
+
+
+def can_reach(address: tuple[str, int]) -> bool:
+    """Return whether this host can connect to an address."""
+    try:
+        socket.create_connection(address, REACH_TIMEOUT_S).close()
+    except OSError:
+        return False
+    return True
+
+
+def keep(order: Order, *, has_log: bool = True) -> Answer:
+    """Start a keeper, and through it a guest; wait until that works or has failed.
+
+    Parameters
+    ----------
+    has_log
+        Whether they write to the standard error of this process, which is the log of an engine.
+    """
+    done = subprocess.run(
+        [sys.executable, "-m", "parallelz.sidecars.nanny"],
+        input=pickle.dumps(order),
+        stdout=subprocess.PIPE,
+        stderr=None if has_log else subprocess.DEVNULL,
+        pass_fds=[order.alive_fd],
+        check=False,
+    )
+    if not done.stdout:
+        return Answer(error="its keeper died; see the log of the engine")
+    answer: Answer = pickle.loads(done.stdout)
+    return answer
+
+
+def _own_address(info: ConnectionInfo, towards: str) -> str:
+    """Return the address of this host in the network that connects it with the controller."""
+    hosts = [Listening.of(url).ip for url in info.tcp_urls]
+    if info.host_id == host_id():
+        hosts = [towards]
+    for host in hosts:
+        if found := address_towards(host):
+            return found
+    return own_addresses(has_ipv6=False)[0]
+
+
+def address_towards(host: str) -> str:
+    """Return from which address this host sends to another one; "" if it cannot."""
+    with contextlib.suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
+        probe.connect((host, 9))  # sends nothing
+        address = str(probe.getsockname()[0])
+        return "" if address.startswith("127.") else address
+    return ""

@@ -1,0 +1,1 @@
+"""A history on a PostgreSQL server, which many clusters can share. Read `store` first."""

@@ -1,0 +1,97 @@
+"""Connections to PostgreSQL with a time limit."""
+
+from __future__ import annotations
+
+import time
+from typing import Any, TypeVar, cast
+
+import psycopg
+from psycopg.abc import PQGen
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from parallelz.store.postgres.schema import prepare
+
+CONNECT_TIMEOUT_S = 10
+STATEMENT_TIMEOUT_S = 60  # the server stops statements that this process has given up
+
+# With keepalives, both sides notice when the other host is gone.
+_CONNECTION: dict[str, str | int] = {
+    "connect_timeout": CONNECT_TIMEOUT_S,
+    "keepalives_idle": 5,
+    "keepalives_interval": 2,
+    "keepalives_count": 3,
+    "tcp_user_timeout": 10_000,  # ms
+    "fallback_application_name": "parallelz",
+}
+_SESSION = f"""
+SET client_encoding = 'UTF8';
+SET statement_timeout = '{STATEMENT_TIMEOUT_S}s';
+SET idle_in_transaction_session_timeout = '{STATEMENT_TIMEOUT_S}s';
+""".encode()
+
+
+T = TypeVar("T")
+
+
+class Connection(psycopg.Connection[tuple[Any, ...]]):
+    """A connection that waits for the server for a limited time."""
+
+    timeout_s = float(CONNECT_TIMEOUT_S)
+
+    def wait(self, gen: PQGen[T], interval: float = 0.1, timeout: float | None = None) -> T:
+        """See the base class. After a time-out, the connection is closed."""
+        limit_s = self.timeout_s if timeout is None else min(timeout, self.timeout_s)
+        try:
+            return super().wait(_limited(gen, limit_s), interval)
+        except TimeoutError as error:
+            self.close()  # first, because psycopg would try to finish the statement
+            raise psycopg.OperationalError(str(error)) from None
+
+
+def _limited(gen: PQGen[T], timeout_s: float) -> PQGen[T]:
+    """Run a generator of psycopg for at most `timeout_s`."""
+    deadline_s = time.monotonic() + timeout_s
+    try:
+        wanted = next(gen)
+        while True:
+            ready = yield wanted
+            if not ready and time.monotonic() > deadline_s:
+                raise TimeoutError(f"the server has not answered within {timeout_s:g} s")
+            wanted = gen.send(ready)
+    except StopIteration as stop:
+        return cast("T", stop.value)
+
+
+def connect(conninfo: str) -> Connection:
+    """Open a connection and create the tables. Transactions begin automatically.
+
+    Parameters
+    ----------
+    conninfo
+        URL or keywords for libpq that `check_conninfo` accepts.
+
+    Raises
+    ------
+    psycopg.Error
+        If there is no server, or it refuses the connection.
+    StoreError
+        If the database or its tables cannot be used.
+    """
+    given = conninfo_to_dict(conninfo)
+    defaults = {name: value for name, value in _CONNECTION.items() if name not in given}
+    connection = Connection.connect(make_conninfo(conninfo, **defaults), autocommit=True)
+    try:
+        connection.execute(_SESSION)
+        prepare(connection)
+        connection.autocommit = False
+    except BaseException:
+        connection.close()
+        raise
+    return connection
+
+
+def told(error: BaseException) -> str:
+    """Return the message of the server, libpq or psycopg in one line, without data."""
+    primary = error.diag.message_primary if isinstance(error, psycopg.Error) else None
+    text = primary or str(error)
+    return " ".join(text.split()) or type(error).__name__

@@ -1,0 +1,1 @@
+"""The default history: an SQLite file in the profile. Read `store` first."""

@@ -1,0 +1,44 @@
+"""Opens an SQLite history in a way that is safe on its file system.
+
+The index of a write-ahead log is shared memory, which does not work between hosts. So on a
+network file system, the recorder keeps the file to itself, with the index in its own memory.
+Readers must ask the controller while a cluster runs, and need no index afterwards.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+import threading
+from pathlib import Path
+
+from parallelz.system.mounts import mount_of
+
+BUSY_TIMEOUT_S = 2.0  # how long a call waits for another process that keeps the file locked
+
+_recovering = threading.Lock()
+
+
+def open_for_writing(path: Path) -> sqlite3.Connection:
+    """Connect to a history. On a network file system, this locks out all other connections."""
+    db = _connect(path, "mode=rw")
+    if mount_of(path).is_network:
+        db.execute("PRAGMA locking_mode = EXCLUSIVE")
+    return db
+
+
+def open_for_reading(path: Path) -> sqlite3.Connection:
+    """Connect to a history; on a network file system, its recorder must have ended."""
+    if not mount_of(path).is_network:
+        return _connect(path, "mode=rw")  # mode=ro would leave the write-ahead log behind
+    with _recovering:
+        if Path(f"{path.resolve()}-wal").exists():
+            # The recorder was killed. Closing moves its last transactions into the file.
+            with contextlib.closing(open_for_writing(path)) as db:
+                db.execute("PRAGMA user_version")
+    return _connect(path, "immutable=1")
+
+
+def _connect(path: Path, parameters: str) -> sqlite3.Connection:
+    address = f"{path.absolute().as_uri()}?{parameters}"
+    return sqlite3.connect(address, uri=True, timeout=BUSY_TIMEOUT_S, isolation_level=None)

@@ -1,0 +1,225 @@
+"""Chooses what to delete so that an SQLite file stays within its limits.
+
+This is cheap enough to run often. It counts the tasks only when there may be too many, and
+updates that count afterwards.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from parallelz.settings import PAYLOAD_BYTES_MAX
+from parallelz.store import shared_values
+from parallelz.store.choice import HistoryOptions
+from parallelz.store.interface import (
+    CULL_COUNT_MAX,
+    DEFINITIONS_BYTES_MAX,
+    ROW_BYTES,
+    rows_max,
+)
+from parallelz.store.rows import INT_MAX, PENDING
+from parallelz.store.sqlite.slices import NEXT_ROWID
+
+CULL_BYTES_MAX = 32 * 1024 * 1024  # deleted at once, apart from the last task
+FUNCTIONS_BYTES_MIN = 16 * 1024 * 1024  # less is not worth a search through all tasks
+
+SLICED_BYTES = 60  # approximate size of a task in a slice without its data
+
+_SIZE = (
+    f"{ROW_BYTES} + coalesce(count * {SLICED_BYTES}, 0) + coalesce(payload_bytes, 0)"
+    " + coalesce(data_bytes, 0), coalesce(count, 1)"
+)
+_TOO_OLD = (
+    # The index finds tasks that were submitted long ago, or at an unknown time.
+    f"SELECT rowid, {_SIZE} FROM task_rows WHERE (submitted < ? OR submitted IS NULL)"
+    f" AND received < ? LIMIT {CULL_COUNT_MAX}"
+)
+_OLDEST = (
+    f"SELECT rowid, {_SIZE} FROM task_rows WHERE rowid > ? AND status <> '{PENDING}'"
+    " ORDER BY rowid LIMIT ?"
+)
+_OLDEST_WITH_DATA = _OLDEST.replace("ORDER BY", "AND digest IS NOT NULL ORDER BY")
+_OLDEST_RECEIVED = _OLDEST_WITH_DATA.replace(
+    "ORDER BY", "AND client_uuid NOT IN (SELECT client_uuid FROM absent_clients) ORDER BY"
+)
+# Of larger arguments, only the size was recorded.
+_PENDING_BYTES = (
+    f"SELECT coalesce(sum(payload_bytes), 0) FROM task_rows WHERE status = '{PENDING}'"
+    f" AND payload_bytes <= {PAYLOAD_BYTES_MAX}"
+)
+_JOURNAL_BYTES = "SELECT coalesce(sum(length(data)), 0) FROM journal"
+_FUNCTIONS = (
+    "SELECT rowid, coalesce(length(data), 0) + coalesce(length(frames), 0) FROM functions"
+    " ORDER BY rowid DESC"
+)
+_UNUSED = (
+    "DELETE FROM functions WHERE rowid <= ?"
+    " AND digest NOT IN (SELECT digest FROM task_rows WHERE digest IS NOT NULL)"
+)
+_ENDS = f"SELECT coalesce((SELECT min(rowid) FROM task_rows), 1), {NEXT_ROWID} - 1"
+
+
+class Doomed(NamedTuple):
+    """Tasks that exceed the limits."""
+
+    rows: dict[int, int]  # by rowid: how many of the tasks there, from the first one on
+    keeps_rows: bool = False  # whether to delete only their data
+
+
+class Culling:
+    """Finds tasks that exceed the limits of a history."""
+
+    def __init__(self) -> None:
+        self._counted: tuple[int, int, int] | None = None  # tasks, last rowid, data_version
+        self._passed = 0  # there is nothing to delete up to this rowid
+        # By statement: up to this rowid, no task had data that it finds, unless it was pending.
+        self._emptied: dict[str, int] = {}
+
+    def doomed(self, db: sqlite3.Connection, limits: HistoryOptions, now_s: float) -> Doomed:
+        """Return some tasks to forget, or none if the history is within its limits.
+
+        Parameters
+        ----------
+        now_s
+            Unix time.
+        """
+        if limits.max_age_s is not None:
+            until_s = now_s - limits.max_age_s
+            rowids = _some(db.execute(_TOO_OLD, [until_s, until_s]), CULL_BYTES_MAX)
+            if rowids:
+                return Doomed(rowids)
+        if limits.max_count is not None:
+            count = self._count(db, limits.max_count) - limits.max_count
+            rowids = self._oldest(db, count, CULL_BYTES_MAX)
+            if rowids:
+                return Doomed(rowids)
+        if limits.bytes_max is None:
+            return Doomed({})
+        return self._to_make_room(db, limits.bytes_max)
+
+    def _to_make_room(self, db: sqlite3.Connection, bytes_max: int) -> Doomed:
+        surplus = bytes_used(db) - bytes_max
+        count_max = rows_max(bytes_max)
+        if surplus > 0 and self._count(db, count_max) <= count_max:
+            rowids = self._oldest_with_data(db, min(surplus, CULL_BYTES_MAX))
+            if rowids:
+                return Doomed(rowids, keeps_rows=True)
+            surplus -= int(db.execute(_PENDING_BYTES).fetchone()[0])
+        if surplus <= 0:
+            return Doomed({})
+        return Doomed(self._oldest(db, INT_MAX, min(surplus, CULL_BYTES_MAX)))
+
+    def _oldest(self, db: sqlite3.Connection, count: int, size: int) -> dict[int, int]:
+        """Return the oldest ended tasks: at most `count`, or as many as take `size`."""
+        found: dict[int, int] = {}
+        if count > 0:
+            rows = db.execute(_OLDEST, [self._passed, min(count, CULL_COUNT_MAX)])
+            found = _some(rows, size, _function_bytes_per_task(db), count)
+        self._passed = max(found, default=0)
+        return found
+
+    def _oldest_with_data(self, db: sqlite3.Connection, size: int) -> dict[int, int]:
+        """Return the oldest ended tasks whose data takes `size`, if possible received ones."""
+        for statement in (_OLDEST_RECEIVED, _OLDEST_WITH_DATA):
+            passed = self._emptied.pop(statement, 0)
+            for after in dict.fromkeys((passed, 0)):  # earlier tasks may have ended since
+                rows = db.execute(statement, [after, CULL_COUNT_MAX])
+                rowids = _some(rows, size, _function_bytes_per_task(db))
+                if rowids:
+                    self._emptied[statement] = max(rowids)
+                    return rowids
+        return {}
+
+    def _count(self, db: sqlite3.Connection, count_max: int) -> int:
+        """Return the number of tasks, or an upper bound of it if that is within the limit."""
+        # Changes when another connection writes.
+        (version,) = db.execute("PRAGMA data_version").fetchone()
+        first, last = db.execute(_ENDS).fetchone()
+        if self._counted is not None and self._counted[2] == version:
+            count, last_then, _ = self._counted
+            count += last - last_then
+        elif last - first < count_max:
+            return int(last - first + 1)
+        else:
+            (count,) = db.execute(
+                "SELECT coalesce(sum(coalesce(count, 1)), 0) FROM task_rows"
+            ).fetchone()
+        self._counted = (count, last, version)
+        return int(count)
+
+    def forgot(self, db: sqlite3.Connection, deleted_count: int) -> None:
+        """Note that `deleted_count` tasks were deleted since the last call of `doomed`."""
+        if self._counted is not None:
+            _, last = db.execute(_ENDS).fetchone()
+            self._counted = (self._counted[0] - deleted_count, last, self._counted[2])
+
+    def forget_count(self) -> None:
+        """Note that the number of tasks is unknown now."""
+        self._counted = None
+
+
+def delete_unused_functions(db: sqlite3.Connection) -> None:
+    """Delete definitions that no task uses, if they take much room.
+
+    Functions carry the data that they read, so a loop that changes such data leaves many.
+    """
+    newer_bytes = older_bytes = last = 0
+    for rowid, size in db.execute(_FUNCTIONS):
+        if newer_bytes <= 2 * DEFINITIONS_BYTES_MAX:
+            newer_bytes += size
+        else:
+            last = last or rowid
+            older_bytes += size
+    if older_bytes >= FUNCTIONS_BYTES_MIN:
+        db.execute(_UNUSED, [last])
+
+
+def delete_unused_values(db: sqlite3.Connection, bytes_min: int = 1) -> None:
+    """Delete the shared values that no task has, if the table takes at least `bytes_min`."""
+    (size,) = db.execute(shared_values.TOTAL_BYTES).fetchone()
+    if size >= bytes_min:
+        db.execute(shared_values.delete_unused("task_rows"))
+
+
+def _function_bytes_per_task(db: sqlite3.Connection) -> int:
+    """Return how much room the deletion of a task is likely to free by that of its function."""
+    first, last = db.execute(_ENDS).fetchone()
+    return sum(size for _, size in db.execute(_FUNCTIONS)) // int(last - first + 1 or 1)
+
+
+def _some(
+    rows: Iterable[tuple[int, int, int]],
+    bytes_max: int,
+    more_bytes: int = 0,
+    count_max: int = INT_MAX,
+) -> dict[int, int]:
+    """Return the first rows, as in `Doomed`, until they reach `bytes_max` or `count_max`.
+
+    Parameters
+    ----------
+    rows
+        The rowid of each, its size, and its number of tasks.
+    more_bytes
+        What each task takes elsewhere.
+    """
+    found: dict[int, int] = {}
+    size = 0
+    for rowid, row_bytes, count in rows:
+        found[rowid] = min(count, count_max)
+        count_max -= count
+        size += row_bytes + more_bytes * count
+        if size >= bytes_max or count_max <= 0:
+            break
+    return found
+
+
+def bytes_used(db: sqlite3.Connection) -> int:
+    """Return how much of the file is in use, apart from the journal, which is soon empty."""
+    pages, free_pages, page_bytes = (
+        int(db.execute(f"PRAGMA {name}").fetchone()[0])
+        for name in ("page_count", "freelist_count", "page_size")
+    )
+    (journal_bytes,) = db.execute(_JOURNAL_BYTES).fetchone()
+    return (pages - free_pages) * page_bytes - int(journal_bytes)

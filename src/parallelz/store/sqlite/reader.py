@@ -1,0 +1,200 @@
+"""Reads the SQLite history without disturbing the recorder that writes it.
+
+Every question opens the file again. So no lock and no old version of the file is held between
+two questions, and the file may be replaced at any time. Nothing is unpickled here.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import sqlite3
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain
+from pathlib import Path
+
+from parallelz.store.interface import USUAL_ORDER, StoreError
+from parallelz.store.query import check_keys, parse
+from parallelz.store.recorded_run import EngineChange, RecordedRun, recorded_runs
+from parallelz.store.rows import PENDING, Row
+from parallelz.store.sqlite import schema, select
+from parallelz.store.sqlite.file import open_for_reading
+from parallelz.store.sqlite.slices import NEXT_ROWID
+
+OLDEST_VERSION = 4  # of the tables that the queries here work with, without a migration
+PROGRESS_STEPS = 100_000  # instructions of SQLite's virtual machine, about 1 ms
+
+
+_WITHOUT_SLICES = """
+PRAGMA temp_store = MEMORY;
+CREATE TEMP VIEW task_rows AS SELECT rowid AS rowid, NULL AS count, * FROM tasks;
+CREATE TEMP VIEW slices AS SELECT '' AS msg_id, '' AS client, 0 AS first WHERE 0;
+CREATE TEMP VIEW single_records AS SELECT number AS stored_row, * FROM records;
+CREATE TEMP VIEW sliced_records AS SELECT * FROM single_records WHERE 0;
+"""
+_ROWS = "SELECT rowid, coalesce(count, 1) FROM task_rows WHERE"
+_PENDING_ROWS = f"{_ROWS} status = '{PENDING}' AND run = ? ORDER BY rowid"
+_ENDED = f"AND run = ? AND status <> '{PENDING}'"
+_OF_RUN = f"{_ROWS} submitted BETWEEN ? AND ? {_ENDED} ORDER BY submitted DESC, rowid DESC"
+_BETWEEN = f"{_ROWS} rowid >= ? AND rowid < ? {_ENDED} ORDER BY rowid DESC"
+
+
+class SqliteReader:
+    """Answers questions about the tasks in an SQLite file.
+
+    Parameters
+    ----------
+    path
+        The file, which need not exist yet.
+    patience_s
+        A question that takes longer is given up with a `StoreError`.
+    """
+
+    def __init__(self, path: Path, patience_s: float = 30.0) -> None:
+        self.path = path
+        self._patience_s = patience_s
+
+    @contextlib.contextmanager
+    def opened(self) -> Iterator[sqlite3.Connection]:
+        """Open the file for a block that only reads, and sees one state of the history.
+
+        Raises
+        ------
+        StoreError
+            If it cannot be read, or its tables are too old or too new.
+        """
+        if not self.path.exists():
+            raise StoreError(f"there is no history yet: {self.path} does not exist")
+        until_s = time.monotonic() + self._patience_s
+        try:
+            with contextlib.closing(open_for_reading(self.path)) as db:
+                self._adapt(db)
+                db.execute("PRAGMA query_only = 1")
+                select.add_functions(db)
+                db.set_progress_handler(lambda: time.monotonic() > until_s, PROGRESS_STEPS)
+                db.execute("BEGIN")
+                yield db
+        except sqlite3.Error as error:
+            if time.monotonic() > until_s:
+                text = f"the question was given up after {self._patience_s:g} s"
+                raise StoreError(f"{text}; ask for fewer tasks") from error
+            raise StoreError(f"{self.path}: {error}") from error
+
+    def _adapt(self, db: sqlite3.Connection) -> None:
+        version = schema.version_of(db, self.path)
+        if version < OLDEST_VERSION:
+            raise StoreError(
+                f"an older parallelz has written {self.path}; start a cluster once with this"
+                " version, which updates the file"
+            )
+        if version < schema.SLICES_VERSION:
+            db.executescript(_WITHOUT_SLICES)
+
+    def query(
+        self,
+        query: Mapping[str, object],
+        keys: Sequence[str],
+        *,
+        order: Sequence[str] = USUAL_ORDER,
+        limit: int | None = None,
+        run: RecordedRun | None = None,
+    ) -> list[dict[str, object]]:
+        """Return the records of the tasks that match; see `Store.query`.
+
+        Parameters
+        ----------
+        run
+            Only tasks of this run. None: of all runs.
+        """
+        check_keys(keys)
+        if run is not None:  # there is an index of times, but none of runs
+            begin_s, end_s = run.submission_times()
+            query = {"$and": [{"submitted": {"$gte": begin_s, "$lte": end_s}}, query]}
+        condition = parse(query)
+        with self.opened() as db:
+            number = None if run is None else run.number
+            return select.select(db, condition, keys, order, limit, number)
+
+    def runs(self) -> list[RecordedRun]:
+        """Return the runs of the cluster, the latest first."""
+        with self.opened() as db:
+            return recorded_runs(db.execute(select.RUNS))
+
+    def engine_changes(self, run: RecordedRun) -> list[EngineChange]:
+        """Return when the engines of a run joined or left."""
+        with self.opened() as db:
+            rows = db.execute(select.ENGINE_CHANGES, [run.number])
+            return [EngineChange(*row) for row in rows]
+
+
+class EndedTasks:
+    """Reads each task of a run once, soon after it has ended.
+
+    Parameters
+    ----------
+    reader
+        The history.
+    run
+        Which run.
+    columns
+        Columns of the table of tasks.
+    count_max
+        The first call returns at most this many tasks, the latest, and so does each later one.
+        `has_skipped` says whether a call has left out tasks for this reason.
+    """
+
+    def __init__(
+        self, reader: SqliteReader, run: RecordedRun, columns: Sequence[str], count_max: int
+    ) -> None:
+        self._reader = reader
+        self._run = run
+        self._columns = ", ".join(columns)
+        self._count_max = count_max
+        self.has_skipped = False
+        self._next: int | None = None  # the rowid that was free at the last call
+        self._pending: list[list[int]] = []  # ranges of rowids, with the gaps of slices
+
+    def read(self) -> list[Row]:
+        """Return the tasks that have ended since the last call, in order of submission."""
+        run = self._run.number
+        with self._reader.opened() as db:
+            (next_rowid,) = db.execute(f"SELECT {NEXT_ROWID}").fetchone()
+            pending = _ranges(db.execute(_PENDING_ROWS, [run]))
+            if self._next is None:
+                rowids = self._latest(db.execute(_OF_RUN, [*self._run.submission_times(), run]))
+            else:
+                spans = [*self._pending, [self._next, next_rowid]]
+                found = (db.execute(_BETWEEN, [*span, run]) for span in reversed(spans))
+                rowids = self._latest(chain.from_iterable(found))
+            parts = (
+                f"SELECT {self._columns}, number FROM {view}"
+                " WHERE stored_row IN (SELECT value FROM json_each(?1))"
+                for view in ("single_records", "sliced_records")
+            )
+            statement = f"{' UNION ALL '.join(parts)} ORDER BY number"
+            rows = db.execute(statement, [json.dumps(rowids)]).fetchall()
+        self._next, self._pending = next_rowid, pending
+        self.has_skipped |= len(rows) > self._count_max
+        return [row[:-1] for row in rows[-self._count_max :]]
+
+    def _latest(self, rows: Iterable[tuple[int, int]]) -> list[int]:
+        """Return the first rowids, until their rows have more tasks than a call returns."""
+        rowids: list[int] = []
+        left_count = self._count_max
+        for rowid, count in rows:
+            rowids.append(rowid)
+            if (left_count := left_count - count) < 0:
+                break
+        return rowids
+
+
+def _ranges(rows: Iterable[tuple[int, int]]) -> list[list[int]]:
+    """Combine rows, given by rowid and number of tasks, into ranges with a start and an end."""
+    ranges: list[list[int]] = []
+    for rowid, count in rows:
+        if ranges and ranges[-1][1] == rowid:
+            ranges[-1][1] += count
+        else:
+            ranges.append([rowid, rowid + count])
+    return ranges

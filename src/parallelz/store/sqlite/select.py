@@ -1,0 +1,89 @@
+"""Queries for tasks in SQLite, also from processes that only read the file."""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from collections.abc import Sequence
+from itertools import chain
+
+from parallelz.store.query import Compare, Condition, Every, Some, column, compiled, to_sql
+from parallelz.store.rows import legible
+from parallelz.store.sqlite.slices import slices_with
+
+RUNS = "SELECT run, started FROM runs ORDER BY run DESC"
+ENGINE_CHANGES = (
+    "SELECT engine_uuid, engine_id, changed, cause FROM engines WHERE run = coalesce(?, run)"
+)
+
+
+def add_functions(db: sqlite3.Connection) -> None:
+    """Add the functions that queries use, which SQLite lacks."""
+    db.create_function("regexp", 2, _regexp, deterministic=True)
+
+
+def select(
+    db: sqlite3.Connection,
+    condition: Condition,
+    keys: Sequence[str],
+    order: Sequence[str],
+    limit: int | None,
+    run: int | None = None,
+) -> list[dict[str, object]]:
+    """Return the records of matching tasks; see `Store.query`.
+
+    Parameters
+    ----------
+    run
+        Only tasks of this run of the cluster. None: of all runs.
+    """
+    sorted_by = [key.removeprefix("-") for key in order]
+    columns = ", ".join([*map(column, [*keys, *sorted_by]), "number"])
+    directions = [*map(_direction, order), _direction(order[0]) if order else "ASC"]
+    terms = [f"{place} {each}" for place, each in enumerate(directions, len(keys) + 1)]
+    parts: list[str] = []
+    values: list[object] = []
+    for view, (where, own) in (
+        ("single_records", to_sql(condition)),
+        ("sliced_records", sliced_where(db, condition)),
+    ):
+        of_run = "" if run is None else f"run = {run:d} AND "
+        parts.append(f"SELECT {columns} FROM {view} AS tasks WHERE {of_run}{where}")
+        values += own
+    # Two parts and not the view `records`, because SQLite can then sort each by its index.
+    statement = f"{' UNION ALL '.join(parts)} ORDER BY {', '.join(terms)} LIMIT ?"
+    rows = db.execute(statement, [*values, -1 if limit is None else limit])
+    return [legible(dict(zip(keys, row, strict=False))) for row in rows]
+
+
+def sliced_where(db: sqlite3.Connection, condition: Condition) -> tuple[str, list[object]]:
+    """Return a condition for `sliced_records`, whose ids have no index, and its parameters."""
+    where, values = to_sql(condition)
+    task_ids = _possible_ids(condition)
+    if task_ids is None:
+        return where, values
+    rowids = json.dumps(slices_with(db, task_ids))
+    return f"stored_row IN (SELECT value FROM json_each(?)) AND {where}", [rowids, *values]
+
+
+def _possible_ids(condition: Condition) -> list[str] | None:
+    """Return ids among which all matching tasks are; None if the condition names none."""
+    match condition:
+        case Compare("msg_id", "$eq" | "$in", value):
+            values = value if isinstance(value, tuple) else (value,)
+            return [each for each in values if isinstance(each, str)]
+        case Every(parts):
+            return next((ids for ids in map(_possible_ids, parts) if ids is not None), None)
+        case Some(parts):
+            found = [ids for ids in map(_possible_ids, parts) if ids is not None]
+            return [*chain(*found)] if len(found) == len(parts) else None
+        case _:
+            return None
+
+
+def _direction(key: str) -> str:
+    return "DESC" if key.startswith("-") else "ASC"
+
+
+def _regexp(pattern: str, value: object) -> bool:
+    return value is not None and compiled(pattern).search(str(value)) is not None

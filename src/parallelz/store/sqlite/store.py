@@ -1,0 +1,539 @@
+"""The default store: an SQLite file in the profile directory.
+
+Records first go into the table `journal`, one row for any number of records. They become rows
+of tasks when the recorder has time. By then most tasks have ended and need only one INSERT;
+otherwise the end is an UPDATE. Because of write-ahead logging, readers such as `sqlite3` at a
+prompt do not disturb the recorder. Transactions survive the death of any process; only a crash
+of the machine can lose the last ones.
+
+After an error that does not pass by itself, the connection is closed, and the next call opens a
+new one. A damaged file is moved aside first, and a deleted or replaced file is abandoned. Then
+the current call raises a `DamageError`, and the next call creates a new file.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+import sqlite3
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import msgspec
+
+from parallelz.ids import Digest
+from parallelz.moved_modules import PICKLE_VERSION
+from parallelz.protocol.envelope import DECODE_ERRORS
+from parallelz.protocol.messages import EngineInfo
+from parallelz.store import record, shared_values
+from parallelz.store.choice import DEFAULT_BYTES_MAX, HistoryOptions
+from parallelz.store.interface import (
+    CLUSTER_ENDED,
+    CLUSTER_STOPPED,
+    RESTORED_KEYS,
+    DamageError,
+    Journaled,
+    RecordError,
+    Run,
+    Store,
+    StoreError,
+)
+from parallelz.store.query import Condition, to_sql
+from parallelz.store.record import Record
+from parallelz.store.recorded_run import EngineChange
+from parallelz.store.rows import (
+    DATA_COLUMNS,
+    INT_MAX,
+    PENDING,
+    TASK_BYTES,
+    FunctionRow,
+)
+from parallelz.store.sqlite import old_journal, schema
+from parallelz.store.sqlite import select as sqlite_select
+from parallelz.store.sqlite.file import open_for_writing
+from parallelz.store.sqlite.limits import (
+    Culling,
+    bytes_used,
+    delete_unused_functions,
+    delete_unused_values,
+)
+from parallelz.store.sqlite.slices import arguments_of
+from parallelz.store.sqlite.writer import write
+
+CACHE_SIZE_KIB = 32 * 1024
+LOG_BYTES = 16 * 1024 * 1024  # a larger write-ahead log is moved into the file
+HURRIED_LOG_BYTES = 256 * 1024 * 1024
+VACUUM_PAGES = 2000
+PROGRESS_STEPS = 1_000_000  # instructions of SQLite's virtual machine, about 10 ms
+
+_NOWHERE = (0, 0)
+_DAMAGE = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+_PASSING = (
+    sqlite3.SQLITE_BUSY,
+    sqlite3.SQLITE_LOCKED,
+    sqlite3.SQLITE_FULL,
+    sqlite3.SQLITE_INTERRUPT,
+)
+_REFUSALS = (
+    sqlite3.DataError,
+    sqlite3.IntegrityError,
+    sqlite3.InterfaceError,
+    OverflowError,
+    UnicodeEncodeError,
+)
+_decode_info = msgspec.msgpack.Decoder(EngineInfo).decode
+_decode_entry = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+
+_APPEND = f"INSERT INTO journal (run, count, data, version) VALUES (?, ?, ?, {record.VERSION})"
+_JOURNAL = "SELECT number, run, count, data, version FROM journal ORDER BY number"
+_LAST_LIMIT = "SELECT max_bytes FROM runs WHERE max_bytes IS NOT NULL ORDER BY run DESC"
+_FORGET_ABSENT = """
+DELETE FROM absent_clients WHERE NOT EXISTS (SELECT 1 FROM task_rows
+    WHERE msg_id > absent_clients.client_uuid || '-'
+    AND msg_id < absent_clients.client_uuid || '.')
+"""
+_DELETE = "DELETE FROM task_rows WHERE rowid >= ?1 AND rowid < ?1 + ?2"
+# If only so many of its tasks are to be deleted, a slice first becomes rows.
+_SPLIT = (
+    "DELETE FROM slices"
+    " WHERE msg_id = (SELECT msg_id FROM task_rows WHERE rowid = ? AND count > ?)"
+)
+_DELETE_DATA = (
+    "DELETE FROM payloads WHERE msg_id = (SELECT msg_id FROM task_rows WHERE rowid = ?)",
+    "UPDATE slices SET results = NULL, arguments = NULL"
+    " WHERE msg_id = (SELECT msg_id FROM task_rows WHERE rowid = ?)",
+    f"UPDATE task_rows SET {', '.join(f'{name} = NULL' for name in DATA_COLUMNS)}"
+    " WHERE rowid = ?",
+)
+_PENDING = (
+    f"SELECT number, NULL, {', '.join(RESTORED_KEYS)} FROM single_records"
+    f" WHERE run = ?1 AND status = '{PENDING}' AND number > ?2"
+    f" UNION ALL SELECT rowid, count, {', '.join(RESTORED_KEYS)} FROM task_rows"
+    f" WHERE run = ?1 AND status = '{PENDING}' AND rowid > ?2 AND count ORDER BY 1"
+)
+_ITEMS = "SELECT range_start, range_step, items, arguments FROM slices WHERE msg_id = ?"
+_END_LOST = (
+    "UPDATE task_rows SET status = 'lost', ename = 'ClusterError', evalue = ?, traceback = '',"
+    " completed = ?, received = ?, retries = 0"
+)
+
+
+class SqliteStore(Store):
+    """Tasks in an SQLite file.
+
+    Parameters
+    ----------
+    path
+        The file. It is created for its owner only. Its directory must exist.
+
+    Raises
+    ------
+    StoreError
+        If it cannot be opened, or a newer parallelz has written it.
+    DamageError
+        If it was not a database. It has been moved aside.
+    """
+
+    has_journal = True
+    accepts_views = True
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._db: sqlite3.Connection | None = None
+        self._log_path = Path(f"{path}-wal")
+        self._place = self._log_place = _NOWHERE  # identities of the open files
+        self._run: tuple[Run, float] | None = None  # and its start
+        self._run_number = 0
+        self._culling = Culling()
+        with self._failures():
+            self._connected()
+
+    # -- the file --------------------------------------------------------------------------
+
+    def _connected(self) -> sqlite3.Connection:
+        if self._db is not None:
+            self._check_place()
+            return self._db
+        self._check_owner()
+        db = open_for_writing(self._path)
+        try:
+            db.execute(f"PRAGMA cache_size = -{CACHE_SIZE_KIB}")
+            sqlite_select.add_functions(db)
+            # Any Python function handles signals, which can end a long statement.
+            db.set_progress_handler(lambda: 0, PROGRESS_STEPS)
+            schema.prepare(db, self._path)
+            db.execute("PRAGMA journal_mode = WAL")
+            db.execute("PRAGMA synchronous = NORMAL")
+            db.execute(f"PRAGMA journal_size_limit = {LOG_BYTES}")
+            _limit_log(db, LOG_BYTES)
+            old_journal.fold(db)
+            if self._run is not None:
+                self._run_number = _register(db, *self._run)
+            db.execute("SELECT 1 FROM task_rows LIMIT 1")  # creates the write-ahead log
+            self._place, self._log_place = _place_of(self._path), _place_of(self._log_path)
+        except BaseException:
+            db.close()
+            raise
+        self._culling.forget_count()
+        self._db = db
+        return db
+
+    def _check_owner(self) -> None:
+        """Create a missing file, and refuse one that other users own or can change.
+
+        Its content is unpickled, so they could run code as this user.
+        """
+        for path, flags in ((self._path, os.O_CREAT), (self._log_path, 0)):
+            try:
+                descriptor = os.open(path, flags | os.O_RDWR, 0o600)
+            except FileNotFoundError:
+                if flags:
+                    raise
+                continue  # the log does not exist yet
+            status = os.fstat(descriptor)
+            os.close(descriptor)
+            if hasattr(os, "geteuid") and status.st_uid not in (os.geteuid(), 0):
+                raise StoreError(
+                    f"{path} belongs to another user (uid {status.st_uid}), who could make this"
+                    " process run any code; move the file away"
+                )
+            if status.st_mode & 0o022:
+                raise StoreError(
+                    f"other users can change {path} and so make this process run any code;"
+                    f" move the file away or, if you trust its content, run `chmod 600 {path}`"
+                )
+
+    def _check_place(self) -> None:
+        """Abandon the open file if it was deleted or replaced."""
+        if _place_of(self._path) == self._place:
+            return
+        self._disconnect()
+        if _place_of(self._log_path) == self._log_place:
+            # SQLite would apply the log of the old file to the new one.
+            self._log_path.unlink()
+        raise DamageError(
+            f"{self._path} was deleted or replaced, so its records are gone; recording"
+            " continues in a new file"
+        )
+
+    def _disconnect(self) -> None:
+        if self._db is not None:
+            db, self._db = self._db, None
+            db.close()
+
+    @contextlib.contextmanager
+    def _failures(self) -> Iterator[None]:
+        try:
+            yield
+        except _REFUSALS as error:
+            raise RecordError(f"{self._path}: {error}") from error
+        except (sqlite3.Error, OSError) as error:
+            text = f"{self._path}: {error}"
+            code = getattr(error, "sqlite_errorcode", 0) & 0xFF
+            if code in _DAMAGE:
+                raise self._damaged(text) from error
+            if code not in _PASSING:
+                self._disconnect()
+            raise StoreError(text) from error
+
+    def _damaged(self, text: str) -> StoreError:
+        """Move the damaged file aside; return the error to raise."""
+        aside = _unused(self._path, time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()))
+        try:
+            for suffix in ("", "-wal", "-shm"):
+                with contextlib.suppress(FileNotFoundError):
+                    os.rename(f"{self._path}{suffix}", f"{aside}{suffix}")
+        except OSError as error:
+            return StoreError(
+                f"{text}; move the file away, because this process cannot: {error}"
+            )
+        finally:
+            # Only now, because SQLite does not touch a file that was moved.
+            self._disconnect()
+        return DamageError(
+            f"{text}; the file was moved to {aside}, and recording continues in a new one"
+        )
+
+    @contextlib.contextmanager
+    def _transaction(self) -> Iterator[sqlite3.Connection]:
+        with self._failures():
+            db = self._connected()
+            db.execute("BEGIN IMMEDIATE")
+            try:
+                yield db
+                db.execute("COMMIT")
+            except BaseException:
+                if db.in_transaction:
+                    db.execute("ROLLBACK")
+                raise
+            self._check_place()
+
+    def close(self) -> None:
+        """Close the file, which another process may use afterwards."""
+        with self._failures():
+            self._disconnect()
+
+    # -- runs ------------------------------------------------------------------------------
+
+    def begin_run(self, run: Run, now_s: float) -> int:
+        """See `Store.begin_run`. All runs in a file belong to one cluster."""
+        with self._transaction() as db:
+            is_known = db.execute("SELECT 1 FROM runs WHERE key = ?", [run.key]).fetchone()
+            number = _register(db, run, now_s)
+            db.execute(_FORGET_ABSENT)
+            delete_unused_values(db, shared_values.SEARCHED_BYTES_MIN)
+            count = 0 if is_known else _end_as_lost(db, CLUSTER_ENDED, now_s, "<>", number)
+        self._run = (run, now_s)
+        self._run_number = number
+        return count
+
+    def settle_limits(self, wanted: HistoryOptions) -> HistoryOptions:
+        """See `Store.settle_limits`."""
+        with self._transaction() as db:
+            (earlier,) = db.execute(_LAST_LIMIT).fetchone() or (DEFAULT_BYTES_MAX,)
+            limits = wanted.following(earlier or None)
+            values = [min(limits.bytes_max or 0, INT_MAX), self._run_number]
+            db.execute("UPDATE runs SET max_bytes = ? WHERE run = ?", values)
+        return limits
+
+    def pickle_version(self) -> int:
+        """See `Store.pickle_version`."""
+        with self._failures():
+            latest = self._connected().execute("SELECT max(pickle_version) FROM runs")
+            return int(latest.fetchone()[0] or 0)
+
+    def end_run(self, now_s: float) -> int:
+        """See `Store.end_run`."""
+        with self._transaction() as db:
+            return _end_as_lost(db, CLUSTER_STOPPED, now_s, "=", self._run_number)
+
+    # -- keeping ---------------------------------------------------------------------------
+
+    def apply(self, records: Sequence[Record]) -> None:
+        """See `Store.apply`."""
+        with self._transaction() as db:
+            write(db, records, self._run_number)
+
+    def append(self, records: Sequence[msgspec.Raw]) -> None:
+        """See `Store.append`."""
+        data = msgspec.msgpack.encode(records)
+        with self._transaction() as db:
+            db.execute(_APPEND, [self._run_number, len(records), data])
+
+    def journaled(self, count_max: int, bytes_max: int = 2**63) -> Journaled | None:
+        """See `Store.journaled`."""
+        records: list[msgspec.Raw] = []
+        entry_count = run = last = nbytes = 0
+        with self._failures(), contextlib.closing(self._connected().cursor()) as cursor:
+            for number, of_run, count, data, version in cursor.execute(_JOURNAL):
+                if version != record.VERSION:
+                    raise StoreError(
+                        f"the journal in {self._path} has version {version}, which this"
+                        " parallelz cannot read; update parallelz, or move the file away"
+                    )
+                nbytes += len(data)
+                is_full = len(records) + count > count_max or nbytes > bytes_max
+                if entry_count and (of_run != run or is_full):
+                    break
+                run, last = of_run, number
+                entry_count += 1
+                records += _records_of(data)
+        return Journaled(run, last, entry_count, records) if entry_count else None
+
+    def fold(self, journaled: Journaled, records: Sequence[Record]) -> None:
+        """See `Store.fold`."""
+        with self._transaction() as db:
+            write(db, records, journaled.run)
+            db.execute("DELETE FROM journal WHERE number <= ?", [journaled.last])
+
+    def hurry(self) -> None:
+        """Let the write-ahead log grow, because moving it into the file waits for the disk."""
+        with self._failures():
+            _limit_log(self._connected(), HURRIED_LOG_BYTES)
+
+    def rest(self) -> None:
+        """Move the write-ahead log into the file."""
+        with self._failures():
+            _limit_log(self._connected(), LOG_BYTES)
+            self._connected().execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
+
+    # -- finding ---------------------------------------------------------------------------
+
+    def select(
+        self,
+        condition: Condition,
+        keys: Sequence[str],
+        order: Sequence[str],
+        limit: int | None,
+        run: int | None = None,
+    ) -> list[dict[str, object]]:
+        """See `Store.select`."""
+        with self._failures():
+            return sqlite_select.select(self._connected(), condition, keys, order, limit, run)
+
+    def runs(self) -> list[tuple[int, float]]:
+        """See `Store.runs`."""
+        with self._failures():
+            return self._connected().execute(sqlite_select.RUNS).fetchall()
+
+    def engine_changes(self, run: int | None) -> list[EngineChange]:
+        """See `Store.engine_changes`."""
+        with self._failures():
+            rows = self._connected().execute(sqlite_select.ENGINE_CHANGES, [run])
+            return [EngineChange(*row) for row in rows]
+
+    def pending(self, after: int, bytes_max: int) -> tuple[list[dict[str, object]], int]:
+        """See `Store.pending`."""
+        found: list[dict[str, object]] = []
+        nbytes = 0
+        with self._failures():
+            db = self._connected()
+            for number, count, *values in db.execute(_PENDING, [self._run_number, after]):
+                if nbytes > bytes_max:
+                    return found, after
+                record = dict(zip(RESTORED_KEYS, values, strict=True))
+                nbytes += TASK_BYTES + (record["payload_bytes"] or 0)
+                if count:
+                    arguments, _ = arguments_of(
+                        *db.execute(_ITEMS, [record["msg_id"]]).fetchone()
+                    )
+                    record["items"] = [b""] * count if arguments is None else arguments
+                    record["payload"] = None if arguments is None else b""
+                found.append(record)
+                after = number
+        return found, 0
+
+    def engines(self) -> tuple[list[EngineInfo], int]:
+        """See `Store.engines`."""
+        with self._failures():
+            db = self._connected()
+            present = db.execute(
+                "SELECT info FROM engines WHERE run = ? AND cause = '' ORDER BY engine_id",
+                [self._run_number],
+            ).fetchall()
+            (last,) = db.execute(
+                "SELECT max(engine_id) FROM engines WHERE run = ?", [self._run_number]
+            ).fetchone()
+        return [_decode_info(info) for (info,) in present], 0 if last is None else last + 1
+
+    def functions(self, digests: Sequence[Digest]) -> list[FunctionRow]:
+        """See `Store.functions`."""
+        statement = "SELECT digest, name, data, frames FROM functions WHERE digest = ?"
+        with self._failures():
+            db = self._connected()
+            rows = [db.execute(statement, [digest]).fetchone() for digest in digests]
+        return [FunctionRow(*row) for row in rows if row is not None]
+
+    # -- forgetting ------------------------------------------------------------------------
+
+    def delete(self, condition: Condition) -> int:
+        """See `Store.delete`."""
+        self._culling.forget_count()
+        with self._transaction() as db:
+            where, values = sqlite_select.sliced_where(db, condition)
+            counting = f"SELECT stored_row, count(*) FROM sliced_records AS tasks WHERE {where}"
+            sliced = db.execute(f"{counting} GROUP BY stored_row", values).fetchall()
+            whole = [each for each in sliced if not db.execute(_SPLIT, each).rowcount]
+            db.executemany(_DELETE, whole)
+            where, values = to_sql(condition)
+            matching = f"SELECT number FROM single_records AS tasks WHERE {where}"
+            statement = f"DELETE FROM task_rows WHERE rowid IN ({matching})"
+            count = db.execute(statement, values).rowcount + sum(int(n) for _, n in whole)
+            delete_unused_values(db)
+        with self._failures():
+            _give_back(self._connected())
+        return count
+
+    def cull(self, limits: HistoryOptions, now_s: float) -> int:
+        """See `Store.cull`. The file shrinks, unless version 1 of the tables created it."""
+        with self._failures():
+            bytes_max = math.inf if limits.bytes_max is None else limits.bytes_max
+            is_full = bytes_used(self._connected()) > bytes_max
+        if is_full:
+            with self._transaction() as db:
+                delete_unused_functions(db)
+                delete_unused_values(db, shared_values.SEARCHED_BYTES_MIN)
+        with self._failures():
+            rows, keeps_rows = self._culling.doomed(self._connected(), limits, now_s)
+        count = sum(rows.values())
+        if rows:
+            with self._transaction() as db:
+                values = [(rowid,) for rowid in rows] if keeps_rows else [*rows.items()]
+                for statement in _DELETE_DATA if keeps_rows else (_SPLIT, _DELETE):
+                    db.executemany(statement, values)
+            with self._failures():
+                db = self._connected()
+                self._culling.forgot(db, 0 if keeps_rows else count)
+        if rows or is_full:
+            with self._failures():
+                db = self._connected()
+                # As a script, because `execute` would stop after the first page.
+                db.executescript(f"PRAGMA incremental_vacuum({VACUUM_PAGES})")
+        return count
+
+
+def _limit_log(db: sqlite3.Connection, nbytes: int) -> None:
+    (page_bytes,) = db.execute("PRAGMA page_size").fetchone()
+    db.execute(f"PRAGMA wal_autocheckpoint = {nbytes // page_bytes}")
+
+
+def _end_as_lost(
+    db: sqlite3.Connection, why: str, now_s: float, relation: str, run: int
+) -> int:
+    """End the pending tasks whose run is `relation` to this one; return their number."""
+    where = f"WHERE status = '{PENDING}' AND run {relation} ?"
+    (count,) = db.execute(
+        f"SELECT total(coalesce(count, 1)) FROM task_rows {where}", [run]
+    ).fetchone()
+    db.execute(f"{_END_LOST} {where}", [why, now_s, now_s, run])
+    return int(count)
+
+
+def _give_back(db: sqlite3.Connection) -> None:
+    """Return free pages of the file to the disk, as far as possible."""
+    free_count = math.inf
+    while (left_count := int(db.execute("PRAGMA freelist_count").fetchone()[0])) < free_count:
+        if not left_count:
+            break
+        free_count = left_count
+        db.executescript(f"PRAGMA incremental_vacuum({VACUUM_PAGES})")
+    db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+
+
+def _place_of(path: Path) -> tuple[int, int]:
+    """Return device and inode, which distinguish files with equal names."""
+    try:
+        status = path.stat()
+    except FileNotFoundError:
+        return _NOWHERE
+    return status.st_dev, status.st_ino
+
+
+def _unused(path: Path, stamp: str) -> Path:
+    """Return an unused name for a damaged file."""
+    name = f"{path.name}.damaged-{stamp}"
+    count = 1
+    while path.with_name(name).exists():
+        count += 1
+        name = f"{path.name}.damaged-{stamp}-{count}"
+    return path.with_name(name)
+
+
+def _register(db: sqlite3.Connection, run: Run, now_s: float) -> int:
+    """Return the number of a run, and add the run if it is new."""
+    db.execute(
+        "INSERT OR IGNORE INTO runs (key, cluster, started, pickle_version)"
+        " VALUES (?, ?, ?, ?)",
+        [*run, now_s, PICKLE_VERSION],
+    )
+    (number,) = db.execute("SELECT run FROM runs WHERE key = ?", [run.key]).fetchone()
+    return int(number)
+
+
+def _records_of(data: bytes) -> list[msgspec.Raw]:
+    try:
+        return _decode_entry(data)
+    except DECODE_ERRORS:
+        return [msgspec.Raw(data)]  # will be reported and dropped as an invalid record

@@ -1,0 +1,1 @@
+"""Adapters for the operating system and the interpreter. They know nothing of clusters."""

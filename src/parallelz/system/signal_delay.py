@@ -1,0 +1,116 @@
+"""Delays signal handlers, so that what a client does with its messages is done as a whole.
+
+Python runs a handler between any two instructions of the main thread, and the handler may raise
+an exception, as that of Ctrl-C does, or one that limits the time of a call with `signal.alarm`.
+In the middle of a message, that would lose a result or leave tasks that are awaited and never
+sent.
+"""
+
+from __future__ import annotations
+
+import threading
+from _signal import getsignal, raise_signal  # type: ignore[import-not-found]
+from _signal import signal as set_handler
+from collections.abc import Callable
+from types import FrameType
+
+from parallelz.system.forks import disowned_by_forks
+from parallelz.system.signal_errors import NUMBERS
+
+Handler = Callable[[int, FrameType | None], object]
+
+
+def _do_nothing() -> None:
+    pass
+
+
+class SignalDelay:
+    """Delays the handlers that the program has set. It works in the main thread only.
+
+    Attributes
+    ----------
+    harmless
+        Handlers that need no delay.
+    """
+
+    def __init__(self) -> None:
+        self.harmless: list[object] = []
+        self._arrived: list[int] = []
+        self._wake: Callable[[], object] = _do_nothing
+        self._is_on = False
+        self._seen: tuple[object, ...] = ()  # all handlers at the last look
+        self._delayed: dict[int, Handler] = {}  # the program's, by number of the signal
+        self._note = self._take_signal  # one object, so that it can be recognized
+
+    @property
+    def is_due(self) -> bool:
+        """Whether this thread must stop waiting, because a handler wants to run."""
+        return bool(self._arrived) and threading.current_thread() is threading.main_thread()
+
+    def hold(self, wake: Callable[[], object] = _do_nothing) -> bool:
+        """Start the delay; return whether the caller must call `release`.
+
+        Parameters
+        ----------
+        wake
+            Called when a signal arrives. It should make the main thread stop waiting.
+        """
+        if self._is_on or threading.current_thread() is not threading.main_thread():
+            return False
+        handlers = tuple(map(getsignal, NUMBERS))
+        if handlers != self._seen:
+            self._look_at(handlers)
+        for number in self._delayed:
+            set_handler(number, self._note)
+        # Only now, because until its turn comes, a handler can still raise an exception here.
+        self._wake = wake
+        self._is_on = True
+        return True
+
+    def release(self) -> None:
+        """End the delay and run the handlers that are due. They may raise exceptions."""
+        # First, because a handler that is back in its place can already raise an exception.
+        self._is_on = False
+        self._wake = _do_nothing
+        for number, handler in self._delayed.items():
+            if getsignal(number) is self._note:
+                set_handler(number, handler)
+        while self._arrived:
+            raise_signal(self._arrived.pop(0))
+
+    def call_whole(self, function: Callable[[], object]) -> None:
+        """Call a quick function without interruption."""
+        is_holding = self.hold()
+        try:
+            function()
+        finally:
+            if is_holding:
+                self.release()
+
+    def disown(self) -> None:
+        """Put the handlers back in a process that another thread has forked meanwhile."""
+        self._arrived.clear()
+        if self._is_on:
+            self.release()
+
+    def _look_at(self, handlers: tuple[object, ...]) -> None:
+        for number, handler in zip(NUMBERS, handlers, strict=True):
+            if handler is self._note:
+                continue  # an exception kept `release` from replacing it
+            if callable(handler) and handler not in self.harmless:
+                self._delayed[number] = handler
+            else:
+                self._delayed.pop(number, None)
+        self._seen = handlers
+
+    def _take_signal(self, number: int, frame: FrameType | None) -> None:
+        if not self._is_on:
+            self._delayed[number](number, frame)
+            return
+        if number not in self._arrived:
+            self._arrived.append(number)
+        self._wake()
+
+
+signal_delay = SignalDelay()
+disowned_by_forks(signal_delay)

@@ -1,0 +1,69 @@
+"""Plain Unix sockets between the processes of one host, beside ZeroMQ.
+
+A message by ZeroMQ passes two more threads on its way, which costs more than the rest of the
+way. So the controller also listens on a plain socket, and peers on its host use that. Other
+hosts and tunnels use ZeroMQ. What ZeroMQ does in its threads is done here as follows:
+
+* A *dead* process is noticed by its process descriptor, because a connection stays open while a
+  forked process has inherited it.
+* A *frozen* process is noticed by looking at its state regularly. Heartbeats would need a
+  thread of Python, which cannot run while a task holds the interpreter's lock.
+* What the system does not take at once, `unix_client` sends in a thread that exists only then.
+
+Systems that lack any of this use ZeroMQ's own socket file instead; `is_supported` decides.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import select
+import socket
+from pathlib import Path
+
+from parallelz.system.calls import open_pidfd
+
+LOOKS_COUNT = 2
+"""A process is frozen if it is stopped each time in as many looks, which take as long together
+as the time-out of heartbeats."""
+
+
+@functools.cache
+def is_supported() -> bool:
+    """Whether a controller on this host can use plain sockets."""
+    try:
+        os.close(open_pidfd(os.getpid()))
+    except OSError:  # another system, an old kernel, or a container that forbids it
+        return False
+    return hasattr(select, "epoll") and hasattr(socket, "SO_PEERCRED") and _has_proc()
+
+
+def _has_proc() -> bool:
+    return Path(f"/proc/{os.getpid()}/stat").exists()
+
+
+def plain_path(ipc_url: str) -> str:
+    """Return the path of the plain socket beside ZeroMQ's, ``controller.sock``.
+
+    It is shorter, because the system limits the length.
+    """
+    directory, _, name = ipc_url.removeprefix("ipc://").rpartition("/")
+    return f"{directory}/{name.replace('controller', 'plain')}"
+
+
+def is_ours(path: str) -> bool:
+    """Whether this user owns the directory of a socket, because no other one is let in."""
+    try:
+        return os.stat(os.path.dirname(path)).st_uid == os.geteuid()
+    except OSError:
+        return False
+
+
+def is_stopped(pid: int) -> bool:
+    """Whether a process is stopped by a signal or by a debugger."""
+    try:
+        with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+            state = file.read(512).rpartition(b") ")[2][:1]
+    except OSError:  # it has ended, which is noticed in another way
+        return False
+    return state in (b"T", b"t")

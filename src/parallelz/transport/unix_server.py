@@ -1,0 +1,340 @@
+"""The controller's end of all plain connections: who is on them, and what has arrived."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import select
+import socket
+import time
+from collections import deque
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Literal
+
+from parallelz.errors import ClusterError
+from parallelz.protocol.buffers import WireFrame
+from parallelz.protocol.messages import LinkName
+from parallelz.system.calls import open_pidfd
+from parallelz.transport.strangers import COUNT_MAX
+from parallelz.transport.stream import Stream, new_buffer
+from parallelz.transport.unix import LOOKS_COUNT, is_stopped
+from parallelz.transport.zmq_server import BACKLOG_LENGTH, Arrival
+
+logger = logging.getLogger(__name__)
+
+STRANGER_BYTES_MAX = 1024 * 1024  # of a message, before its sender has shown a token
+ANSWERS_MAX = 1000  # to such a process, if it does not read them
+
+READS_MAX = 64
+"""How often to read a connection that another one must not overtake.
+
+That is more than the system keeps of what a process has sent.
+"""
+
+LINK_NAMES: dict[bytes, LinkName] = {b"bulk": "bulk", b"control": "control"}
+
+IN = int(getattr(select, "EPOLLIN", 0))  # other systems import this module, too
+OUT = int(getattr(select, "EPOLLOUT", 0))
+
+
+class PlainPeer:
+    """A process at the other end of plain connections.
+
+    Attributes
+    ----------
+    fd
+        Becomes readable when the process has ended; -1: it had ended before.
+    stopped_count
+        Looks in a row that found it stopped.
+    """
+
+    __slots__ = ("fd", "lines", "pid", "stopped_count")
+
+    def __init__(self, pid: int) -> None:
+        self.pid = pid
+        self.lines: list[PlainConnection] = []
+        self.stopped_count = 0
+        try:
+            self.fd = open_pidfd(pid)
+        except ProcessLookupError:
+            self.fd = -1
+
+
+class PlainConnection:
+    """One connection.
+
+    Attributes
+    ----------
+    number
+        Negative, because it must be no file descriptor, and never used again.
+    link
+        The name of the link that uses it, which is its first message; until then "".
+    is_ending
+        Nothing more will be sent by it, but something may be unread.
+    is_full
+        The system did not take all that was sent to it; the epoll tells when there is room.
+    """
+
+    __slots__ = ("is_ending", "is_full", "link", "number", "peer", "routing_id", "stream")
+
+    def __init__(self, stream: Stream, peer: PlainPeer, number: int, routing_id: bytes) -> None:
+        self.stream = stream
+        self.peer = peer
+        self.number = number
+        self.routing_id = routing_id
+        self.link: LinkName | Literal[""] = ""
+        self.is_ending = peer.fd < 0
+        self.is_full = False
+
+
+class PlainLines:
+    """Listens on a plain socket, and reads and writes without waiting.
+
+    What a peer sends on its ``control`` link never arrives before what it has sent earlier on
+    ``bulk``, although these are two connections.
+
+    Parameters
+    ----------
+    path
+        Of the socket. A file that a killed controller has left is replaced.
+    epoll
+        Reports what is ready; pass that to `take_events`.
+
+    Attributes
+    ----------
+    arrived
+        Messages that were read, oldest first.
+    ready
+        Connections to read, in the order in which they became ready.
+    broken
+        Numbers of the connections that have ended, after their last message.
+    by_id
+        Connections by routing id.
+
+    Raises
+    ------
+    ClusterError
+        The socket cannot be made.
+    """
+
+    def __init__(self, path: str, epoll: select.epoll) -> None:
+        self.arrived: deque[Arrival] = deque()
+        self.ready: dict[PlainConnection, None] = {}
+        self.broken: list[int] = []
+        self._epoll = epoll
+        self._buffer = new_buffer()
+        self._prefix = os.urandom(8)  # peers elsewhere may choose their ids, but not guess this
+        self._number = -1
+        self._by_fd: dict[int, PlainConnection] = {}
+        self.by_id: dict[bytes, PlainConnection] = {}
+        self._peers: dict[int, PlainPeer] = {}
+        self._peers_by_fd: dict[int, PlainPeer] = {}
+        self._strangers: dict[int, PlainConnection] = {}  # by number, the oldest first
+        self._listener = socket.socket(socket.AF_UNIX)
+        self._listener.settimeout(0)
+        try:
+            Path(path).unlink(missing_ok=True)
+            self._listener.bind(path)
+            self._listener.listen(BACKLOG_LENGTH)
+        except OSError as error:
+            self._listener.close()
+            raise ClusterError(f"cannot listen on {path}: {error.strerror}") from error
+        epoll.register(self._listener, IN)
+
+    # -- polling ---------------------------------------------------------------------------
+
+    def take_events(self, events: Iterable[tuple[int, int]]) -> list[int]:
+        """Handle events of the epoll; return the descriptors that are none of these."""
+        others: list[int] = []
+        for fd, event in events:
+            line = self._by_fd.get(fd)
+            if line is not None:
+                if event & OUT:
+                    self._send_rest(line)
+                if event != OUT:
+                    self.ready[line] = None
+            elif fd == self._listener.fileno():
+                self._accept()
+            elif fd in self._peers_by_fd:
+                self._end(self._peers_by_fd[fd])
+            else:
+                others.append(fd)
+        return others
+
+    def look(self) -> None:
+        """End the connections of processes that are stopped, and accept others again."""
+        self._epoll.modify(self._listener, IN)
+        for peer in list(self._peers.values()):
+            peer.stopped_count = peer.stopped_count + 1 if is_stopped(peer.pid) else 0
+            if peer.stopped_count >= LOOKS_COUNT:
+                self._end(peer)
+
+    def _accept(self) -> None:
+        try:
+            connected, _ = self._listener.accept()
+        except BlockingIOError:
+            return
+        except OSError as error:  # no more files can be opened; the next look tries again
+            logger.error("! cannot accept connections now: %s", error)
+            self._epoll.modify(self._listener, 0)
+            return
+        stream = Stream(connected, self._buffer, STRANGER_BYTES_MAX)
+        pid, user_id = stream.peer()
+        if user_id != os.geteuid():
+            logger.warning("! refused a process of another user (pid %d, uid %d)", pid, user_id)
+            stream.close()
+            return
+        try:
+            peer = self._peer_of(pid)
+        except OSError as error:  # it will try again
+            logger.error("! cannot watch the process %d now: %s", pid, error)
+            stream.close()
+            return
+        self._number -= 1
+        routing_id = self._prefix + b"%d" % -self._number
+        line = PlainConnection(stream, peer, self._number, routing_id)
+        peer.lines.append(line)
+        self._by_fd[stream.fd] = self.by_id[routing_id] = line
+        self._strangers[line.number] = line
+        self._epoll.register(stream.fd, IN)
+        if line.is_ending:
+            self.ready[line] = None
+        if len(self._strangers) > COUNT_MAX:
+            self._drop(next(iter(self._strangers.values())))
+
+    def _peer_of(self, pid: int) -> PlainPeer:
+        peer = self._peers.get(pid)
+        if peer is None:
+            peer = PlainPeer(pid)
+            if peer.fd >= 0:
+                self._peers[pid] = self._peers_by_fd[peer.fd] = peer
+                self._epoll.register(peer.fd, IN)
+        return peer
+
+    def _end(self, peer: PlainPeer) -> None:
+        """Read what a process has left, and then end its connections."""
+        self._forget(peer)
+        for line in peer.lines:
+            line.is_ending = True
+            self.ready[line] = None
+
+    def _forget(self, peer: PlainPeer) -> None:
+        if self._peers.get(peer.pid) is peer:
+            del self._peers[peer.pid]
+        if peer.fd >= 0:
+            del self._peers_by_fd[peer.fd]
+            self._epoll.unregister(peer.fd)
+            os.close(peer.fd)
+            peer.fd = -1
+
+    # -- messages --------------------------------------------------------------------------
+
+    def read_lone(self) -> Sequence[Arrival]:
+        """Return the only message that has arrived, or nothing if there may be others.
+
+        This is the shortest way for a message that somebody waits for. `read_next` reads what
+        this leaves.
+        """
+        if self.arrived or len(self.ready) != 1:
+            return ()
+        (line,) = self.ready
+        if line.link != "bulk" or line.is_ending:
+            return ()
+        self.ready.clear()
+        try:
+            messages = line.stream.receive()
+        except BlockingIOError:
+            return ()
+        except OSError:
+            self._drop(line)
+            return ()
+        if len(messages) == 1:
+            return (Arrival(line.routing_id, *messages[0]),)
+        for message in messages:
+            self.arrived.append(Arrival(line.routing_id, *message))
+        return ()
+
+    def read_next(self) -> None:
+        """Read the connection that has been ready for longest."""
+        line = next(iter(self.ready))
+        del self.ready[line]
+        if line.link == "control":
+            for other in line.peer.lines[:]:
+                reads_count = READS_MAX if other.link == "bulk" else 0
+                while reads_count and self._read(other):
+                    reads_count -= 1
+        self._read(line)
+
+    def _read(self, line: PlainConnection) -> bool:
+        """Read a part of what has arrived; return whether there was anything."""
+        try:
+            messages = line.stream.receive()
+        except BlockingIOError:
+            if line.is_ending:
+                self._drop(line)
+            return False
+        except OSError:
+            self._drop(line)
+            return False
+        if line.is_ending:
+            self.ready[line] = None
+        for first, buffers in messages:
+            if line.link:
+                self.arrived.append(Arrival(line.routing_id, first, buffers))
+            elif first in LINK_NAMES:
+                line.link = LINK_NAMES[bytes(first)]
+            else:
+                self._drop(line)
+                return False
+        return True
+
+    def _drop(self, line: PlainConnection) -> None:
+        del self._by_fd[line.stream.fd], self.by_id[line.routing_id]
+        self.ready.pop(line, None)
+        self._strangers.pop(line.number, None)
+        self._epoll.unregister(line.stream.fd)
+        line.stream.close()
+        line.peer.lines.remove(line)
+        if not line.peer.lines:
+            self._forget(line.peer)
+        self.broken.append(line.number)
+
+    def let_in(self, number: int) -> None:
+        """Accept messages of any size on a connection."""
+        line = self._strangers.pop(number, None)
+        if line is not None:
+            line.stream.reader.bytes_max = None
+
+    def send(self, line: PlainConnection, frames: Sequence[WireFrame]) -> bool:
+        """Send a message without waiting; return whether the connection still exists."""
+        try:
+            if line.stream.send(frames):
+                return True
+        except OSError:
+            return False  # its end is read soon
+        if not line.is_full:
+            line.is_full = True
+            self._epoll.modify(line.stream.fd, IN | OUT)
+        elif line.number in self._strangers and len(line.stream.unsent) > ANSWERS_MAX:
+            line.is_ending = True
+            self.ready[line] = None
+        return True
+
+    def _send_rest(self, line: PlainConnection) -> None:
+        with contextlib.suppress(OSError):  # its end is read soon
+            if line.stream.send_rest():
+                line.is_full = False
+                self._epoll.modify(line.stream.fd, IN)
+
+    def close(self, linger_s: float) -> None:
+        """Close all connections. What is unsent has at most `linger_s` seconds to leave."""
+        until_s = time.monotonic() + linger_s
+        for line in self._by_fd.values():
+            with contextlib.suppress(OSError):
+                line.stream.send_until(until_s)
+            line.stream.close()
+        for fd in self._peers_by_fd:
+            os.close(fd)
+        self._listener.close()

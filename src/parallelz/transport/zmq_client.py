@@ -1,0 +1,153 @@
+"""A peer's connection to the controller by ZeroMQ: from other hosts, and through tunnels."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from collections.abc import Collection, Iterator, Sequence
+
+import zmq
+
+from parallelz.protocol.buffers import Frame, WireFrame
+from parallelz.transport.addresses import needs_ipv6, urls_to_try
+from parallelz.transport.attempts import Attempts
+from parallelz.transport.endpoint import Endpoint
+from parallelz.transport.frames import MESSAGE_BYTES_MAX, receive_frames, send_frames
+from parallelz.transport.peer_line import LineOwner
+from parallelz.transport.sockets import (
+    NO_WAIT,
+    context,
+    has_arrivals,
+    read_monitor,
+    send_heartbeats,
+)
+
+logger = logging.getLogger(__name__)
+
+HANDSHAKE_FAILED = (
+    zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
+    | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
+    | zmq.EVENT_HANDSHAKE_FAILED_AUTH
+)
+KEY_DENIED = 400  # status code of the ZeroMQ authentication protocol for an unknown key
+RECONNECT_PERIOD_MS = 20
+RECONNECT_PERIOD_MAX_MS = 1000
+
+
+class DealerLine:
+    """A DEALER socket and its monitor. libzmq connects again by itself.
+
+    Parameters
+    ----------
+    endpoint
+        The addresses to try, and the keys for them.
+
+    Attributes
+    ----------
+    socket
+        The DEALER socket.
+    pollables, left
+        See `PeerLine`.
+    """
+
+    def __init__(self, endpoint: Endpoint) -> None:
+        self._has_keys = bool(endpoint.server_key)
+        self._attempts = Attempts([*urls_to_try(endpoint.urls)], time.monotonic())
+        # What the last poll saw, so that the next `receive` need not look again.
+        self._has_arrived = self._is_quiet = False
+        self.socket = self._connect(endpoint)
+        self.pollables = (self.socket, self._monitor)
+        self.left = ()
+
+    def _connect(self, endpoint: Endpoint) -> zmq.Socket[bytes]:
+        dealer = context().socket(zmq.DEALER)
+        dealer.linger = 0
+        # Unacknowledged envelopes and task credit bound the queues.
+        dealer.sndhwm = dealer.rcvhwm = 0
+        dealer.maxmsgsize = MESSAGE_BYTES_MAX
+        dealer.reconnect_ivl = RECONNECT_PERIOD_MS
+        dealer.reconnect_ivl_max = RECONNECT_PERIOD_MAX_MS
+        send_heartbeats(dealer, endpoint.heartbeat)
+        if endpoint.server_key:
+            dealer.curve_serverkey = endpoint.server_key
+            dealer.curve_publickey = endpoint.public_key
+            dealer.curve_secretkey = endpoint.secret_key
+        self._monitor = dealer.get_monitor_socket(
+            zmq.EVENT_HANDSHAKE_SUCCEEDED
+            | zmq.EVENT_DISCONNECTED
+            | zmq.EVENT_CLOSED
+            | HANDSHAKE_FAILED
+        )
+        dealer.ipv6 = needs_ipv6(self._attempts.url)
+        dealer.connect(self._attempts.url)
+        return dealer
+
+    def note_poll(self, seen: Collection[object]) -> None:
+        """Note which pollables were ready a moment ago."""
+        self._has_arrived = self.socket in seen
+        self._is_quiet = self._monitor not in seen
+
+    def receive(
+        self, count_max: int, owner: LineOwner
+    ) -> Iterator[tuple[Frame, list[WireFrame]]]:
+        """Yield what has arrived, at most `count_max` messages, without waiting."""
+        if not self._is_quiet:
+            self._watch_connection(owner)
+        self._is_quiet = False
+        for _ in range(count_max):
+            if not (self._has_arrived or has_arrivals(self.socket)):
+                break
+            self._has_arrived = False
+            frame = self.socket.recv(NO_WAIT, copy=False)
+            yield receive_frames(self.socket, frame)
+
+    def send(self, frames: Sequence[WireFrame]) -> None:
+        """Send a message; libzmq keeps it while there is no connection."""
+        send_frames(self.socket, frames)
+
+    def _watch_connection(self, owner: LineOwner) -> None:
+        attempts = self._attempts
+        for event, value, url in read_monitor(self._monitor):
+            if attempts.is_of_another(url):
+                continue
+            if event == zmq.EVENT_HANDSHAKE_SUCCEEDED:
+                attempts.succeeded()
+                owner.line_connected()
+            elif event == zmq.EVENT_DISCONNECTED:
+                owner.line_disconnected()
+            elif event & HANDSHAKE_FAILED:
+                if not self._has_keys:
+                    continue  # a tunnel reports this while there is no controller behind it
+                is_denied = (event, value) == (zmq.EVENT_HANDSHAKE_FAILED_AUTH, KEY_DENIED)
+                refusal = attempts.failed_handshake(time.monotonic(), is_denied=is_denied)
+                if refusal:
+                    owner.line_refused(refusal)
+            elif attempts.is_closed_for_good():
+                self._try_next(owner)
+
+    def _try_next(self, owner: LineOwner) -> None:
+        before = self._attempts.url
+        self.socket.disconnect(before)
+        url = self._attempts.next(time.monotonic())
+        self.socket.ipv6 = needs_ipv6(url)
+        self.socket.connect(url)
+        logger.info("= no answer at %s, tries %s", before, self._attempts.url)
+        owner.line_moved()
+
+    @property
+    def due_s(self) -> float:
+        """When to try the next address."""
+        return self._attempts.over_s
+
+    def tick(self, now_s: float, owner: LineOwner) -> None:
+        """Try the next address if it is time."""
+        if self._attempts.is_over(now_s):
+            self._try_next(owner)
+
+    def close(self, linger_s: float) -> None:
+        """Close the sockets. What was sent has at most `linger_s` seconds to leave."""
+        with contextlib.suppress(zmq.ZMQError):
+            self.socket.disable_monitor()
+        self._monitor.close(0)
+        self.socket.close(int(linger_s * 1000))
