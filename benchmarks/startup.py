@@ -26,7 +26,7 @@ MUST_REACH_S = {2: 0.35, 16: 1.0, 64: 4.0}  # by the number of engines
 ROUNDS = 5
 SLURM_ENGINES = 2
 SLURM_ROUNDS = 3
-TESTS_DIR = Path(__file__).parents[1] / "tests"
+TESTS_DIR = Path(__file__).parents[1] / "tests" / "support"
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -49,7 +49,7 @@ def save(picture: bytes) -> None:
 
 def main() -> None:
     """Start the run, and take the picture while it is under way."""
-    sys.path.insert(0, str(DOCS.parent / "tests"))
+    sys.path.insert(0, str(DOCS.parent / "tests" / "support"))
     from helpers_browser import opened_page
 
     with (

@@ -94,7 +94,9 @@ def postgres_server(own_temporary_directory: None) -> Iterator[PostgresServer]:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--rewrite", action="store_true", help="rewrite tests/scenarios/*.txt")
+    parser.addoption(
+        "--rewrite", action="store_true", help="rewrite tests/core/scenarios/*.txt"
+    )
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

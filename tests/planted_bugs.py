@@ -25,9 +25,9 @@ KINDS = {
         "tests/core/test_scheduler.py",
         "tests/core/test_fairness.py",
         "tests/core/test_recovery.py",
-        "tests/engine/test_workqueue.py",
+        "tests/engine/tasks/test_workqueue.py",
         "tests/protocol/test_envelope.py",
-        "tests/client/test_inbox.py",
+        "tests/client/wire/test_inbox.py",
         "tests/controller/test_controller_lines.py",
     ],
     "scenario": [*PYTEST, "tests/core/test_scenarios.py"],
@@ -153,13 +153,13 @@ BUGS = [
     # What protects tasks when a controller takes the place of another.
     Bug(
         "an engine empties its queue when it meets a new controller",
-        "engine/workqueue",
+        "engine/tasks/workqueue",
         "                self._waiting.clear()\n",
         "                pass\n",
     ),
     Bug(
         "an engine accepts no tasks from an old controller",
-        "engine/workqueue",
+        "engine/tasks/workqueue",
         'if self._controller_id in ("", controller_id):',
         "if controller_id is not None:",
     ),
@@ -201,7 +201,7 @@ BUGS = [
     ),
     Bug(
         "a result that arrives before its task is kept",
-        "controller/returning",
+        "controller/rejoining",
         "for stray in self._strays.get(client, {}).pop(task_id, ()):",
         "for stray in [*self._strays.get(client, {}).pop(task_id, ())][:0]:",
     ),
@@ -243,7 +243,7 @@ BUGS = [
     ),
     Bug(
         "a controller ignores envelopes for an earlier one",
-        "controller/attendance",
+        "controller/membership",
         "return zlib.crc32(controller_id.encode())",
         "return 0",
     ),

@@ -1,4 +1,4 @@
-"""Replay `tests/scenarios/*.txt`: a command, `----`, what the core did.
+"""Replay `tests/core/scenarios/*.txt`: a command, `----`, what the core did.
 
 After a wanted change, run `pytest --rewrite`, and read the diff before you commit it.
 """
@@ -52,7 +52,7 @@ from parallelz.protocol.messages import (
     TaskOptions,
 )
 
-SCENARIOS = sorted((Path(__file__).parents[1] / "scenarios").glob("*.txt"))
+SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
 STEP = re.compile(
     r"^(?P<command>[a-z][^\n]*)\n----\n(?P<result>.*?)(?=\n\n|\n*\Z)", re.MULTILINE | re.DOTALL
 )

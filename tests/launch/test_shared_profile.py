@@ -22,10 +22,9 @@ from helpers_profiles import changing, ids, kill, temporary_profile
 from parallelz import settings
 from parallelz.controller.options import ControllerOptions
 from parallelz.errors import ClusterError
-from parallelz.launch import cluster_file, clusters, file_locks
+from parallelz.launch import cluster_file, clusters, file_locks, pids
 from parallelz.launch.cluster_file import ClusterRunning
 from parallelz.launch.launcher import LaunchedFacts
-from parallelz.launch.local import engines
 from parallelz.system.mounts import Mount
 from parallelz.transport.sockets import host_id, is_this_host
 
@@ -167,10 +166,10 @@ def test_files_of_earlier_releases_identify_the_host_by_its_name(profile_dir):
 
 
 def test_a_process_keeps_its_identity_when_the_clock_is_set(monkeypatch):
-    before = engines._process_started_elsewhere(os.getpid())
+    before = pids._process_started_elsewhere(os.getpid())
     create_time = psutil.Process.create_time
     monkeypatch.setattr(psutil.Process, "create_time", lambda self: create_time(self) + 2)
-    assert engines._process_started_elsewhere(os.getpid()) == before != ""
+    assert pids._process_started_elsewhere(os.getpid()) == before != ""
 
 
 @pytest.mark.parametrize(

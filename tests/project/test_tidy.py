@@ -1,0 +1,84 @@
+"""House rules that no linter has. Each says why in its message."""
+
+from __future__ import annotations
+
+import ast
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+
+from planted_bugs import BUGS
+
+ROOT = Path(__file__).parents[2]
+MODULES = sorted(ROOT.glob("src/parallelz/**/*.py"))
+SIMULATION = sorted(ROOT.glob("tests/simulation/*.py"))
+MODULE_LENGTH_MAX = 500  # lines of code
+FUNCTION_LENGTH_MAX = 60  # the same, without the signature
+
+
+def statements(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield all statements inside; the expressions in them, which are most nodes, are not."""
+    for name in ("body", "orelse", "handlers", "finalbody", "cases"):
+        inner = getattr(node, name, None)
+        for each in inner if isinstance(inner, list) else ():
+            yield each
+            yield from statements(each)
+
+
+def code_lines(source: str, nodes: list[ast.AST]) -> set[int]:
+    """Return the lines that hold code: no comments, blank lines, docstrings or imports."""
+    lines = {
+        number
+        for number, line in enumerate(source.splitlines(), start=1)
+        if line.strip() and not line.lstrip().startswith("#")
+    }
+    for node in nodes:
+        is_text = isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
+        if is_text or isinstance(node, ast.Import | ast.ImportFrom):
+            lines -= set(range(node.lineno, (node.end_lineno or 0) + 1))
+    return lines
+
+
+def untidy(path: Path) -> Iterator[str]:
+    """Say what is wrong with a module."""
+    source = path.read_text()
+    tree = ast.parse(source)
+    nodes = list(statements(tree))
+    lines = code_lines(source, nodes)
+    if not ast.get_docstring(tree):
+        yield "say what the module is for"
+    if len(lines) > MODULE_LENGTH_MAX:
+        yield f"{len(lines)} lines of code: split it where the reader would"
+    if "TYPE_CHECKING" in source:
+        yield "an import for types only hides one that points up"
+    for node in nodes:
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            body = range(node.body[0].lineno, (node.end_lineno or 0) + 1)
+            length = len(lines & set(body))
+            if length > FUNCTION_LENGTH_MAX:
+                yield f"{node.name} has {length} lines and does not fit on a screen"
+
+
+def test_modules_are_tidy() -> None:
+    found = {str(path.relative_to(ROOT)): list(untidy(path)) for path in MODULES + SIMULATION}
+    assert {path: faults for path, faults in found.items() if faults} == {}
+
+
+def test_modules_of_tests_have_different_names() -> None:
+    """Otherwise pytest refuses to collect both in one run."""
+    names = Counter(path.name for path in ROOT.glob("tests/**/test_*.py"))
+    assert [name for name, count in names.items() if count > 1] == []
+
+
+def test_architecture_names_every_package() -> None:
+    text = (ROOT / "ARCHITECTURE.md").read_text()
+    packages = {path.parent.name for path in MODULES if path.parent.name != "parallelz"}
+    assert {p for p in packages if f"{p}/" not in text} == set()
+
+
+def test_planted_bugs_fit_the_source() -> None:
+    assert [
+        bug.rule
+        for bug in BUGS
+        if bug.old not in (ROOT / "src" / "parallelz" / f"{bug.module}.py").read_text()
+    ] == []
