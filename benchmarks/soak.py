@@ -139,7 +139,7 @@ def run(tasks_count: int, window_count: int, *, store: str, period_s: float) -> 
             pass
         if store != "none":
             rc.db_query({"msg_id": ""})  # answered when all before is recorded
-        with Watch(rc, soak, period_s) as watch:
+        with Snapshot(rc, soak, period_s) as watch:
             for count in ended_in_windows(rc, tasks_count, window_count):
                 watch.done_count = count
     return soak
@@ -162,7 +162,7 @@ def ended_in_windows(rc: Client, tasks_count: int, window_count: int) -> Iterato
         yield done_count
 
 
-class Watch:
+class Snapshot:
     """Looks at all processes every `period_s`, at the begin and at the end of the block."""
 
     def __init__(self, rc: Client, soak: Soak, period_s: float) -> None:
@@ -177,7 +177,7 @@ class Watch:
         self._thread = threading.Thread(target=self._run)
         self.done_count = 0
 
-    def __enter__(self) -> Watch:
+    def __enter__(self) -> Snapshot:
         self._look()
         self._thread.start()
         return self

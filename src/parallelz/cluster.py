@@ -73,8 +73,8 @@ from parallelz.launch.pids import has_ended
 from parallelz.launch.registry import controller_launcher, engine_launcher
 from parallelz.options.option import changed
 from parallelz.options.values import named, suggesting, to_count, to_flag, to_mapping, to_text
-from parallelz.scaling.autoscaler import Scaling
-from parallelz.scaling.job_replacement import JobWatch
+from parallelz.scaling.autoscaler import Autoscaler
+from parallelz.scaling.job_replacement import JobReplacer
 from parallelz.serialize.reducers.unsendable import stays
 from parallelz.system import streams
 from parallelz.system.calls import fill_standard_streams
@@ -275,8 +275,8 @@ class Cluster:
         self._stop_grace_s = options.stop_grace_s
         self._engines = options.engines
         self._count_max, self._idle_s = options.n_max, options.idle_timeout
-        self._scaling: Scaling | None = None
-        self._job_watch: JobWatch | None = None
+        self._scaling: Autoscaler | None = None
+        self._job_replacer: JobReplacer | None = None
         self._engine_options = engine_options(self._configured)
         self._launcher_options = launcher_options_for(
             self._configured, options.engines, launcher_options
@@ -422,7 +422,7 @@ class Cluster:
             controller.wait_ready(self.engine_timeout)
             if self._count_max is not None:
                 demand = Demand(count, max(self._count_max, count), self._idle_s)
-                self._scaling = Scaling(
+                self._scaling = Autoscaler(
                     demand, self._engine_sets, self.connect_client_sync, self.start_engines_sync
                 )
         return self
@@ -489,9 +489,9 @@ class Cluster:
             launcher_options=launcher_options,
         )
         runs_in_jobs = getattr(engine_launcher(name), "runs_in_jobs", False)
-        if runs_in_jobs and self._job_watch is None and self._count_max is None:
-            # With `n_max`, `Scaling` submits jobs for the tasks that wait.
-            self._job_watch = JobWatch(self._engine_sets, place, self.connect_client_sync)
+        if runs_in_jobs and self._job_replacer is None and self._count_max is None:
+            # With `n_max`, `Autoscaler` submits jobs for the tasks that wait.
+            self._job_replacer = JobReplacer(self._engine_sets, place, self.connect_client_sync)
         return set_id
 
     def connect_client_sync(self) -> Client:
@@ -578,7 +578,7 @@ class Cluster:
 
     def stop_controller_sync(self) -> None:
         """Stop the controller, and remove the files of the cluster."""
-        self._stop_job_watch()
+        self._stop_job_replacer()
         watcher = self._announce_stop() if self._socket_dir else None
         if self._controller is not None:
             self._controller.stop(self._stop_grace_s)
@@ -631,7 +631,7 @@ class Cluster:
         if self._scaling is not None:
             self._scaling.stop()
             self._scaling = None
-        self._stop_job_watch()
+        self._stop_job_replacer()
         if self._socket_dir:
             self._announce_stop()
         try:
@@ -641,10 +641,10 @@ class Cluster:
             self._connections = []
             self.stop_controller_sync()
 
-    def _stop_job_watch(self) -> None:
-        if self._job_watch is not None:
-            self._job_watch.stop()
-            self._job_watch = None
+    def _stop_job_replacer(self) -> None:
+        if self._job_replacer is not None:
+            self._job_replacer.stop()
+            self._job_replacer = None
 
     def mark_watcher(self, log: Path) -> None:
         """Register this process as the watcher, which only restarts a dead controller.

@@ -8,7 +8,7 @@ from helpers_client import TIMEOUT_S
 from helpers_script import Said, scripted
 
 from parallelz import ClusterError
-from parallelz.client.overview_poller import Onlooker
+from parallelz.client.overview_poller import OverviewPoller
 from parallelz.ids import EngineId
 from parallelz.protocol.answers import FailedTask, Overview
 from parallelz.protocol.messages import AskState, Goodbye, Message, Reply
@@ -20,12 +20,12 @@ OVERVIEW = Overview(
 
 def test_an_answer_that_is_late_is_not_asked_for_again() -> None:
     with scripted() as (rc, controller):
-        onlooker = Onlooker(rc.connection)
-        assert onlooker.look(0) is None
-        assert onlooker.look(0) is None
+        poller = OverviewPoller(rc.connection)
+        assert poller.look(0) is None
+        assert poller.look(0) is None
         ((asked, _),) = controller.wait_for(AskState)
         controller.say(Reply(asked.request_id, msgspec.msgpack.encode(OVERVIEW)))  # type: ignore[attr-defined]
-        assert onlooker.look(TIMEOUT_S) == OVERVIEW
+        assert poller.look(TIMEOUT_S) == OVERVIEW
         assert len(controller.wait_for(AskState)) == 1
 
 
@@ -37,4 +37,4 @@ def test_a_cluster_that_was_stopped_is_told() -> None:
         scripted(answer) as (rc, _),
         pytest.raises(ClusterError, match="has ended: it was stopped"),
     ):
-        Onlooker(rc.connection).look(TIMEOUT_S)
+        OverviewPoller(rc.connection).look(TIMEOUT_S)

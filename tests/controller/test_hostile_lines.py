@@ -40,7 +40,7 @@ from parallelz.transport.network import NetworkOptions
 from parallelz.transport.peer import PeerLink
 from parallelz.transport.security import ClusterSecrets, new_secrets
 from parallelz.transport.sockets import context
-from parallelz.transport.zmq_client import DealerLine
+from parallelz.transport.zmq_client import ZmqClient
 
 F = Digest(b"f")
 NOISE = random.Random(1).randbytes(PIECE_BYTES_MAX)
@@ -91,7 +91,7 @@ def connect_with_keys(stranger: zmq.Socket[bytes], info: ConnectionInfo) -> None
 
 def socket_of(link: PeerLink[Any]) -> zmq.Socket[bytes]:
     """Return the socket of a link by TCP, to send what no link would."""
-    assert isinstance(link.line, DealerLine)
+    assert isinstance(link.line, ZmqClient)
     return link.line.socket
 
 

@@ -45,9 +45,9 @@ def play() -> Play:
 def test_a_task_of_a_client_that_is_here_is_waited_for(play: Play) -> None:
     assert play.lookups.ask([YOURS], 0.0) is None
     assert play.lookups.next_deadline_s() == ASK_AGAIN_PERIOD_S
-    play.lookups.see_to_timers(ASK_AGAIN_PERIOD_S)
+    play.lookups.check_timers(ASK_AGAIN_PERIOD_S)
     assert play.told == []
-    play.lookups.see_to_timers(ON_ITS_WAY_S)
+    play.lookups.check_timers(ON_ITS_WAY_S)
     assert [found.task_ids for found in play.told] == [[YOURS]]
     assert play.lookups.next_deadline_s() is None
 
@@ -55,14 +55,14 @@ def test_a_task_of_a_client_that_is_here_is_waited_for(play: Play) -> None:
 def test_it_is_not_waited_for_once_that_client_has_left(play: Play) -> None:
     assert play.lookups.ask([YOURS], 0.0) is None
     del play.sessions.by_id[YOU]
-    play.lookups.see_to_timers(ASK_AGAIN_PERIOD_S)
+    play.lookups.check_timers(ASK_AGAIN_PERIOD_S)
     assert [found.task_ids for found in play.told] == [[YOURS]]
 
 
 def test_once_it_has_come_nothing_is_asked_any_more(play: Play) -> None:
     assert play.lookups.ask([YOURS], 0.0) is None
     play.scheduler.handle(SubmitTask(YOURS, Digest(b"f"), 0.0), YOU, 0.5)
-    play.lookups.see_to_timers(ASK_AGAIN_PERIOD_S)
+    play.lookups.check_timers(ASK_AGAIN_PERIOD_S)
     assert play.told == []
     assert play.lookups.next_deadline_s() is None
 

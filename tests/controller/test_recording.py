@@ -48,7 +48,7 @@ def test_what_waited_for_the_recorder_to_start_is_acknowledged_once_it_has_all()
         recording.function_defined(Digest(bytes([number])), "f", b"", ())
         assert client.bulk.receiver.accept(number)
         recording.when_safe(client.bulk, number)
-        recording.see_to_timers(RECORD_PERIOD_S)
+        recording.check_timers(RECORD_PERIOD_S)
     recorder = Session(SessionId("r"), "recorder", UNKNOWN_PEER, "")
     link = recording.attach(recorder.bulk)
     link.sender.take(0)  # both leave in one envelope
@@ -70,7 +70,7 @@ def test_envelopes_with_records_in_one_envelope_wait_for_no_others() -> None:
             recording.hold_until_ended(engine.bulk, [TaskId("t")])
         recording.when_safe(engine.bulk, number)
     assert engine.bulk.receiver.settled == 0
-    recording.see_to_timers(RECORD_PERIOD_S)
+    recording.check_timers(RECORD_PERIOD_S)
     recorder.sender.take(0)
     recorder.sender.acknowledge(1)
     recording.take_acknowledgement(recorder, 1)
@@ -84,7 +84,7 @@ def test_a_recorder_is_not_harmed_by_what_its_predecessor_leaves_behind() -> Non
     recording = Recording(Running, clock=lambda: 0.0)
     first = recording.attach(Session(SessionId("1"), "recorder", UNKNOWN_PEER, "").bulk)
     recording.function_defined(Digest(b"f"), "f", b"", ())
-    recording.see_to_timers(RECORD_PERIOD_S)
+    recording.check_timers(RECORD_PERIOD_S)
     second = recording.attach(Session(SessionId("2"), "recorder", UNKNOWN_PEER, "").bulk)
     second.sender.take(0)
     first.sender.acknowledge(1)  # read late
@@ -106,7 +106,7 @@ def test_a_recorder_that_cannot_be_started_is_started_later() -> None:
     for number in range(4):
         recording.function_defined(Digest(bytes([number])), "f", b"", ())
         now_s = 10.0 * (number + 1)
-        recording.see_to_timers(now_s)
+        recording.check_timers(now_s)
     assert tried == [10.0, 20.0, 30.0]
     assert recording.is_ours(Running.pid)
 
@@ -130,7 +130,7 @@ def test_a_recorder_may_be_behind_for_longer_than_it_may_fail(
     if trouble:
         recording.take_trouble(StoreTrouble(trouble, 0))
     for now_s, settled in ((given_up_s - 0.1, 0), (given_up_s, 1)):
-        recording.see_to_timers(now_s)
+        recording.check_timers(now_s)
         assert client.bulk.receiver.settled == settled
     assert f"for {given_up_s:g} s nothing could be recorded" in recording.notices[-1]
 
@@ -143,14 +143,14 @@ def test_after_a_failure_all_is_held_again_as_soon_as_anything_is_recorded() -> 
 
     def submit(number: int) -> None:
         recording.function_defined(Digest(bytes([number])), "f", b"", ())
-        recording.see_to_timers(now_s + RECORD_PERIOD_S)
+        recording.check_timers(now_s + RECORD_PERIOD_S)
         recorder.sender.take(0)
         assert client.bulk.receiver.accept(number)
         recording.when_safe(client.bulk, number)
 
     submit(1)
     now_s = STUCK_S
-    recording.see_to_timers(now_s)
+    recording.check_timers(now_s)
     submit(2)
     assert client.bulk.receiver.settled == 2
     recording.take_acknowledgement(recorder, 1)
@@ -192,7 +192,7 @@ def test_a_long_task_with_large_arguments_is_no_sign_of_a_failing_database() -> 
     recording.when_safe(client.bulk, 1)
     now_s = 1000.0
     recording.ended(TaskEnded(TaskId("t"), "ok", EngineId(0)), (), None, client)
-    recording.see_to_timers(now_s + RECORD_PERIOD_S)
+    recording.check_timers(now_s + RECORD_PERIOD_S)
     assert not recording.notices
     assert client.bulk.receiver.settled == 0
     recorder.sender.take(0)
@@ -224,7 +224,7 @@ def test_what_is_taken_in_while_nothing_can_be_recorded_holds_up_nothing_later()
     recording.function_defined(Digest(b"f"), "f", b"", ())
     recording.when_safe(client.bulk, 0)
     now_s = 1000.0
-    recording.see_to_timers(now_s)  # from here on everything is acknowledged
+    recording.check_timers(now_s)  # from here on everything is acknowledged
     recorder = recording.attach(Session(SessionId("r"), "recorder", UNKNOWN_PEER, "").bulk)
     assert client.bulk.receiver.accept(1)
     recording.hold_until_ended(client.bulk, [TaskId("t")])
@@ -256,7 +256,7 @@ def test_engines_keep_small_results_too_while_a_client_is_far_behind(
         client.bulk.sender.take(0)
 
     def record() -> None:
-        recording.see_to_timers(RECORD_PERIOD_S)
+        recording.check_timers(RECORD_PERIOD_S)
         recorder.sender.take(0)
         recorder.sender.acknowledge(recorder.sender.taken_count)
         recording.take_acknowledgement(recorder, recorder.sender.taken_count)
@@ -293,7 +293,7 @@ def test_an_engine_keeps_a_large_result_until_the_client_has_it(
     client.bulk.sender.acknowledge(1)
     recording.take_acknowledgement(client.bulk, 1)
     if has_history:
-        recording.see_to_timers(RECORD_PERIOD_S)
+        recording.check_timers(RECORD_PERIOD_S)
         recorder.sender.take(0)
         recorder.sender.acknowledge(1)
         recording.take_acknowledgement(recorder, 1)
@@ -356,7 +356,7 @@ def test_users_are_warned_once_before_results_that_nobody_has_are_removed() -> N
     def end(number: int, client: Session | None) -> None:
         ended = TaskEnded(TaskId(f"c-{number}"), "ok", EngineId(0), data=bytes(1000))
         recording.ended(ended, (), None, client)
-        recording.see_to_timers(RECORD_PERIOD_S)
+        recording.check_timers(RECORD_PERIOD_S)
 
     for number in range(20):
         end(number, present)
@@ -392,7 +392,7 @@ def test_the_controller_asks_only_behind_large_results_that_are_still_to_be_reco
     recorder.sender.take(0)
     if fails:
         now_s = STUCK_S
-        recording.see_to_timers(now_s)
+        recording.check_timers(now_s)
     else:
         recorder.sender.acknowledge(1)
         recording.take_acknowledgement(recorder, 1)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from parallelz.controller.sessions import Definition
-from parallelz.controller.spill import LeftArguments
+from parallelz.controller.spill import SpilledArguments
 from parallelz.controller.work import KeptResult, Work
 from parallelz.ids import Digest, SessionId, TaskId, task_id_of
 from parallelz.protocol.messages import TaskOptions
@@ -33,8 +33,10 @@ class Controllers:
         self._now_s = 0.0
         self.left = self._new()
 
-    def _new(self) -> LeftArguments:
-        return LeftArguments(ArgumentFiles(self._directory), self._bytes_max, lambda act: act())
+    def _new(self) -> SpilledArguments:
+        return SpilledArguments(
+            ArgumentFiles(self._directory), self._bytes_max, lambda act: act()
+        )
 
     def leave(self, results: dict[TaskId, KeptResult] | None = None) -> str:
         """Have the client leave; return what it is told."""
@@ -48,7 +50,7 @@ class Controllers:
     def look(self) -> None:
         """Let some time pass."""
         self._now_s += 1.0
-        self.left.see_to_timers(self._now_s)
+        self.left.check_timers(self._now_s)
 
     def restart(self) -> None:
         self.left.close()

@@ -19,7 +19,7 @@ from parallelz.client.performance.metrics import CONTENT_TYPE
 from parallelz.dashboard import records
 from parallelz.dashboard.access import TOKEN_HEADER, Access
 from parallelz.dashboard.app import make_app
-from parallelz.dashboard.live_state import Watch
+from parallelz.dashboard.live_state import LiveState
 from parallelz.dashboard.watched import WatchedCluster
 from parallelz.store.sqlite.reader import EndedTasks
 
@@ -30,7 +30,7 @@ class Site:
     def __init__(self, profile_dir: Path) -> None:
         self.access = Access()
         cluster = WatchedCluster(str(profile_dir))
-        self.watch = Watch(cluster)
+        self.watch = LiveState(cluster)
         self._app = make_app(cluster, self.watch, self.access)
 
     def get(self, path: str, **headers: str) -> tuple[int, dict[str, str], bytes]:
@@ -183,7 +183,7 @@ def test_pages_that_open_together_share_what_is_read(
 
     monkeypatch.setattr(records, "EndedTasks", open_slowly)
     cluster = WatchedCluster(str(profile_dir))
-    found = records.Records(cluster, Watch(cluster))
+    found = records.Records(cluster, LiveState(cluster))
     with ThreadPoolExecutor(4) as pages:
         assert len(set(pages.map(found.stream, [0] * 4))) == 1
 

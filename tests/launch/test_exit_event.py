@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from parallelz.launch.exit_event import Ending
+from parallelz.launch.exit_event import ExitEvent
 
 
 def test_a_callback_that_fails_keeps_no_other_from_being_called(
@@ -13,10 +13,10 @@ def test_a_callback_that_fails_keeps_no_other_from_being_called(
     def fail() -> None:
         raise ZeroDivisionError
 
-    ending, called = Ending(), list[str]()
-    ending.call(fail)
-    ending.call(lambda: called.append("the second"))
-    ending.come()  # in the thread that looks after other jobs, too
-    ending.call(fail)
+    ending, called = ExitEvent(), list[str]()
+    ending.add_callback(fail)
+    ending.add_callback(lambda: called.append("the second"))
+    ending.set()  # in the thread that looks after other jobs, too
+    ending.add_callback(fail)
     assert called == ["the second"]
     assert len(caplog.records) == 2

@@ -72,7 +72,7 @@ def test_modules_of_tests_have_different_names() -> None:
 
 def test_architecture_names_every_package() -> None:
     text = (ROOT / "ARCHITECTURE.md").read_text()
-    packages = {path.parent.name for path in MODULES if path.parent.name != "parallelz"}
+    packages = {path.parent.name for path in ROOT.glob("src/parallelz/*/__init__.py")}
     assert {p for p in packages if f"{p}/" not in text} == set()
 
 

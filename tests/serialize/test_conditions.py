@@ -11,7 +11,10 @@ import pytest
 
 from parallelz import UnmetDependency, depend, dependent, interactive, require
 from parallelz.serialize.functions.definitions import Definition, DefinitionCache, FunctionTable
-from parallelz.serialize.namespace.injected import current_supplies, use_supplies
+from parallelz.serialize.namespace.injected import (
+    current_injected_globals,
+    use_injected_globals,
+)
 
 
 class Engine:
@@ -38,9 +41,9 @@ class Engine:
 
 @pytest.fixture
 def engine() -> object:
-    before = current_supplies()
+    before = current_injected_globals()
     yield Engine()
-    use_supplies(before)
+    use_injected_globals(before)
 
 
 def in_main(code: str) -> dict[str, object]:

@@ -17,7 +17,7 @@ from simulation.history import RecordLog, WitnessStore
 from simulation.peers import SimSupervisor
 from simulation.promises import TOLERANCE_S, Promises
 from simulation.rules import unix_s
-from simulation.watch import Watch
+from simulation.watch import Snapshot
 from simulation.work import Plan, Run, Witness
 
 INTERRUPTED = "KeyboardInterrupt"
@@ -43,7 +43,7 @@ class Contract(Promises):
         engines: Sequence[SimEngine],
         supervisors: Sequence[SimSupervisor],
         witness: Witness,
-        watch: Watch,
+        watch: Snapshot,
         store: WitnessStore | None,
         log: RecordLog,
         crashes_s: Sequence[float],

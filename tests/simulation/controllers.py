@@ -26,7 +26,7 @@ from parallelz.transport.security import ClusterSecrets
 from simulation.network import ControllerKilled, Network
 from simulation.peers import SimRecorder, token_of
 from simulation.timeline import Timeline
-from simulation.watch import Watch, WatchedScheduler
+from simulation.watch import Snapshot, WatchedScheduler
 
 THINKING_S = 2e-6  # how much time the controller spends between two looks at the clock
 TURNS_MAX = 100_000
@@ -110,7 +110,7 @@ class Controllers:
     ) -> None:
         self._is_full = is_full
         self.crashes_s: list[float] = []
-        self.watch = Watch()
+        self.watch = Snapshot()
         self._network = network
         self._timeline = network.timeline
         self._host = host

@@ -13,7 +13,7 @@ from parallelz.protocol.messages import Dependency, TaskEnded, TaskOptions
 from simulation.clients import SimClient
 from simulation.history import RecordLog
 from simulation.rules import unix_s
-from simulation.watch import Decision, Watch
+from simulation.watch import Decision, Snapshot
 from simulation.work import Plan, Run, Witness, result_of
 
 NO_OPTIONS = TaskOptions()
@@ -33,7 +33,7 @@ class Promises:
         self,
         clients: Sequence[SimClient],
         witness: Witness,
-        watch: Watch,
+        watch: Snapshot,
         log: RecordLog | None,
     ) -> None:
         self._clients = clients

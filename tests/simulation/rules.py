@@ -1,8 +1,8 @@
 """What must be true of the core's decisions: of orders to stop, retries, time and precedence.
 
 Each of these can be told exactly, as they compare what was decided with what was known then
-(`watch.Watch`), with what the engines saw (`work.Witness`), or with the moves of all tasks in
-their order (`core.board.Board.last_moves`).
+(`watch.Snapshot`), with what the engines saw (`work.Witness`), or with the moves of all tasks
+in their order (`core.board.Board.last_moves`).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from parallelz.core.task import TaskState, Transition
 from parallelz.ids import EngineId, SessionId, TaskId, session_of
 from parallelz.protocol.messages import Dependency, EngineInfo, TaskOptions
 from simulation.timeline import WALL_CLOCK_ORIGIN_S
-from simulation.watch import Decision, Watch
+from simulation.watch import Decision, Snapshot
 from simulation.work import BUSY_S, Plan, Run, Witness
 
 NO_OPTIONS = TaskOptions()
@@ -45,7 +45,7 @@ class Rules:
         self,
         plans: Mapping[TaskId, Plan],
         witness: Witness,
-        watch: Watch,
+        watch: Snapshot,
         sound: Mapping[SessionId, float],
         late_s: float,
         *,
@@ -247,7 +247,7 @@ class MoveRules:
     def __init__(
         self,
         plans: Mapping[TaskId, Plan],
-        watch: Watch,
+        watch: Snapshot,
         engines: Mapping[EngineId, EngineInfo],
         late_s: float,
     ) -> None:

@@ -6,7 +6,7 @@ from parallelz.core.task import TaskState, Transition
 from parallelz.ids import EngineId, SessionId, TaskId
 from parallelz.protocol.messages import Dependency, EngineInfo, PeerInfo, TaskOptions
 from simulation.rules import MoveRules, Rules
-from simulation.watch import Decision, Loss, Placement, Watch
+from simulation.watch import Decision, Loss, Placement, Snapshot
 from simulation.work import Plan, Run, SimWork, Witness
 
 ENGINE = EngineId(0)
@@ -22,7 +22,7 @@ def plan(task_id: TaskId, **options: object) -> Plan:
 
 
 def broken_by_moves(plans: list[Plan], *moves: tuple[float, TaskId, TaskState, TaskState]):
-    watch = Watch()
+    watch = Snapshot()
     watch.submitted = {each.task_id: 0.0 for each in plans}
     rules = MoveRules({each.task_id: each for each in plans}, watch, ENGINES, late_s=0.0)
     return list(
@@ -32,7 +32,7 @@ def broken_by_moves(plans: list[Plan], *moves: tuple[float, TaskId, TaskState, T
     )
 
 
-def broken(plans: list[Plan], watch: Watch, witness: Witness):
+def broken(plans: list[Plan], watch: Snapshot, witness: Witness):
     by_id = {each.task_id: each for each in plans}
     return list(Rules(by_id, witness, watch, {}, 0.0, is_forgetful=False).broken())
 
@@ -53,7 +53,7 @@ def test_a_task_that_waits_longer_than_its_timeout_is_told():
 
 
 def test_a_task_lost_with_an_engine_on_which_it_had_not_started_is_told():
-    watch, witness = Watch(), Witness()
+    watch, witness = Snapshot(), Witness()
     watch.submitted = {A: 0.0}
     first, second = EngineId(0), EngineId(1)
     watch.losses = {first: Loss(1.0, is_counted=True), second: Loss(2.0, is_counted=True)}
@@ -67,7 +67,7 @@ def test_a_task_lost_with_an_engine_on_which_it_had_not_started_is_told():
 
 
 def test_an_order_that_was_not_kept_is_told():
-    watch, witness = Watch(), Witness()
+    watch, witness = Snapshot(), Witness()
     watch.submitted = {A: 0.0}
     watch.stopped_early = {A: None}
     watch.ends = {A: [Decision(1.0, "ok", ENGINE, 1)]}
@@ -75,7 +75,7 @@ def test_an_order_that_was_not_kept_is_told():
 
 
 def test_a_task_that_ends_late_or_impossible_for_no_reason_is_told():
-    watch, witness = Watch(), Witness()
+    watch, witness = Snapshot(), Witness()
     watch.submitted = {A: 0.0, B: 0.0}
     plans = [plan(A), plan(B, after=Dependency([A]))]
     watch.ends = {

@@ -60,7 +60,7 @@ class Loss(NamedTuple):
     is_counted: bool  # somebody knew how many tasks it had started
 
 
-class Watch:
+class Snapshot:
     """All that has passed.
 
     Attributes
@@ -217,11 +217,11 @@ class Watch:
 
 
 class WatchedScheduler(Scheduler):
-    """The scheduler, and a `Watch` that sees all that passes."""
+    """The scheduler, and a `Snapshot` that sees all that passes."""
 
     def __init__(
         self,
-        watch: Watch,
+        watch: Snapshot,
         scheme: type[Room],
         hwm: int | None,
         draw: Draw,

@@ -20,7 +20,7 @@ from parallelz.store import recorder, time_limit
 from parallelz.store.interface import Store
 from parallelz.store.record import encode
 from parallelz.store.recorder import Recorder
-from parallelz.store.time_limit import Patience
+from parallelz.store.time_limit import TimeLimit
 
 FOR_EVER = {"stdout": {"$regex": "(a+)+$"}}
 COUNTING = (
@@ -47,7 +47,7 @@ def count_for_ever() -> None:
 def test_what_takes_too_long_or_is_not_wanted_is_interrupted(
     go_on: Callable[[], object], is_wanted: bool
 ) -> None:
-    limit = Patience(0.05 if is_wanted else 1000.0, lambda: is_wanted)
+    limit = TimeLimit(0.05 if is_wanted else 1000.0, lambda: is_wanted)
     with pytest.raises((TimeoutError, sqlite3.OperationalError)), limit:
         go_on()
     assert limit.is_over
@@ -56,7 +56,7 @@ def test_what_takes_too_long_or_is_not_wanted_is_interrupted(
 
 @pytest.mark.usefixtures("impatient")
 def test_the_timer_stops_even_if_it_is_due_when_the_block_ends() -> None:
-    with suppress(TimeoutError), Patience(0.0, lambda: True):
+    with suppress(TimeoutError), TimeLimit(0.0, lambda: True):
         # Python handles no signals meanwhile, as when it frees the rows of a large answer.
         _ = 1 in repeat(0, 5_000_000)
     assert signal.setitimer(signal.ITIMER_REAL, 0.0) == (0.0, 0.0)

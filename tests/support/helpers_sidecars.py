@@ -1,4 +1,4 @@
-"""Finds the processes of guests, which are no descendants of the tests."""
+"""Finds the processes of sidecars, which are no descendants of the tests."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ SIGNS = ("parallelz.sidecars", "idle_sidecar", "sleep 1000", "raylet", "gcs_serv
 END_TIMEOUT_S = 10.0
 
 
-def guests() -> list[str]:
-    """Return the commands of all guests, and what they have started, of this run of tests."""
+def sidecars() -> list[str]:
+    """Return the commands of all sidecars, and what they have started, of this run of tests."""
     found = []
     for process in psutil.process_iter():
         with contextlib.suppress(psutil.Error):
             command = " ".join(process.cmdline())
-            is_guest = any(sign in command for sign in SIGNS)
-            if is_guest and process.environ().get("TMPDIR") == tempfile.gettempdir():
+            is_sidecar = any(sign in command for sign in SIGNS)
+            if is_sidecar and process.environ().get("TMPDIR") == tempfile.gettempdir():
                 found.append(command)
     return found
 
 
 def check_all_have_ended(timeout_s: float = END_TIMEOUT_S) -> None:
-    """Wait until no guest is left."""
+    """Wait until no sidecar is left."""
     give_up_s = time.monotonic() + timeout_s
-    while left := guests():
+    while left := sidecars():
         assert time.monotonic() < give_up_s, left
         threading.Event().wait(0.02)

@@ -23,9 +23,9 @@ from parallelz.ids import Digest, SessionId
 from parallelz.protocol.buffers import view_of
 from parallelz.serialize import payload
 from parallelz.serialize.by_value import class_cache, class_states
-from parallelz.serialize.by_value.class_cache import Classes, PickledClasses
+from parallelz.serialize.by_value.class_cache import ClassCache, Classes
 from parallelz.serialize.functions.definitions import FunctionTable
-from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.reducers import sentinels
 
 DEPTH_MAX = 5
@@ -124,7 +124,7 @@ class Program:
         if not is_first:
             return self._pickled(self._definitions, function, args)
         known = payload._classes
-        payload._classes = PickledClasses(payload._dump_class)
+        payload._classes = ClassCache(payload._dump_class)
         try:
             return self._pickled(Definitions(lambda buffers: buffers), function, args)
         finally:
@@ -193,7 +193,7 @@ class _Inside:
             self._table.define(*each)
         if message.program != self._program:
             self._program = message.program
-            current_supplies().serve(message.program)
+            current_injected_globals().serve(message.program)
         defined = self._table.find(message.digest)
         function = defined.resolve()
         call: Any = defined.load_call(message.data, message.buffers)

@@ -1,4 +1,4 @@
-"""A guest that does nothing: stands for dask and Ray. `test_guests` runs it as a program."""
+"""A sidecar that does nothing, which stands for dask and Ray in `test_sidecars`."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ from parallelz.transport.security import ClusterSecrets, new_secrets
 from parallelz.transport.sockets import context, term_context
 from parallelz.transport.stream import Stream, new_buffer
 from parallelz.transport.unix import is_supported, plain_path
-from parallelz.transport.unix_client import PlainLine
+from parallelz.transport.unix_client import UnixClient
 from parallelz.transport.zmq_server import Arrival, Router
 
 pytestmark = pytest.mark.skipif(not is_supported(), reason="this system uses ZeroMQ only")
@@ -81,8 +81,8 @@ def owner() -> Owner:
     return Owner()
 
 
-def connected(path: str, link: str = "bulk") -> PlainLine:
-    line = PlainLine(path, link, BRIEF)  # type: ignore[arg-type]
+def connected(path: str, link: str = "bulk") -> UnixClient:
+    line = UnixClient(path, link, BRIEF)  # type: ignore[arg-type]
     line.tick(time.monotonic(), Owner())
     assert line.pollables
     return line
@@ -180,7 +180,7 @@ def test_a_controller_that_is_stopped_is_noticed_and_found_again(
         command = [sys.executable, "-S", "-c", PROCESS, str(tmp_path / "other"), ""]
         command += [f"{listens}; line.listen()", str(tmp_path / "socket")]
         with subprocess.Popen(command) as controller:
-            line = PlainLine(str(tmp_path / "socket"), "bulk", BRIEF)
+            line = UnixClient(str(tmp_path / "socket"), "bulk", BRIEF)
             until(lambda: line.tick(time.monotonic(), owner) or line.pollables)
             controller.send_signal(signal.SIGSTOP)
             until(lambda: line.tick(time.monotonic(), owner) or not line.pollables)
@@ -361,7 +361,7 @@ def interrupted(*args: object) -> None:
 def test_a_process_without_free_descriptors_connects_when_it_has_some(
     path: str, router: HostRouter, owner: Owner
 ) -> None:
-    line = PlainLine(path, "bulk", BRIEF)
+    line = UnixClient(path, "bulk", BRIEF)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (3, hard))
     try:

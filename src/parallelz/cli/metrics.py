@@ -14,7 +14,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from parallelz.cli import common
 from parallelz.cli.watching import watching_client
 from parallelz.client.client import Client
-from parallelz.client.overview_poller import Onlooker
+from parallelz.client.overview_poller import OverviewPoller
 from parallelz.client.performance.metrics import CONTENT_TYPE, metrics_text
 from parallelz.client.performance.sampling import Meter, memory_by_role
 from parallelz.errors import ClusterError
@@ -28,7 +28,7 @@ class Scraper:
     """Returns the metrics of a cluster. Several threads can use it."""
 
     def __init__(self, client: Client) -> None:
-        self._onlooker = Onlooker(client.connection)
+        self._poller = OverviewPoller(client.connection)
         self._meter = Meter()
         self._lock = threading.Lock()
 
@@ -41,7 +41,7 @@ class Scraper:
             If the cluster was stopped.
         """
         with self._lock, warnings.catch_warnings(action="ignore"):  # about a controller away
-            overview = self._onlooker.look(ANSWER_TIMEOUT_S)
+            overview = self._poller.look(ANSWER_TIMEOUT_S)
             if overview is None:
                 return metrics_text(None, {})
             usage = self._meter.measure(overview)

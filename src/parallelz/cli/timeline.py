@@ -12,7 +12,7 @@ from parallelz.cli import common
 from parallelz.cli.watching import CONNECT_TIMEOUT_S
 from parallelz.client.client import Client
 from parallelz.client.performance.past_run import KEYS, PastRun, run_of
-from parallelz.client.performance.remote_history import AskedHistory
+from parallelz.client.performance.remote_history import RemoteHistory
 from parallelz.client.performance.report import write_report
 from parallelz.client.performance.trace import write_trace
 from parallelz.client.showing import counted
@@ -37,7 +37,7 @@ def timeline(args: argparse.Namespace) -> int:
         with Client(str(file), timeout=CONNECT_TIMEOUT_S) as client:
             client.db_query({"msg_id": ""})  # everything is in the file when it answers
             is_here = facts is not None and facts.shares_history_file
-            history = SqliteReader(database) if is_here else AskedHistory(client.connection)
+            history = SqliteReader(database) if is_here else RemoteHistory(client.connection)
             run = _read(history, args.run)
     else:
         with up_to_date(database) as readable:
@@ -48,7 +48,7 @@ def timeline(args: argparse.Namespace) -> int:
     return common.DONE
 
 
-def _read(history: SqliteReader | AskedHistory, place: int) -> PastRun:
+def _read(history: SqliteReader | RemoteHistory, place: int) -> PastRun:
     """Return a run; 1 means the latest."""
     runs = history.runs()
     if place > len(runs):

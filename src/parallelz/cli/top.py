@@ -26,7 +26,7 @@ from parallelz.cli import common
 from parallelz.cli.top_screen import ENGINE_TITLE, lines_of
 from parallelz.cli.watching import watching_client
 from parallelz.client.client import Client
-from parallelz.client.overview_poller import Onlooker
+from parallelz.client.overview_poller import OverviewPoller
 from parallelz.client.performance.sampling import NO_USAGE, Meter, Moment, rates_of
 from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file
@@ -53,7 +53,7 @@ class Sampler:
     """
 
     def __init__(self, client: Client, path: Path) -> None:
-        self._onlooker = Onlooker(client.connection)
+        self._poller = OverviewPoller(client.connection)
         self._path = path
         self._meter = Meter()
         self.before: Moment | None = None
@@ -72,7 +72,7 @@ class Sampler:
         try:
             # Drop the warning about an absent controller, because the screen shows that.
             with warnings.catch_warnings(action="ignore"):
-                overview = self._onlooker.look(ANSWER_TIMEOUT_S)
+                overview = self._poller.look(ANSWER_TIMEOUT_S)
         except ClusterError as error:
             raise ClusterEnded(f"the cluster has ended: {error}") from error
         if overview is not None:

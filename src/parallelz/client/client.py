@@ -23,13 +23,13 @@ from parallelz.client.dashboard import Dashboard, open_dashboard
 from parallelz.client.engines import SomeTargets, Targets, is_all
 from parallelz.client.hints import give_hints
 from parallelz.client.initializers import add_initializer
-from parallelz.client.magics.activation import activate, activate_for_first
+from parallelz.client.magics import activation
 from parallelz.client.performance.past_run import Chosen, read_run
 from parallelz.client.performance.profile import Profile, profile_now
 from parallelz.client.performance.stacks import StacksNow, stacks_now
 from parallelz.client.results.async_result import AsyncResult, Value
 from parallelz.client.results.outcomes import is_told_by_its_text
-from parallelz.client.results.registry import HeldResults
+from parallelz.client.results.registry import ResultRegistry
 from parallelz.client.results.task_group import CANCEL_GRACE_S, limit_of
 from parallelz.client.showing import client_html, client_text, show_link
 from parallelz.client.sidecars.dask_cluster import DaskCluster
@@ -147,7 +147,7 @@ class Client:
         self._ray = RayCluster(self.connection)
         _clients[next(_numbers)] = self
         give_hints()
-        activate_for_first(open_clients)
+        activation.activate_for_first(open_clients)
 
     def __repr__(self) -> str:
         return f"<Client: {client_text(self.connection)}>"
@@ -308,13 +308,10 @@ class Client:
         view.activate(suffix)
         return view
 
-    def _activate_magics(self, view: DirectView, suffix: str) -> None:
-        activate(view, suffix)
+    _activate_magics = staticmethod(activation.activate)
 
     def _direct(self, targets: Targets) -> DirectView:
-        found = self.view(targets, balanced=False)
-        assert isinstance(found, DirectView)
-        return found
+        return self.view(targets, balanced=False)
 
     def __getitem__(self, key: SupportsIndex | slice | Sequence[SupportsIndex]) -> DirectView:
         """Return a view of engines by their position in `ids`."""
@@ -761,12 +758,12 @@ class Client:
     @property
     def results(self) -> Mapping[str, object]:
         """Results of finished tasks by id, while you keep their AsyncResult."""
-        return HeldResults(self.connection.ledger, is_metadata=False)
+        return ResultRegistry(self.connection.ledger, is_metadata=False)
 
     @property
     def metadata(self) -> Mapping[str, object]:
         """Metadata of tasks by id, while you keep their AsyncResult."""
-        return HeldResults(self.connection.ledger, is_metadata=True)
+        return ResultRegistry(self.connection.ledger, is_metadata=True)
 
     def spin(self) -> None:
         """Handle messages that have arrived. This also happens automatically."""

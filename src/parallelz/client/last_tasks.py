@@ -11,7 +11,7 @@ from operator import not_
 
 import msgspec
 
-from parallelz.client.overview_poller import Onlooker
+from parallelz.client.overview_poller import OverviewPoller
 from parallelz.client.showing import counted
 from parallelz.client.wire.connection import Connection
 from parallelz.errors import ClientClosed, ClusterError
@@ -108,7 +108,7 @@ def wait_for_history(connections: Sequence[Connection]) -> None:
     if connection is None:
         return
     with contextlib.suppress(ClientClosed, ClusterError):  # the controller has ended
-        overview = Onlooker(connection).look(NOTICE_S)
+        overview = OverviewPoller(connection).look(NOTICE_S)
         if overview is None or overview.trouble or not overview.totals.unrecorded_bytes:
             return
         # The recorder answers after it has stored all earlier records.

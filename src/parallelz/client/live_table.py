@@ -12,7 +12,7 @@ import anywidget
 import traitlets
 
 from parallelz.client import engines
-from parallelz.client.overview_poller import Onlooker
+from parallelz.client.overview_poller import OverviewPoller
 from parallelz.client.showing import counted
 from parallelz.client.wire.connection import Connection
 from parallelz.errors import ClientClosed, ClusterError, ParallelzError
@@ -51,13 +51,13 @@ class LiveTable(anywidget.AnyWidget):  # type: ignore[misc]
         super().close()
 
     def _watch(self) -> None:
-        onlooker = Onlooker(self._connection)
+        poller = OverviewPoller(self._connection)
         trouble = ""  # with the last order
         for number in itertools.count(1):
             if number % REPEAT_LOOKS_COUNT == 0:
                 self.send_state("shown")
             try:
-                overview = onlooker.look(ANSWER_TIMEOUT_S)
+                overview = poller.look(ANSWER_TIMEOUT_S)
             except (ClientClosed, ClusterError) as error:
                 self.shown = {"text": str(error), "engines": []}
                 return

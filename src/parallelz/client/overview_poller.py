@@ -11,7 +11,7 @@ from parallelz.protocol.answers import Overview, content_of
 from parallelz.protocol.messages import AskState
 
 
-class Onlooker:
+class OverviewPoller:
     """Asks how busy a cluster is, without ever waiting for long.
 
     There is only one open request at a time, so that a controller that was away does not have

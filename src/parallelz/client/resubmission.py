@@ -24,7 +24,7 @@ from parallelz.client.wire.history_queries import (
     chunks,
     records_of,
 )
-from parallelz.client.wire.outgoing.resubmitted import Again
+from parallelz.client.wire.outgoing.resubmitted import Resubmitted
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import NotRecorded
 from parallelz.ids import Digest, EngineId, TaskId
@@ -60,7 +60,7 @@ def resubmit(connection: Connection, jobs: Jobs) -> AsyncResult:
     return AsyncResult(connection, places, "resubmit", is_single=is_one(chosen, task_ids))
 
 
-def _recorded_again(connection: Connection, task_ids: Sequence[TaskId]) -> list[Again]:
+def _recorded_again(connection: Connection, task_ids: Sequence[TaskId]) -> list[Resubmitted]:
     """Return the parts of recorded tasks, in this order.
 
     Raises
@@ -80,13 +80,13 @@ def _recorded_again(connection: Connection, task_ids: Sequence[TaskId]) -> list[
     }
     inputs = _inputs_of(connection, {i for o in options.values() if o for i in o.inputs})
     payloads = _payloads_of(connection, records)
-    made: list[Again] = []
+    made: list[Resubmitted] = []
     for task_id in task_ids:
         chosen = options[task_id]
         digest = cast("Digest", records[task_id]["digest"])
         held = () if chosen is None else chosen.inputs
         made.append(
-            Again(
+            Resubmitted(
                 definitions[digest],
                 payloads[task_id],
                 chosen,

@@ -195,7 +195,7 @@ def _why_not_there(connection: Connection, task_ids: list[TaskId]) -> dict[TaskI
         for task_id, time_s in _submission_times(connection, task_ids).items()
     }
     by_number = {number_of(task_id): task_id for task_id in told}
-    for number, cause in connection.pump.crowding.why(by_number).items():
+    for number, cause in connection.pump.backpressure.why(by_number).items():
         told[by_number[number]] = f"{by_number[number]} waits at its client: {cause}"
     return told
 

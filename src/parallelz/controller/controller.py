@@ -15,20 +15,20 @@ from pathlib import Path
 
 import msgspec
 
-from parallelz.controller.deadlock import Standstill
-from parallelz.controller.expected_engines import Outlook
+from parallelz.controller.deadlock import DeadlockDetector
+from parallelz.controller.expected_engines import ExpectedEngines
 from parallelz.controller.limits import USUAL_LIMITS, ControllerLimits
 from parallelz.controller.liveness import Verdict, judge
-from parallelz.controller.membership import Attendance
+from parallelz.controller.membership import Membership
 from parallelz.controller.memory import MemoryReturn
 from parallelz.controller.recording import Recording
-from parallelz.controller.rejoining import Returning
+from parallelz.controller.rejoining import Rejoining
 from parallelz.controller.requests import Requests
 from parallelz.controller.restoring import Restoring
 from parallelz.controller.sessions import Link, Session, Sessions
 from parallelz.controller.shared_memory import SharedMemory
 from parallelz.controller.tasks import Tasks
-from parallelz.controller.throttled_log import Complaints
+from parallelz.controller.throttled_log import ThrottledLog
 from parallelz.core.events import Tick
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import SessionId
@@ -164,14 +164,14 @@ class Controller:
         self._sessions = Sessions(secrets, self.id)
         self._recording = recording
         recording.connect(self._touch)
-        self._complaints = Complaints()
+        self._throttled_log = ThrottledLog()
         self._tasks = Tasks(
-            self._scheduler, self._sessions, recording, self._touch, self._complaints
+            self._scheduler, self._sessions, recording, self._touch, self._throttled_log
         )
         sessions, tasks = self._sessions, self._tasks
-        self._standstill = Standstill(self._scheduler, sessions, self._touch)
+        self._deadlock = DeadlockDetector(self._scheduler, sessions, self._touch)
         self._requests = Requests(self._scheduler, sessions, tasks, recording, self._touch)
-        self._attendance = Attendance(
+        self._membership = Membership(
             self._router,
             sessions,
             tasks,
@@ -179,31 +179,31 @@ class Controller:
             recording,
             judging,
             self._touch,
-            self._complaints,
+            self._throttled_log,
             limits,
         )
-        self._returning = Returning(
+        self._returning = Rejoining(
             self._scheduler,
             tasks,
             recording,
-            self._attendance,
+            self._membership,
             sessions,
             self._touch,
             self._catch_up,
         )
-        self._outlook = Outlook(self._scheduler, sessions, tasks)
+        self._expected_engines = ExpectedEngines(self._scheduler, sessions, tasks)
         self._restoring = Restoring(
-            tasks, sessions, self._attendance, self._returning, recording
+            tasks, sessions, self._membership, self._returning, recording
         )
         self._deadlines: tuple[Callable[[], float | None], ...] = (
             self._scheduler.next_deadline_s,
             recording.next_deadline_s,
             self._memory.next_deadline_s,
             self._returning.next_deadline_s,
-            self._outlook.next_deadline_s,
+            self._expected_engines.next_deadline_s,
             self._restoring.next_deadline_s,
             tasks.lookups.next_deadline_s,
-            self._attendance.next_deadline_s,
+            self._membership.next_deadline_s,
         )
         if resume:
             self._restoring.begin(clock())
@@ -231,20 +231,20 @@ class Controller:
         """Wait until something arrives or is due, and handle it."""
         due_s = self._due_s()
         has_breaks = self._router.poll(max(due_s - self._clock(), 0.0))
-        self._attendance.begin_turn(has_breaks=has_breaks)
+        self._membership.begin_turn(has_breaks=has_breaks)
         self._piece_count = 0
         now_s = begin_s = self._clock()
         for arrival in self._router.receive(ARRIVALS_MAX):
             # Not before it has arrived, because its deadlines would pass too early.
             now_s = self._clock()
-            if self._attendance.broken_lines:
-                self._attendance.note_arrival(arrival.routing_id)
+            if self._membership.broken_lines:
+                self._membership.note_arrival(arrival.routing_id)
             self._take_in(arrival, now_s)
             if now_s - begin_s > TURN_S:
                 break
-        self._attendance.part_with_broken_lines(now_s)
+        self._membership.part_with_broken_lines(now_s)
         if now_s >= due_s or self._returning.is_open or not self._restoring.is_over:
-            self._see_to_timers(now_s)
+            self._check_timers(now_s)
         self._memory.see(len(self._scheduler.tasks), self._requests.received_bytes, now_s)
         if self._recording.notices:
             self._pass_on_notices()
@@ -261,7 +261,7 @@ class Controller:
             deadline_s = next_deadline_s()
             if deadline_s is not None and deadline_s < due_s:
                 due_s = deadline_s
-        if self._attendance.untold and self._tell_by_s < due_s:
+        if self._membership.untold and self._tell_by_s < due_s:
             due_s = self._tell_by_s
         return due_s
 
@@ -276,7 +276,7 @@ class Controller:
             "envelopes not acknowledged": self._recording.holding_count,
             "records": self._recording.unrecorded_count,
             "requests": self._requests.open_count,
-            "suspects": self._attendance.suspect_count,
+            "suspects": self._membership.suspect_count,
             "returns": self._returning.open_count,
             "files of arguments": self._recording.left.file_count,
         }
@@ -290,7 +290,7 @@ class Controller:
     def _take_in(self, arrival: Arrival, now_s: float) -> None:
         link = self._sessions.routes.get(arrival.routing_id)
         if link is None:
-            self._attendance.greet_stranger(arrival, now_s)
+            self._membership.greet_stranger(arrival, now_s)
             return
         decoded = self._decoded(link, arrival)
         if decoded is None:
@@ -306,7 +306,7 @@ class Controller:
         for message in envelope.messages:
             end = start + getattr(message, "frame_count", 0)
             if isinstance(message, Hello):
-                self._attendance.greet(message, arrival, now_s)
+                self._membership.greet(message, arrival, now_s)
             else:
                 self._handle(link, message, buffers[start:end], now_s)
             start = end
@@ -326,7 +326,7 @@ class Controller:
             check_counts(envelope.messages, len(buffers))
         except DECODE_ERRORS as error:
             text = "dropped a message of %r: %s"
-            self._complaints.log(self._clock(), text, link.session, error)
+            self._throttled_log.log(self._clock(), text, link.session, error)
             self._skip(link, arrival)
             return None
         self._requests.received_bytes += len(arrival.first)
@@ -366,18 +366,18 @@ class Controller:
             case ResumeTasks():
                 self._returning.resume(session, message, now_s)
             case Goodbye():
-                self._attendance.part(session, message, now_s)
+                self._membership.part(session, message, now_s)
             case EngineDied():
                 self._returning.engine_died(link, message, buffers, now_s)
             case Leaving():
                 self._requests.dismiss(session, message.reason, now_s)
             case EnginesFailed():
-                self._outlook.engines_failed(now_s)
+                self._expected_engines.engines_failed(now_s)
             case StoreTrouble():
                 self._recording.take_trouble(message)
             case Supervises():
                 session.supervise(message)
-                self._requests.see_to_postponed(now_s)
+                self._requests.check_postponed(now_s)
             case DrainChildren():
                 drained = DrainEngines(0, self._sessions.engine_ids(session.children))
                 self._tasks.handle(drained, session.id, now_s)
@@ -412,7 +412,7 @@ class Controller:
             self._returning.received(link, number, now_s)
             return
         self._recording.when_safe(link, number)
-        self._attendance.untold[id(link)] = link
+        self._membership.untold[id(link)] = link
         self._returning.handled(link, number, now_s)
 
     def _catch_up(self, session: Session, now_s: float) -> None:
@@ -426,20 +426,20 @@ class Controller:
 
     # -- time and sending ------------------------------------------------------------------
 
-    def _see_to_timers(self, now_s: float) -> None:
+    def _check_timers(self, now_s: float) -> None:
         self._timers_seen_s = now_s
         deadline_s = self._scheduler.next_deadline_s()
         if deadline_s is not None and deadline_s <= now_s:
             self._tasks.handle(Tick(), SessionId(""), now_s)
-        self._attendance.see_to_timers(now_s)
-        self._requests.see_to_postponed(now_s)
-        self._returning.see_to_timers(now_s)
-        self._outlook.see_to_timers(now_s)
-        self._restoring.see_to_timers(now_s)
-        self._tasks.lookups.see_to_timers(now_s)
-        self._recording.see_to_timers(now_s)
-        self._shared.see_to_timers(now_s)
-        self._standstill.see_to_timers(now_s)
+        self._membership.check_timers(now_s)
+        self._requests.check_postponed(now_s)
+        self._returning.check_timers(now_s)
+        self._expected_engines.check_timers(now_s)
+        self._restoring.check_timers(now_s)
+        self._tasks.lookups.check_timers(now_s)
+        self._recording.check_timers(now_s)
+        self._shared.check_timers(now_s)
+        self._deadlock.check_timers(now_s)
         if self._parent_pid is not None and os.getppid() != self._parent_pid:
             self._stop_reason = "the process that started it is gone"
 
@@ -458,7 +458,7 @@ class Controller:
         self._tasks.place(now_s)
         if self._dirty:
             self._send_waiting()
-        if not self._attendance.untold:
+        if not self._membership.untold:
             return
         if not self._tell_by_s:
             self._tell_by_s = now_s + TELL_PERIOD_S
@@ -481,14 +481,14 @@ class Controller:
     def _tell(self, now_s: float) -> None:
         """Send acknowledgements on their own if there are many, or if they have waited long."""
         is_due = now_s >= self._tell_by_s
-        for key, link in list(self._attendance.untold.items()):
+        for key, link in list(self._membership.untold.items()):
             count = link.receiver.untold_count
             if count and (is_due or count >= UNTOLD_COUNT_MAX) and link.routing_id is not None:
                 self._router.send(link.routing_id, [pack(0, link.receiver.tell(), [])])
             if is_due and not self._recording.is_holding(link):
-                del self._attendance.untold[key]
+                del self._membership.untold[key]
         if is_due:
-            self._tell_by_s = now_s + TELL_PERIOD_S if self._attendance.untold else 0.0
+            self._tell_by_s = now_s + TELL_PERIOD_S if self._membership.untold else 0.0
 
     def _say_goodbye(self) -> None:
         reason = f"the controller has ended: {self._stop_reason}"

@@ -20,7 +20,7 @@ TEXT = (
 )
 
 
-class Standstill:
+class DeadlockDetector:
     """Looks for a standstill from time to time.
 
     Parameters
@@ -39,7 +39,7 @@ class Standstill:
         self._ended_count = -1  # at the last look, if nothing seemed to move; otherwise -1
         self._is_told = False
 
-    def see_to_timers(self, now_s: float) -> None:
+    def check_timers(self, now_s: float) -> None:
         """Look if it is time; warn users if two looks in a row find the same standstill."""
         if now_s < self._looked_s + PERIOD_S:
             return

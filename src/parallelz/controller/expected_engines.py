@@ -12,7 +12,7 @@ LOOK_PERIOD_S = 0.8  # the core warns users at the second look
 FAILED_GRACE_S = 3.0  # for other supervisors to join
 
 
-class Outlook:
+class ExpectedEngines:
     """Reports what supervisors have announced about new engines."""
 
     def __init__(self, scheduler: Scheduler, sessions: Sessions, tasks: Tasks) -> None:
@@ -28,10 +28,10 @@ class Outlook:
         self._failed_s = now_s
 
     def next_deadline_s(self) -> float | None:
-        """Return when `see_to_timers` has something to do."""
+        """Return when `check_timers` has something to do."""
         return self._look_s if self._is_short else None
 
-    def see_to_timers(self, now_s: float) -> None:
+    def check_timers(self, now_s: float) -> None:
         """Report to the core if it is time and tasks lack engines."""
         if now_s < self._look_s:
             return

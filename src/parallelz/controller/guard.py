@@ -167,7 +167,7 @@ class Guard:
                     self._tell(remote.READY)
             if orders and orders[0] in found:
                 self._obey(process)
-            self._see_to_time(process)
+            self._check_time(process)
         if self._is_lost:
             return remote.LOST
         return code if code >= 0 else 128 - code
@@ -219,7 +219,7 @@ class Guard:
                 remote.RETURN_GRACE_S,
             )
 
-    def _see_to_time(self, process: subprocess.Popen[bytes]) -> None:
+    def _check_time(self, process: subprocess.Popen[bytes]) -> None:
         now_s = time.monotonic()
         if self._orders is not None and now_s > self._heard_s + remote.SILENCE_S:
             self._wait_for_return(f"the keeper has been silent for {remote.SILENCE_S:g} s")

@@ -124,10 +124,10 @@ class LookUps:
     # -- time ------------------------------------------------------------------------------
 
     def next_deadline_s(self) -> float | None:
-        """Return when `see_to_timers` has something to do."""
+        """Return when `check_timers` has something to do."""
         return self._ask_again_s if self._coming else None
 
-    def see_to_timers(self, now_s: float) -> None:
+    def check_timers(self, now_s: float) -> None:
         """Ask again about tasks that may have been on their way."""
         if now_s < self._ask_again_s:
             return

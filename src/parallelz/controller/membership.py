@@ -19,7 +19,7 @@ from parallelz.controller.recording import Recording
 from parallelz.controller.requests import Requests
 from parallelz.controller.sessions import Link, Session, Sessions
 from parallelz.controller.tasks import Tasks
-from parallelz.controller.throttled_log import Complaints
+from parallelz.controller.throttled_log import ThrottledLog
 from parallelz.core.events import ClientForgotten, EngineArrived, EngineInTouch, EngineLost
 from parallelz.ids import NOWHERE, SessionId, TaskId
 from parallelz.protocol.envelope import DECODE_ERRORS, Envelope, decode_raw, pack
@@ -56,7 +56,7 @@ STRANGERS_COUNT = 100  # connections whose peers have not said hello yet
 _decode_greeting = msgspec.msgpack.Decoder(Envelope[Hello]).decode
 
 
-class Attendance:
+class Membership:
     """Admits peers, finds out why a connection broke, and gives up peers that do not return.
 
     Parameters
@@ -99,7 +99,7 @@ class Attendance:
         recording: Recording,
         judging: Callable[[PeerInfo, str], Verdict],
         touch: Callable[[Link], None],
-        complaints: Complaints,
+        throttled_log: ThrottledLog,
         limits: ControllerLimits = USUAL_LIMITS,
     ) -> None:
         self.limits = limits
@@ -115,7 +115,7 @@ class Attendance:
         self._recording = recording
         self._judge = judging
         self._touch = touch
-        self._complaints = complaints
+        self._throttled_log = throttled_log
         self._host_id = host_id()
         self._look_s = 0.0
         self._suspects: dict[str, tuple[float, str, Session]] = {}
@@ -134,7 +134,7 @@ class Attendance:
             try:
                 decode_raw(arrival.first)
             except DECODE_ERRORS:
-                self._complaints.log(now_s, "dropped a message of a stranger: %s", error)
+                self._throttled_log.log(now_s, "dropped a message of a stranger: %s", error)
                 return
             self._router.send(arrival.routing_id, [pack(0, 0, [SayHello()])])
             return
@@ -156,7 +156,7 @@ class Attendance:
         objection = self._objection_to(hello, line)
         if objection:
             who = hello.role, hello.peer.pid, hello.peer.host, objection
-            self._complaints.log(now_s, "refused a %s (pid %d on %s): %s", *who)
+            self._throttled_log.log(now_s, "refused a %s (pid %d on %s): %s", *who)
             self._router.send(arrival.routing_id, [pack(0, 0, [Refused(objection)])])
             return
         self._router.let_in(line)
@@ -428,12 +428,12 @@ class Attendance:
         return len(self._suspects)
 
     def next_deadline_s(self) -> float | None:
-        """Return when `see_to_timers` has something to do."""
+        """Return when `check_timers` has something to do."""
         if not self._suspects:
             return None
         return min(self._look_s, *[give_up_s for give_up_s, _, _ in self._suspects.values()])
 
-    def see_to_timers(self, now_s: float) -> None:
+    def check_timers(self, now_s: float) -> None:
         """Give up peers whose time is over or whose process has ended."""
         if self._suspects and now_s >= self._look_s:
             self._look_s = now_s + LOOK_PERIOD_S

@@ -52,7 +52,7 @@ class _Undelivered(NamedTuple):
     task_ids: Sequence[TaskId]  # which have ended; other envelopes may be held until then
 
 
-class Holding:
+class PendingAcks:
     """All envelopes that are held, in order, for each link."""
 
     def __init__(self) -> None:

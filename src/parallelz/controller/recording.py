@@ -25,11 +25,11 @@ from typing import Protocol
 import msgspec
 
 from parallelz.controller.limits import USUAL_LIMITS, ControllerLimits
-from parallelz.controller.pending_acks import Holding
+from parallelz.controller.pending_acks import PendingAcks
 from parallelz.controller.record_items import RecordItem, Unencoded, message_for
-from parallelz.controller.retention_warning import HistoryRoom
+from parallelz.controller.retention_warning import RetentionWarning
 from parallelz.controller.sessions import Link, Session
-from parallelz.controller.spill import LeftArguments
+from parallelz.controller.spill import SpilledArguments
 from parallelz.controller.unclaimed import Unclaimed
 from parallelz.ids import Digest, SessionId, TaskId, session_of, task_id_of
 from parallelz.options.values import size_text
@@ -128,7 +128,7 @@ class Recording:
         wall_clock: Callable[[], float] = time.time,
     ) -> None:
         self._limits = limits
-        self.left = LeftArguments(
+        self.left = SpilledArguments(
             argument_files, limits.left_arguments_bytes_max, self.when_recorded
         )
         self.link: Link | None = None
@@ -145,13 +145,13 @@ class Recording:
         self._acked = 0
         self._records: list[RecordItem] = []
         self._flush_by_s: float | None = None
-        self._holding = Holding()
+        self._holding = PendingAcks()
         self._unclaimed = Unclaimed(self._holding, self._add_unclaimed, self._has_room_for_more)
         self._askers: dict[int, tuple[Session, int]] = {}
         self._own: dict[int, OnAnswer] = {}
         self._next_question = 1
         self._lost_count = 0
-        self._room = HistoryRoom(bytes_max)
+        self._room = RetentionWarning(bytes_max)
         self._absent: OrderedDict[SessionId, None] = OrderedDict()  # recorded as such
         self._has_omitted = False  # a result, because it was too large
         self._waiting_bytes = 0  # of records that are not in an envelope yet
@@ -673,16 +673,16 @@ class Recording:
     # -- time ------------------------------------------------------------------------------
 
     def next_deadline_s(self) -> float | None:
-        """Return when `see_to_timers` has something to do."""
+        """Return when `check_timers` has something to do."""
         if self._flush_by_s is not None:
             return self._flush_by_s  # soon, and the rest is looked at then
         if (due_s := self.left.next_deadline_s()) is not None:
             return due_s  # likewise
         return self._given_up_s if self._holding.awaits_records else None
 
-    def see_to_timers(self, now_s: float) -> None:
+    def check_timers(self, now_s: float) -> None:
         """Send collected records, and restart a dead recorder."""
-        self.left.see_to_timers(now_s)
+        self.left.check_timers(now_s)
         if self._flush_by_s is not None and now_s >= self._flush_by_s:
             self._flush()
         if self._holding.awaits_records and now_s >= self._given_up_s:

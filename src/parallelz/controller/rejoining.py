@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from parallelz.controller.membership import Attendance
+from parallelz.controller.membership import Membership
 from parallelz.controller.recording import Recording
 from parallelz.controller.sessions import Definition, Link, Session, Sessions
 from parallelz.controller.tasks import Tasks, ids_of
@@ -136,7 +136,7 @@ class _Resume:
         return self.asked
 
 
-class Returning:
+class Rejoining:
     """Reconciles returning peers with the core.
 
     Parameters
@@ -154,7 +154,7 @@ class Returning:
         scheduler: Scheduler,
         tasks: Tasks,
         recording: Recording,
-        attendance: Attendance,
+        membership: Membership,
         sessions: Sessions,
         touch: Callable[[Link], None],
         catch_up: CatchUp,
@@ -162,7 +162,7 @@ class Returning:
         self._scheduler = scheduler
         self._tasks = tasks
         self._recording = recording
-        self._attendance = attendance
+        self._membership = membership
         self._sessions = sessions
         self._touch = touch
         self._catch_up = catch_up
@@ -176,7 +176,7 @@ class Returning:
         self._missing: dict[SessionId, dict[TaskId, _Missing]] = {}
         self._awaited_for: set[tuple[SessionId, EngineId]] = set()  # missing direct tasks
         self._until_s: float | None = None  # when strays are no longer kept
-        attendance.before_forgetting = self._give_up_missing
+        membership.before_forgetting = self._give_up_missing
 
     @property
     def is_open(self) -> bool:
@@ -197,9 +197,9 @@ class Returning:
         session.is_introduced = True
         if not session.is_returning:
             return  # it repeats what it told an earlier controller
-        self._until_s = now_s + self._attendance.limits.client_grace_s
+        self._until_s = now_s + self._membership.limits.client_grace_s
         session.is_returning = False
-        self._attendance.join(session, now_s)
+        self._membership.join(session, now_s)
         self._tasks.handle(message, session.id, now_s)
         self._catch_up(session, now_s)
 
@@ -308,7 +308,7 @@ class Returning:
         if session is not None:
             if session.engine is not None and unknown:
                 self._losses.append(_Loss(session.engine, death.cause, clients))
-            self._attendance.lose(session, death, now_s, record=not unknown)
+            self._membership.lose(session, death, now_s, record=not unknown)
         elif self.is_open and death.started:
             started = death.started
             lost = EngineLost(death.session_id, death.cause, death.started_count, started)
@@ -488,10 +488,10 @@ class Returning:
 
     def expect(self, now_s: float) -> None:
         """Start the time in which these peers may return, because now they can."""
-        self._until_s = now_s + self._attendance.limits.client_grace_s
+        self._until_s = now_s + self._membership.limits.client_grace_s
 
     def next_deadline_s(self) -> float | None:
-        """Return when `see_to_timers` is due, or None."""
+        """Return when `check_timers` is due, or None."""
         if not (self._resumes or self._kept_back):
             return self._until_s
         deadlines = [resume.ask_again_s for resume in self._resumes.values()]
@@ -501,7 +501,7 @@ class Returning:
             deadlines.append(0.0)  # now
         return min(deadlines, default=None)
 
-    def see_to_timers(self, now_s: float) -> None:
+    def check_timers(self, now_s: float) -> None:
         """Repeat queries that the database did not answer; forget clients that stay away."""
         for session_id, resume in list(self._resumes.items()):
             if self._sessions.by_id.get(session_id) is not resume.session:

@@ -131,9 +131,12 @@ class Requests:
                 self._tasks.handle(message, session.id, now_s)
                 self._reply(session, Reply(message.request_id))
             case AbandonTasks():
-                outlook = f"no job is left to start others: {message.cause}\n"
+                expected_engines = f"no job is left to start others: {message.cause}\n"
                 missed = EnginesMissed(
-                    outlook, is_final=True, lost=message.lost, expected=(*message.expected,)
+                    expected_engines,
+                    is_final=True,
+                    lost=message.lost,
+                    expected=(*message.expected,),
                 )
                 self._tasks.handle(missed, session.id, now_s)
                 self._reply(session, Reply(message.request_id))
@@ -187,7 +190,7 @@ class Requests:
         self._tasks.keep_arguments(session.id)
         self._recording.left.when_stored(session.id, tell)
 
-    def see_to_postponed(self, now_s: float) -> None:
+    def check_postponed(self, now_s: float) -> None:
         """Retry requests that waited for supervisors to join."""
         postponed, self._postponed = self._postponed, []
         for session, message, until_s in postponed:

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 
 import msgspec
 
-from parallelz.controller.membership import Attendance
+from parallelz.controller.membership import Membership
 from parallelz.controller.recording import Recording
-from parallelz.controller.rejoining import Returning
+from parallelz.controller.rejoining import Rejoining
 from parallelz.controller.sessions import Definition, Sessions
 from parallelz.controller.tasks import Tasks
 from parallelz.core.events import RecoveryBegan, RecoveryLoaded, RecoveryMayEnd
@@ -47,14 +47,14 @@ class Restoring:
         self,
         tasks: Tasks,
         sessions: Sessions,
-        attendance: Attendance,
-        returning: Returning,
+        membership: Membership,
+        returning: Rejoining,
         recording: Recording,
     ) -> None:
         self.is_over = True
         self._tasks = tasks
         self._sessions = sessions
-        self._attendance = attendance
+        self._membership = membership
         self._returning = returning
         self._recording = recording
         self._functions: dict[Digest, Definition] = {}
@@ -70,7 +70,7 @@ class Restoring:
     def begin(self, now_s: float) -> None:
         """Start to ask. Call this once, before the first turn."""
         self.is_over = False
-        self._attendance.is_closed = self._attendance.holds_newcomers = True
+        self._membership.is_closed = self._membership.holds_newcomers = True
         self._returning.begin()
         self._recording.left.load()
         self._give_up_s = now_s + GIVE_UP_S
@@ -137,20 +137,20 @@ class Restoring:
             self._begin_with(Restored([], [], 0), now_s)
         for session in self._sessions.by_id.values():
             if session.is_returning:  # no peer could return until now
-                self._attendance.expect(session, now_s)
+                self._membership.expect(session, now_s)
         self._returning.expect(now_s)
         self._tasks.handle(RecoveryLoaded(), SessionId(""), now_s)
         self._is_holding = True
         self._patient_until_s = now_s + PATIENCE_S
-        self._attendance.open(now_s)
+        self._membership.open(now_s)
 
     def next_deadline_s(self) -> float | None:
-        """Return when `see_to_timers` has something to do."""
+        """Return when `check_timers` has something to do."""
         if self.is_over:
             return self._patient_until_s
         return min(self._ask_again_s, self._give_up_s)
 
-    def see_to_timers(self, now_s: float) -> None:
+    def check_timers(self, now_s: float) -> None:
         """Ask again, or continue without the history; end the wait for clients."""
         if self._patient_until_s is not None:
             self._be_patient(now_s, self._patient_until_s)
@@ -173,13 +173,13 @@ class Restoring:
             self._tasks.handle(RecoveryMayEnd(), SessionId(""), now_s)
         if is_due:
             self._patient_until_s = now_s + LOOK_PERIOD_S if self._is_holding else None
-            self._attendance.holds_newcomers = False
-            self._attendance.open(now_s)
+            self._membership.holds_newcomers = False
+            self._membership.open(now_s)
 
     def _have_all_reported(self) -> bool:
         clients = self._sessions.of_role("client")
         return (
             self._knows_engines
             and not any(client.is_returning for client in clients)
-            and self._sessions.have_supervisors_reported(self._attendance.newcomers)
+            and self._sessions.have_supervisors_reported(self._membership.newcomers)
         )

@@ -7,7 +7,7 @@ from parallelz.options.values import size_text
 FULL_PART = 2  # warn when they take half of the room
 
 
-class HistoryRoom:
+class RetentionWarning:
     """Counts the results that no client was there to receive.
 
     Parameters

@@ -55,7 +55,7 @@ class SharedMemory:
             return SharedBuffer(ref, Gone("the controller shares no memory"))
         return self._leases.hold(ref)
 
-    def see_to_timers(self, now_s: float) -> None:
+    def check_timers(self, now_s: float) -> None:
         """Remove the memory of dead processes when that is due."""
         if self._sweeper is not None and now_s >= self._sweep_s:
             self._sweep_s = now_s + SWEEP_PERIOD_S

@@ -123,7 +123,7 @@ class _LeftWork(NamedTuple):
     blobs: Sequence[memoryview]  # all of the file
 
 
-class LeftArguments:
+class SpilledArguments:
     """Stores what only the controller has of the tasks of clients that leave.
 
     Parameters
@@ -154,7 +154,7 @@ class LeftArguments:
         self._put_count = self._written_count = 0
         # To be called when so many files are written.
         self._calls: deque[tuple[int, SessionId, Callable[[str], None]]] = deque()
-        self._complaints: dict[SessionId, str] = {}
+        self._throttled_log: dict[SessionId, str] = {}
         self._look_s = 0.0
         # What an earlier controller has stored, until all tasks are restored.
         self._left_files: list[int] = []
@@ -231,7 +231,7 @@ class LeftArguments:
         self._put(arguments)
         if refused_count:
             tasks = "1 task" if refused_count == 1 else f"{refused_count} tasks"
-            self._complaints[client] = (
+            self._throttled_log[client] = (
                 f"there is no room for those of {tasks}, because the limit is"
                 f" {size_text(self._bytes_max)} (Limits.left_arguments_bytes_max)"
             )
@@ -284,13 +284,13 @@ class LeftArguments:
     def _call(self) -> None:
         while self._calls and self._calls[0][0] <= self._written_count:
             _, client, act = self._calls.popleft()
-            act(self._complaints.pop(client, ""))
+            act(self._throttled_log.pop(client, ""))
 
     def next_deadline_s(self) -> float | None:
-        """Return when `see_to_timers` has something to do."""
+        """Return when `check_timers` has something to do."""
         return self._look_s if self._written_count < self._put_count else None
 
-    def see_to_timers(self, now_s: float) -> None:
+    def check_timers(self, now_s: float) -> None:
         """Note what was written, and remove what no task needs any more."""
         if self._store is None or now_s < self._look_s:
             return
@@ -302,7 +302,7 @@ class LeftArguments:
             if error and file is not None:  # otherwise its tasks have ended meanwhile
                 file.nbytes = 0
                 complaint = f"they cannot be written: {error}"
-                self._complaints |= dict.fromkeys(file.clients, complaint)
+                self._throttled_log |= dict.fromkeys(file.clients, complaint)
                 self._forget_places({number})  # others write these values again
         self._call()
         if self._unneeded:

@@ -15,7 +15,7 @@ from parallelz.controller.lookups import LookUps
 from parallelz.controller.recording import Recording
 from parallelz.controller.run_messages import Runs
 from parallelz.controller.sessions import Definition, Link, Session, Sessions
-from parallelz.controller.throttled_log import Complaints
+from parallelz.controller.throttled_log import ThrottledLog
 from parallelz.controller.work import KeptResult, Work
 from parallelz.core.batch import Batch
 from parallelz.core.events import (
@@ -103,13 +103,13 @@ class Tasks:
         sessions: Sessions,
         recording: Recording,
         touch: Callable[[Link], None],
-        complaints: Complaints,
+        throttled_log: ThrottledLog,
     ) -> None:
         self._scheduler = scheduler
         self._sessions = sessions
         self._recording = recording
         self._touch = touch
-        self._complaints = complaints
+        self._throttled_log = throttled_log
         self._work: dict[tuple[SessionId, int], Work] = {}  # by client and `Batch.origin`
         self._wanted: dict[TaskId, dict[TaskId, None]] = {}  # by input: the tasks that need it
         self._values: dict[TaskId, KeptResult] = {}
@@ -170,7 +170,7 @@ class Tasks:
         """
         if not _is_own(session.id, message):
             text = "dropped a submission of %r: the id is not one of its own"
-            self._complaints.log(now_s, text, session)
+            self._throttled_log.log(now_s, text, session)
             return
         try:
             definition = session.known.get(message.digest)
@@ -307,7 +307,7 @@ class Tasks:
     def _refuse(
         self, session: Session, ids: list[TaskId], error: UnknownFunction, now_s: float
     ) -> None:
-        self._complaints.log(now_s, "%r: %s", session, error)
+        self._throttled_log.log(now_s, "%r: %s", session, error)
         info = ErrorInfo("UnknownFunction", str(error))
         for task_id in ids:
             session.bulk.put(TaskEnded(task_id, "error", NOWHERE, error=info))

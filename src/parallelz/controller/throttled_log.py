@@ -11,7 +11,7 @@ LINES_MAX = 10  # per kind and period
 LINE_LENGTH_MAX = 500  # of a line that quotes a peer
 
 
-class Complaints:
+class ThrottledLog:
     """Logs the first lines of each kind in a period, then the number of suppressed ones."""
 
     def __init__(self) -> None:

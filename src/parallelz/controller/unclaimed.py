@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from parallelz.controller.pending_acks import Hold, Holding
+from parallelz.controller.pending_acks import Hold, PendingAcks
 from parallelz.controller.record_items import RecordItem
 from parallelz.ids import TaskId
 
@@ -31,7 +31,7 @@ class Unclaimed:
 
     def __init__(
         self,
-        holding: Holding,
+        holding: PendingAcks,
         add: Callable[[RecordItem], int],
         has_room: Callable[[], bool],
     ) -> None:

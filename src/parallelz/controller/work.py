@@ -26,8 +26,8 @@ class Work(msgspec.Struct, gc=False):
     buffers: Sequence[Buffer] = ()  # if there is only one task
     inputs: Sequence[TaskId] = ()
     trace: tuple[str, float] | None = None  # the span of the caller, and when it submitted
-    is_large: bool = False  # the history lacks a part; `LeftArguments` has to know its end
-    files: tuple[int, ...] = ()  # where `LeftArguments` has stored that part
+    is_large: bool = False  # the history lacks a part; `SpilledArguments` has to know its end
+    files: tuple[int, ...] = ()  # where `SpilledArguments` has stored that part
     tally: Tally | None = None  # where its tasks are counted
 
 

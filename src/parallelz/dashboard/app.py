@@ -24,7 +24,7 @@ from parallelz.client.performance.report import report_about
 from parallelz.client.performance.trace import trace_of
 from parallelz.dashboard import logs
 from parallelz.dashboard.access import Access
-from parallelz.dashboard.live_state import Watch
+from parallelz.dashboard.live_state import LiveState
 from parallelz.dashboard.records import FOUND_COUNT, Records
 from parallelz.dashboard.watched import WatchedCluster
 from parallelz.errors import ParallelzError, RemoteError
@@ -45,7 +45,7 @@ HEADERS = {
 }
 
 
-def make_app(cluster: WatchedCluster, watch: Watch, access: Access) -> Starlette:
+def make_app(cluster: WatchedCluster, watch: LiveState, access: Access) -> Starlette:
     """Return the application for a cluster."""
     records = Records(cluster, watch)
     answers: dict[str, Callable[[Request], object]] = {
@@ -112,7 +112,7 @@ def _shared(request: Request) -> Response:
     return Response("\n".join(lines), media_type="text/javascript")
 
 
-def _overview(watch: Watch, records: Records) -> dict[str, object]:
+def _overview(watch: LiveState, records: Records) -> dict[str, object]:
     state: dict[str, Any] = watch.state()
     long = [each for each in state.get("engines", ()) if each["for_s"] > LONG_S]
     if long:
@@ -142,7 +142,7 @@ def _past_run(request: Request, records: Records) -> PastRun:
     )
 
 
-def _report(request: Request, records: Records, watch: Watch) -> bytes:
+def _report(request: Request, records: Records, watch: LiveState) -> bytes:
     report = report_about(_past_run(request, records), watch.engines())
     return report.encode(errors="backslashreplace")
 

@@ -15,7 +15,7 @@ import msgspec
 
 from parallelz import settings
 from parallelz.client.client import Client
-from parallelz.client.overview_poller import Onlooker
+from parallelz.client.overview_poller import OverviewPoller
 from parallelz.client.performance.flame_graph import ON_CLICK
 from parallelz.client.performance.metrics import metrics_text
 from parallelz.client.performance.page import html_page
@@ -47,14 +47,14 @@ CALM_COUNT = 100  # tasks
 DOWN_S = 5.0  # a controller that is silent for longer counts as down in metrics
 
 
-class Watch:
+class LiveState:
     """Keeps the last two samples of a cluster, and the connection to it."""
 
     def __init__(self, cluster: WatchedCluster) -> None:
         self._cluster = cluster
         self._lock = threading.Lock()
         self._client: Client | None = None
-        self._onlooker: Onlooker | None = None
+        self._poller: OverviewPoller | None = None
         self._meter = Meter()
         self._trouble = ""  # why there is no connection
         self._retry_s = 0.0
@@ -173,23 +173,23 @@ class Watch:
         except (ParallelzError, OSError) as error:
             self._trouble = str(error)
         else:
-            self._onlooker = Onlooker(self._client.connection)
+            self._poller = OverviewPoller(self._client.connection)
             self._trouble = ""
 
     def _disconnect(self, why: str) -> None:
         self._trouble = why
-        self._before = self._now = self._silent_since_s = self._onlooker = None
+        self._before = self._now = self._silent_since_s = self._poller = None
         if self._client is not None:
             client, self._client = self._client, None
             client.close()
 
     def _look(self) -> None:
         self._connect()
-        if self._onlooker is None:
+        if self._poller is None:
             return
         asked_s = time.monotonic()
         try:
-            overview = self._onlooker.look(ANSWER_TIMEOUT_S)
+            overview = self._poller.look(ANSWER_TIMEOUT_S)
         except ParallelzError as error:
             self._disconnect(f"the cluster has ended: {error}")
             return

@@ -18,12 +18,12 @@ import msgspec
 from parallelz import settings
 from parallelz.client.performance.past_run import KEYS as PAST_KEYS
 from parallelz.client.performance.past_run import PastRun, run_of
-from parallelz.client.performance.remote_history import AskedEndedTasks, AskedHistory
+from parallelz.client.performance.remote_history import RemoteEndedTasks, RemoteHistory
 from parallelz.client.state import Story, story, why
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.history_queries import Record, ask_recorder, known_records
 from parallelz.dashboard.failures import KEYS, Failure, group, members
-from parallelz.dashboard.live_state import Watch
+from parallelz.dashboard.live_state import LiveState
 from parallelz.dashboard.map_indices import Place, places_in_maps
 from parallelz.dashboard.stream import COLUMNS, TASKS_KEPT_MAX, TaskStream
 from parallelz.dashboard.watched import WatchedCluster
@@ -60,7 +60,7 @@ class Records:
     Every method raises `ParallelzError` if the history cannot be read.
     """
 
-    def __init__(self, cluster: WatchedCluster, watch: Watch) -> None:
+    def __init__(self, cluster: WatchedCluster, watch: LiveState) -> None:
         self._cluster = cluster
         self._watch = watch
         self._lock = threading.Lock()
@@ -68,7 +68,7 @@ class Records:
 
     # -- where they are --------------------------------------------------------------------
 
-    def _history(self) -> SqliteReader | AskedHistory:
+    def _history(self) -> SqliteReader | RemoteHistory:
         directory = self._cluster.directory
         if directory is not None:
             facts = cluster_file.read(
@@ -80,7 +80,7 @@ class Records:
             path = settings.database_file(directory, self._cluster.cluster_id)
             if path.exists() and not is_elsewhere:
                 return SqliteReader(path)
-        return AskedHistory(self._connection())
+        return RemoteHistory(self._connection())
 
     def _connection(self) -> Connection:
         connection = self._watch.connection()
@@ -117,7 +117,7 @@ class Records:
                 ended = (
                     EndedTasks(history, run, COLUMNS, TASKS_KEPT_MAX)
                     if isinstance(history, SqliteReader)
-                    else AskedEndedTasks(history, run, COLUMNS, ASKED_COUNT_MAX)
+                    else RemoteEndedTasks(history, run, COLUMNS, ASKED_COUNT_MAX)
                 )
                 while len(self._streams) > 1:  # each takes some megabytes
                     del self._streams[next(iter(self._streams))]

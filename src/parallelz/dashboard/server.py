@@ -61,14 +61,14 @@ class DashboardServer:
                 f"the dashboard needs the package {error.name}; install it with"
                 " `pip install 'parallelz[dashboard]'`"
             ) from error
-        from parallelz.dashboard.live_state import Watch
+        from parallelz.dashboard.live_state import LiveState
 
         self._socket = _listen(ip, port)
         self.port: int = self._socket.getsockname()[1]
         # A proxy passes on the name in the browser's address, which nobody here knows.
         names = [*host_names, socket.gethostname()]
         self._access = Access(None if is_in_jupyter() and not host_names else names, token)
-        self._watch = Watch(cluster)
+        self._watch = LiveState(cluster)
         config = uvicorn.Config(
             make_app(cluster, self._watch, self._access),
             log_level="warning",

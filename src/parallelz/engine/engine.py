@@ -29,14 +29,14 @@ from functools import partial
 from types import FrameType
 from typing import Any
 
-from parallelz.engine.crash_log.log import SLOTS_COUNT, Phase, StartedTasks
+from parallelz.engine.crash_log.log import SLOTS_COUNT, CrashLog, Phase
 from parallelz.engine.crash_log.plain_result import PlainResult
 from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.engine.isolation.alarms import stop_alarm, without_alarm
 from parallelz.engine.isolation.forked import call_in_children
 from parallelz.engine.isolation.memory import FreedMemory
 from parallelz.engine.isolation.randomness import draw_other_numbers
-from parallelz.engine.isolation.signal_handlers import LeftHandlers
+from parallelz.engine.isolation.signal_handlers import SignalHandlers
 from parallelz.engine.options import NO_OPTIONS, EngineOptions
 from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.namespace import Main
@@ -48,7 +48,7 @@ from parallelz.engine.tasks import flush_interval
 from parallelz.engine.tasks.batch_runner import BatchRunner
 from parallelz.engine.tasks.hand_over import hand_over
 from parallelz.engine.tasks.import_hooks import watch_imports
-from parallelz.engine.tasks.main_thread_call import Visit
+from parallelz.engine.tasks.main_thread_call import MainThreadCall
 from parallelz.engine.tasks.results import Results
 from parallelz.engine.tasks.runner import Outcome, Runner
 from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
@@ -151,7 +151,7 @@ class Engine:
         session_id: SessionId,
         parent_fd: int | None = None,
         options: EngineOptions = NO_OPTIONS,
-        started: StartedTasks | None = None,
+        started: CrashLog | None = None,
     ) -> None:
         self._info = info
         self._options = options
@@ -207,7 +207,7 @@ class Engine:
             signal.SIGTERM: (self._on_terminate, signal.SIG_DFL),
         }
         own = [each for pair in self._handlers.values() for each in pair]
-        self._left_handlers = LeftHandlers(own, lambda: self._runner.running is not None)
+        self._left_handlers = SignalHandlers(own, lambda: self._runner.running is not None)
 
     def _link(self, name: LinkName) -> PeerLink[ToEngine]:
         return PeerLink(
@@ -337,11 +337,11 @@ class Engine:
                 self._started.finish_plain(number, task.run, result)
             finished = result.message(message.task_id, task.run)
             self._results.put_at_once(task.start, finished, self._bulk)
-            self._see_to_others()
+            self._check_others()
             self._bulk.flush()
         else:
             self._end_task(task, number, outcome)
-            self._see_to_others()
+            self._check_others()
             self._flush_results()
         return True
 
@@ -364,7 +364,7 @@ class Engine:
                 if last is not None:
                     self._end_task(*last)
             self._freed.note_task()
-            self._see_to_others()
+            self._check_others()
 
     def _run_task(self, task: QueuedTask) -> None:
         number = 0
@@ -378,7 +378,7 @@ class Engine:
         Parameters
         ----------
         number
-            What `StartedTasks.add` has returned for the task.
+            What `CrashLog.add` has returned for the task.
         """
         result, buffers = outcome
         if buffers:
@@ -396,7 +396,7 @@ class Engine:
                 self._started.finish(number, result, buffers)
         self._results.add(task, result, buffers)
 
-    def _see_to_others(self) -> None:
+    def _check_others(self) -> None:
         """Do between two tasks what else is due."""
         stop_alarm()
         if relay.has_news:  # the client is about to show the widgets of this task
@@ -419,12 +419,12 @@ class Engine:
             self._is_armed = True
             self._io_waker.wake()
 
-    def visit(self, visit: Visit[Any]) -> None:
+    def visit(self, visit: MainThreadCall[Any]) -> None:
         """Call a function in the main thread between two tasks; called from any thread."""
         self._between.append(partial(self._runner.run_visit, visit))
         self._main_waker.wake()
 
-    def interrupt_visit(self, visit: Visit[Any]) -> None:
+    def interrupt_visit(self, visit: MainThreadCall[Any]) -> None:
         """Prevent a visit, or interrupt it if it has begun; called from any thread."""
         if not visit.future.cancel() and visit.future.running():
             self._interrupt(visit.task.task_id, visit.task.run)
@@ -451,7 +451,7 @@ class Engine:
             return False
         with without_alarm(), self._runner.suspended():
             self._run_task(task)
-            self._see_to_others()
+            self._check_others()
             self._flush_results()
         return True
 
@@ -578,7 +578,7 @@ class Engine:
                 self._stop(ORPHANED)
             for message, _ in self._control.receive():
                 self._obey(message)
-            self._see_to_interrupt()
+            self._check_interrupt()
             if self._results.settle(self._control):
                 self._main_waker.wake()  # it may be waiting for room
             self._rescue_results()
@@ -612,7 +612,7 @@ class Engine:
                 os.kill(os.getpid(), signal_number(message.signal))
                 self._control.put(SignalSent(message.request_key, message.session_id))
             case WidgetsUsed() if relay.receive(message):
-                self.visit(Visit(relay.handle))
+                self.visit(MainThreadCall(relay.handle))
             case ClearNamespace():
                 self._between.append(partial(self._clear, message.request_key))
                 self._main_waker.wake()
@@ -638,7 +638,7 @@ class Engine:
         self._interrupt_s = 0.0
         self._io_waker.wake()
 
-    def _see_to_interrupt(self) -> None:
+    def _check_interrupt(self) -> None:
         """Send the signal, and again until the task obeys.
 
         If it arrives just before a system call that waits, Python notices it only afterwards.

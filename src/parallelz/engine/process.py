@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from parallelz import settings
-from parallelz.engine.crash_log.log import StartedTasks
+from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.options import EngineOptions, check_engine_count
 from parallelz.engine.runtime.hints import note_replacement
 from parallelz.engine.supervisor.children import Plan, run_engine
@@ -147,7 +147,7 @@ def _run(args: argparse.Namespace, info: ConnectionInfo, orders: Orders | None) 
     if args.replacement:
         note_replacement()
     if args.session_id:
-        started = StartedTasks(args.started_fd)
+        started = CrashLog(args.started_fd)
         return run_engine(plan, SessionId(args.session_id), args.alive_fd, started)
     if args.mpi:
         return _run_rank(plan, args.mpi)

@@ -15,7 +15,7 @@ import os
 import re
 import signal
 
-from parallelz.engine.crash_log.log import SPARE_START, StartedTasks
+from parallelz.engine.crash_log.log import SPARE_START, CrashLog
 from parallelz.engine.stacks import StackTable, calls_in_task
 from parallelz.protocol.answers import Stacks
 
@@ -35,7 +35,7 @@ _HEADER = b"Stack (most recent call first):\n"
 _CALL = re.compile(r'  File "(.*)", line (\d+) in (.*)')
 
 
-def serve_dumps(started: StartedTasks) -> None:
+def serve_dumps(started: CrashLog) -> None:
     """Write the stack of this process to the memory of `started` at each `DUMP_SIGNAL`."""
     faulthandler.register(DUMP_SIGNAL, started.fd, all_threads=False)
 
@@ -49,7 +49,7 @@ class StackDump:
         The requests that it answers.
     """
 
-    def __init__(self, pid: int, started: StartedTasks, now_s: float) -> None:
+    def __init__(self, pid: int, started: CrashLog, now_s: float) -> None:
         self.request_keys: list[str] = []
         self._pid = pid
         self._fd = started.fd

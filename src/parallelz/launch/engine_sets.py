@@ -22,7 +22,7 @@ from parallelz.transport.security import read_connection_file
 class EngineSets:
     """Starts and stops sets of engines, and notes them in the cluster file.
 
-    Several threads may use it, such as that of `Scaling`.
+    Several threads may use it, such as that of `Autoscaler`.
 
     Parameters
     ----------

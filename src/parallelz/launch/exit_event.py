@@ -9,7 +9,7 @@ from collections.abc import Callable
 logger = logging.getLogger(__name__)
 
 
-class Ending:
+class ExitEvent:
     """An event that happens once and then calls its callbacks, whose errors are logged."""
 
     def __init__(self) -> None:
@@ -18,7 +18,7 @@ class Ending:
         self._lock = threading.Lock()  # guards the callbacks
 
     @property
-    def is_there(self) -> bool:
+    def is_set(self) -> bool:
         """Whether the end has come."""
         return self._event.is_set()
 
@@ -26,15 +26,15 @@ class Ending:
         """Wait for the end; return whether it has come."""
         return self._event.wait(timeout_s)
 
-    def call(self, callback: Callable[[], None]) -> None:
-        """Call `callback` at the end, in the thread that calls `come`, or now if it is over."""
+    def add_callback(self, callback: Callable[[], None]) -> None:
+        """Call `callback` at the end, in the thread that calls `set`, or now if it is over."""
         with self._lock:
             if not self._event.is_set():
                 self._callbacks.append(callback)
                 return
         _call(callback)
 
-    def come(self) -> None:
+    def set(self) -> None:
         """Mark the end as reached, and call all callbacks."""
         with self._lock:
             self._event.set()

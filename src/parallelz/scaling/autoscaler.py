@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from parallelz import settings
 from parallelz.client.client import Client
-from parallelz.client.overview_poller import Onlooker
+from parallelz.client.overview_poller import OverviewPoller
 from parallelz.client.showing import counted
 from parallelz.core.demand import Change, Demand
 from parallelz.errors import ClusterError, ConnectionFileError
@@ -21,14 +21,14 @@ from parallelz.launch.retry_limit import Attempts, Resubmitting
 from parallelz.protocol.answers import Overview
 from parallelz.protocol.messages import DrainEngines
 from parallelz.scaling.job_replacement import abandon_tasks, finished_count
-from parallelz.system.backoff import Pauses
+from parallelz.system.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 
 LOOK_PERIOD_S = 1.0
 
 
-class Scaling:
+class Autoscaler:
     """Follows the demand for engines of one cluster, in a thread of its own.
 
     If engines cannot be started, it logs why, and tries again after longer and longer pauses.
@@ -62,7 +62,7 @@ class Scaling:
         # How many engines there are when the latest have joined, which may take until then.
         self._expected_count = demand.count_min
         self._expected_by_s = time.monotonic() + settings.START_TIMEOUT_S
-        self._pauses = Pauses()
+        self._pauses = Backoff()
         self._paused_until_s = -math.inf
         self._attempts = Attempts()
         self._why_given_up = ""
@@ -79,9 +79,9 @@ class Scaling:
     def _run(self) -> None:
         try:
             with self._connected() as client:
-                onlooker = Onlooker(client.connection)
+                poller = OverviewPoller(client.connection)
                 while not self._is_over.wait(LOOK_PERIOD_S):
-                    overview = onlooker.look(LOOK_PERIOD_S)
+                    overview = poller.look(LOOK_PERIOD_S)
                     if overview is None:
                         continue
                     now_s = time.monotonic()

@@ -9,14 +9,14 @@ import time
 from collections.abc import Callable, Sequence
 
 from parallelz.client.client import Client
-from parallelz.client.overview_poller import Onlooker
+from parallelz.client.overview_poller import OverviewPoller
 from parallelz.core.overview import ONE_ENGINE
 from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.launch.engine_sets import EngineSets, is_special
 from parallelz.launch.launcher import EngineSet, Place
 from parallelz.protocol.answers import Overview
 from parallelz.protocol.messages import AbandonTasks, Offer
-from parallelz.system.backoff import Pauses
+from parallelz.system.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 
@@ -25,7 +25,7 @@ GRACE_S = 3.0  # without engines, before tasks are ended: the user may be starti
 SHARED_GRACE_S = 120.0  # if another process has started some sets, and may replace their jobs
 
 
-class JobWatch:
+class JobReplacer:
     """Watches the jobs of one cluster, in a thread of its own.
 
     It connects to the controller only when a job has ended.
@@ -42,7 +42,7 @@ class JobWatch:
         self._sets = engine_sets
         self._place = place
         self._connect = connect
-        self._pauses = Pauses()
+        self._pauses = Backoff()
         self._paused_until_s = -math.inf
         self._finished_count = 0  # at the last submission
         self._stranded_s = math.inf  # since when tasks wait although no engine can come
@@ -68,9 +68,9 @@ class JobWatch:
                 self._is_over.wait(self._pauses.after(0.0))
 
     def _look_after(self, client: Client) -> None:
-        onlooker = Onlooker(client.connection)
+        poller = OverviewPoller(client.connection)
         while self._sets.has_losses:
-            if (overview := onlooker.look(LOOK_PERIOD_S)) is not None:
+            if (overview := poller.look(LOOK_PERIOD_S)) is not None:
                 self._resubmit(overview)
                 self._end_stranded_tasks(overview, client)
             if self._is_over.wait(LOOK_PERIOD_S):
@@ -94,7 +94,7 @@ class JobWatch:
             for set_id in wanted
         ]
         if all(accepted) and count != self._finished_count:
-            self._pauses = Pauses()
+            self._pauses = Backoff()
         self._finished_count = count
         self._paused_until_s = time.monotonic() + self._pauses.after(0.0)
 

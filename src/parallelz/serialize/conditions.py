@@ -25,7 +25,7 @@ from parallelz.errors import UnmetDependency
 from parallelz.serialize import payload
 from parallelz.serialize.functions.definitions import DefinedFunction, Definition, define
 from parallelz.serialize.modules import user_modules
-from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.payload import Payload
 
 Task = Callable[..., object]
@@ -168,15 +168,15 @@ def provide(modules: list[str], values: dict[str, object]) -> bool:
     UnmetDependency
         If a module cannot be imported.
     """
-    supplies = current_supplies()
+    injected_globals = current_injected_globals()
     for name in modules:
         try:
             __import__(name)
         except ImportError as error:
             raise UnmetDependency(f"module {name!r} cannot be imported: {error}") from error
         top = name.partition(".")[0]
-        supplies.require({top: sys.modules[top]})
-    supplies.require(values)
+        injected_globals.require({top: sys.modules[top]})
+    injected_globals.require(values)
     return True
 
 
@@ -214,9 +214,9 @@ class GuardedFunction:
         self, name: str, condition: Payload, arguments: Payload, task: Payload
     ) -> None:
         self._made_of = (name, condition, arguments, task)
-        supplies = current_supplies()
-        self._condition = DefinedFunction(supplies, name, *condition)
-        self._task = DefinedFunction(supplies, "", *task)
+        injected_globals = current_injected_globals()
+        self._condition = DefinedFunction(injected_globals, name, *condition)
+        self._task = DefinedFunction(injected_globals, "", *task)
         self._arguments: tuple[tuple[object, ...], dict[str, object]] | None = None
 
     def __reduce__(self) -> tuple[object, ...]:

@@ -29,7 +29,7 @@ from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import ErrorInfo
 from parallelz.protocol.safe_strings import clip, printable, repr_of, text_of
 from parallelz.serialize import payload
-from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.payload import Payload
 
 CHAIN_LENGTH_MAX = 10
@@ -67,7 +67,7 @@ def describe(
     if add_read_only_hint(error):
         _add_note(error, UNSEEN_HINT)
     if isinstance(error, NameError) and isinstance(error.name, str):
-        _add_note(error, current_supplies().hint(error.name))
+        _add_note(error, current_injected_globals().hint(error.name))
     report = traceback.TracebackException.from_exception(error)
     _trim(report, (PACKAGE_DIR, *skip_frames_of), set())
     text = "".join(report.format())

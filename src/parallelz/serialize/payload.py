@@ -43,7 +43,7 @@ from parallelz.protocol.buffers import (
 )
 from parallelz.protocol.missing_buffer import check_present
 from parallelz.protocol.safe_strings import brief_repr, text_of
-from parallelz.serialize.by_value.class_cache import Classes, PickledClasses, arrived_class
+from parallelz.serialize.by_value.class_cache import ClassCache, Classes, arrived_class
 from parallelz.serialize.by_value.pickler import ByValuePickler, Link, Raw, Share, dump_linked
 from parallelz.serialize.memo_prefix import without_unused
 from parallelz.serialize.mutable_members import Memo
@@ -440,7 +440,7 @@ def _class_of(class_id: str, digest: Digest, data: bytes | None = None) -> objec
     return arrived_class(class_id, digest, data, cast("Callable[[bytes], type]", load))
 
 
-_classes = PickledClasses(_dump_class)
+_classes = ClassCache(_dump_class)
 
 
 # -- what is in it ------------------------------------------------------------------------

@@ -1,6 +1,6 @@
-"""The keeper of a guest: starts it, and ends it with all of its processes.
+"""The nanny of a sidecar: starts it, and ends it with all of its processes.
 
-It is a process of its own, because only that can end a guest whatever the guest is doing. A
+It is a process of its own, because only that can end a sidecar whatever the sidecar is doing. A
 thread inside would have to wait for code that holds the GIL.
 """
 
@@ -28,11 +28,11 @@ from parallelz.sidecars.program import Given
 from parallelz.sidecars.start import Answer, Order
 from parallelz.system.calls import allow_many_connections
 
-CHECK_PERIOD_S = 0.5  # whether the guest has ended by itself
+CHECK_PERIOD_S = 0.5  # whether the sidecar has ended by itself
 OWNER_WAIT_S = 60.0  # how long the head waits for its client
 GREETING_TIMEOUT_S = 2.0
 LINK_TIMEOUT_S = 10.0
-END_GRACE_S = 3.0  # for a guest, before it is killed
+END_GRACE_S = 3.0  # for a sidecar, before it is killed
 SOCKET_DIRECTORY_BYTES_MAX = 30  # macOS allows 103, and Ray adds about 70
 OWNER, FOLLOWER = b"o", b"f"
 
@@ -41,7 +41,7 @@ _KEEP_ALIVE = {"TCP_KEEPIDLE": 300, "TCP_KEEPINTVL": 60, "TCP_KEEPCNT": 5}
 
 
 def greet(head: tuple[str, int], secret: bytes, role: bytes) -> socket.socket:
-    """Connect to the head; while this connection is open, the guests may live."""
+    """Connect to the head; while this connection is open, the sidecars may live."""
     link = socket.create_connection(head, LINK_TIMEOUT_S)
     link.sendall(secret + role)
     _keep_alive(link)
@@ -80,8 +80,8 @@ def wait_for_end(link: socket.socket, timeout_s: float) -> None:
     link.close()
 
 
-class Keeper:
-    """Watches one guest, and everybody who may want its end."""
+class Nanny:
+    """Watches one sidecar, and everybody who may want its end."""
 
     def __init__(self, order: Order) -> None:
         self._order = order
@@ -89,7 +89,7 @@ class Keeper:
         self._followers: list[socket.socket] = []
         self._listener: socket.socket | None = None
         self._owner_due_s = math.inf
-        # The guest must end when one of these does.
+        # The sidecar must end when one of these does.
         self._selector.register(order.alive_fd, selectors.EVENT_READ)
         if order.head is None:
             self._listener = socket.create_server((order.ip, 0))
@@ -102,17 +102,17 @@ class Keeper:
             self._selector.register(link, selectors.EVENT_READ)
             self.ip = link.getsockname()[0]
 
-    def watch(self, guest: subprocess.Popen[bytes]) -> None:
-        """Forward the answer of the guest; return when it must end, or has ended."""
-        assert guest.stdout is not None
-        self._selector.register(guest.stdout, selectors.EVENT_READ)
-        while guest.poll() is None and time.monotonic() < self._owner_due_s:
+    def watch(self, sidecar: subprocess.Popen[bytes]) -> None:
+        """Forward the answer of the sidecar; return when it must end, or has ended."""
+        assert sidecar.stdout is not None
+        self._selector.register(sidecar.stdout, selectors.EVENT_READ)
+        while sidecar.poll() is None and time.monotonic() < self._owner_due_s:
             for key, _ in self._selector.select(CHECK_PERIOD_S):
                 source = key.fileobj
                 if source is self._listener:
                     self._admit(self._listener)
-                elif source is guest.stdout:
-                    self._forward(guest.stdout.readline().decode().rstrip("\n"))
+                elif source is sidecar.stdout:
+                    self._forward(sidecar.stdout.readline().decode().rstrip("\n"))
                     self._selector.unregister(source)
                 elif isinstance(source, socket.socket) and source in self._followers:
                     self._followers.remove(source)
@@ -129,7 +129,7 @@ class Keeper:
             self._owner_due_s = time.monotonic() + OWNER_WAIT_S
 
     def _admit(self, listener: socket.socket) -> None:
-        """Accept a connection of the client or of another keeper; refuse all others."""
+        """Accept a connection of the client or of another nanny; refuse all others."""
         link, _ = listener.accept()
         greeting = _read_greeting(link, len(self._order.secret) + 1)
         if compare_digest(greeting, self._order.secret + OWNER):
@@ -143,7 +143,7 @@ class Keeper:
         self._selector.register(link, selectors.EVENT_READ)
 
     def end_followers(self) -> None:
-        """End all other guests, and wait for that."""
+        """End all other sidecars, and wait for that."""
         give_up_s = time.monotonic() + 2 * END_GRACE_S
         for link in self._followers:
             with contextlib.suppress(OSError):
@@ -154,30 +154,30 @@ class Keeper:
 
 @contextlib.contextmanager
 def running(order: Order, ip: str) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a guest; at the end, end it and all processes that it has left behind."""
+    """Run a sidecar; at the end, end it and all processes that it has left behind."""
     directory = socket_directory = tempfile.mkdtemp(prefix="parallelz-")
     if len(os.fsencode(directory)) > SOCKET_DIRECTORY_BYTES_MAX:  # as on every Mac
         socket_directory = tempfile.mkdtemp(prefix="parallelz-", dir="/tmp")
-    guest = subprocess.Popen(
+    sidecar = subprocess.Popen(
         [sys.executable, "-m", order.module], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     )
-    assert guest.stdin is not None
+    assert sidecar.stdin is not None
     given = Given(order.options, ip, order.memory_limit, directory, socket_directory)
     try:
         with contextlib.suppress(BrokenPipeError):
-            guest.stdin.write(pickle.dumps(given))
-            guest.stdin.flush()  # it stays open until the guest must end
-        yield guest
+            sidecar.stdin.write(pickle.dumps(given))
+            sidecar.stdin.flush()  # it stays open until the sidecar must end
+        yield sidecar
     finally:
         with contextlib.suppress(BrokenPipeError):
-            guest.stdin.close()
+            sidecar.stdin.close()
         with contextlib.suppress(subprocess.TimeoutExpired):
-            guest.wait(END_GRACE_S)
+            sidecar.wait(END_GRACE_S)
         for pid in psutil.pids():
             with contextlib.suppress(OSError):
                 if os.getsid(pid) == os.getpid() != pid:
                     os.kill(pid, signal.SIGKILL)
-        guest.wait()
+        sidecar.wait()
         for each in {directory, socket_directory}:
             shutil.rmtree(each, ignore_errors=True)
 
@@ -194,23 +194,23 @@ def _stop(number: int, frame: FrameType | None) -> None:
 
 
 def main() -> None:
-    """Keep a guest until nobody needs it any more."""
+    """Keep a sidecar until nobody needs it any more."""
     order: Order = pickle.load(sys.stdin.buffer)
     if os.fork():
-        os._exit(0)  # so that no process has to wait for the keeper
-    os.setsid()  # all processes of this session belong to the guest
+        os._exit(0)  # so that no process has to wait for the nanny
+    os.setsid()  # all processes of this session belong to the sidecar
     signal.signal(signal.SIGTERM, _stop)
     allow_many_connections()
     try:
-        keeper = Keeper(order)
+        nanny = Nanny(order)
     except OSError as error:
         _answer(Answer(error=f"it cannot connect to {order.head or order.ip}: {error}"))
         return
-    with running(order, keeper.ip) as guest:
+    with running(order, nanny.ip) as sidecar:
         try:
-            keeper.watch(guest)
+            nanny.watch(sidecar)
         finally:
-            keeper.end_followers()
+            nanny.end_followers()
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""What all guests have in common: how they get their options, and how they answer."""
+"""What all sidecars have in common: how they get their options, and how they answer."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from typing import NamedTuple
 
 
 class Given(NamedTuple):
-    """What a guest gets from its keeper.
+    """What a sidecar gets from its nanny.
 
     Attributes
     ----------
     options
         Those of the client, pickled.
     ip
-        The address of this host in the network of the guests.
+        The address of this host in the network of the sidecars.
     memory_limit
         That of the engines, in bytes.
     directory
-        For temporary files. The keeper removes it.
+        For temporary files. The nanny removes it.
     socket_directory
         The same, or another one if its path is too long for Unix sockets below it.
     """
@@ -32,13 +32,13 @@ class Given(NamedTuple):
     socket_directory: str
 
 
-_answers: list[int] = []  # the pipe to the keeper
+_answers: list[int] = []  # the pipe to the nanny
 
 
 def read_given() -> Given:
-    """Read what the keeper has written to the standard input.
+    """Read what the nanny has written to the standard input.
 
-    It stays open until the guest must end, also if the keeper is killed. What the library
+    It stays open until the sidecar must end, also if the nanny is killed. What the library
     prints goes to the log.
     """
     _answers.append(os.dup(1))
@@ -48,7 +48,7 @@ def read_given() -> Given:
 
 
 def answer(address: str, error: str = "") -> None:
-    """Tell the keeper the address of this guest, or why there is none."""
+    """Tell the nanny the address of this sidecar, or why there is none."""
     for pipe in _answers:
         os.write(pipe, f"{address} {' '.join(error.split())}\n".encode())
         os.close(pipe)

@@ -1,4 +1,4 @@
-"""Starts a guest from a task of an engine, or from the client's own process."""
+"""Starts a sidecar from a task of an engine, or from the client's own process."""
 
 from __future__ import annotations
 
@@ -20,22 +20,22 @@ REACH_TIMEOUT_S = 5.0
 
 
 class Order(NamedTuple):
-    """What a keeper is told.
+    """What a nanny is told.
 
     Attributes
     ----------
     module
-        The guest, a module that is run as a program.
+        The sidecar, a module that is run as a program.
     options
-        For the guest, pickled: only its own process must be able to unpickle them.
+        For the sidecar, pickled: only its own process must be able to unpickle them.
     secret
-        What the client and all keepers of these guests know.
+        What the client and all nannies of these sidecars know.
     head
         Address and port of the head. None: this is the head.
     ip
         Where the head can be reached.
     alive_fd
-        A pipe that breaks when the guest must end.
+        A pipe that breaks when the sidecar must end.
     memory_limit
         That of the engines, in bytes.
     """
@@ -59,11 +59,11 @@ class Answer(NamedTuple):
     versions
         The packages that differ from those of the client; "" if one is not installed.
     address
-        The address of the guest.
+        The address of the sidecar.
     head
         Address and port of the head.
     error
-        Why the guest did not start.
+        Why the sidecar did not start.
     """
 
     host: str = ""
@@ -75,7 +75,7 @@ class Answer(NamedTuple):
 
 
 class _Surroundings(NamedTuple):
-    """What an engine knows, and its guests must know."""
+    """What an engine knows, and its sidecars must know."""
 
     info: ConnectionInfo
     alive_fd: int
@@ -86,13 +86,13 @@ _surroundings: list[_Surroundings] = []
 
 
 def serve(info: ConnectionInfo, alive_fd: int | None, memory_limit: int | None) -> None:
-    """Set what guests of this engine need.
+    """Set what sidecars of this engine need.
 
     Parameters
     ----------
     alive_fd
         Read end of a pipe that breaks when the supervisor ends. None: there is no supervisor,
-        so guests end with the engine.
+        so sidecars end with the engine.
     """
     if alive_fd is None:
         alive_fd, _ = os.pipe()
@@ -112,7 +112,7 @@ def versions_of(packages: Iterable[str]) -> dict[str, str]:
 
 
 def start_beside(order: Order, versions: Mapping[str, str], towards: str) -> Answer:
-    """Start a guest beside this engine; return when it works, or why it does not.
+    """Start a sidecar beside this engine; return when it works, or why it does not.
 
     Parameters
     ----------
@@ -142,7 +142,7 @@ def can_reach(address: tuple[str, int]) -> bool:
 
 
 def keep(order: Order, *, has_log: bool = True) -> Answer:
-    """Start a keeper, and through it a guest; wait until that works or has failed.
+    """Start a nanny, and through it a sidecar; wait until that works or has failed.
 
     Parameters
     ----------
@@ -158,7 +158,7 @@ def keep(order: Order, *, has_log: bool = True) -> Answer:
         check=False,
     )
     if not done.stdout:
-        return Answer(error="its keeper died; see the log of the engine")
+        return Answer(error="its nanny died; see the log of the engine")
     answer: Answer = pickle.loads(done.stdout)
     return answer
 

@@ -94,7 +94,7 @@ from parallelz.store.restored import (
     RestoreTasks,
 )
 from parallelz.store.rows import PENDING
-from parallelz.store.time_limit import Patience
+from parallelz.store.time_limit import TimeLimit
 
 logger = logging.getLogger(__name__)
 
@@ -403,7 +403,7 @@ class Recorder:
         if self._store is None or self._trouble is not None:
             return Reply(number, error=ErrorInfo("StoreError", str(self._trouble))), ()
         timeout_s = ANSWER_S if message.question in BOUNDED else math.inf
-        limit = Patience(timeout_s, self._is_wanted)
+        limit = TimeLimit(timeout_s, self._is_wanted)
         try:
             with limit:
                 answer = msgspec.msgpack.encode(self._look_up(self._store, message))

@@ -15,7 +15,7 @@ from types import FrameType
 CHECK_PERIOD_S = 0.5
 
 
-class Patience:
+class TimeLimit:
     """A context manager that raises TimeoutError in its block after a time limit.
 
     This works only in the main thread, because other threads cannot handle signals.

@@ -6,7 +6,7 @@ PAUSE_MIN_S = 1.0
 PAUSE_MAX_S = 60.0
 
 
-class Pauses:
+class Backoff:
     """Computes pauses that double while each new process dies soon."""
 
     def __init__(self) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from parallelz.system.forks import disowned_by_forks
 
 
-class Pauses:
+class GcPause:
     """Counts the threads that have paused the collector."""
 
     def __init__(self) -> None:
@@ -22,7 +22,7 @@ class Pauses:
         self.count = 0
 
 
-pauses = Pauses()
+pauses = GcPause()
 disowned_by_forks(pauses)
 
 

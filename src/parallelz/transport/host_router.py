@@ -11,7 +11,7 @@ from parallelz.protocol.envelope import WireFrame, piece_count_of
 from parallelz.transport.security import ClusterSecrets
 from parallelz.transport.sockets import Waker
 from parallelz.transport.unix import LOOKS_COUNT, plain_path
-from parallelz.transport.unix_server import IN, PlainLines
+from parallelz.transport.unix_server import IN, UnixServer
 from parallelz.transport.zmq_server import Arrival, Line, MessageRouter, Router
 
 EVENTS_MAX = 256  # per poll
@@ -54,7 +54,7 @@ class HostRouter:
         for fd in self._far.fds():
             self._epoll.register(fd, IN)
         try:
-            self._plain = PlainLines(plain_path(secrets.bind_urls[0]), self._epoll)
+            self._plain = UnixServer(plain_path(secrets.bind_urls[0]), self._epoll)
         except BaseException:
             self._far.close(0)
             self._epoll.close()

@@ -37,8 +37,8 @@ from parallelz.transport.sockets import (
     peer_info,
     process_secret,
 )
-from parallelz.transport.unix_client import PlainLine
-from parallelz.transport.zmq_client import DealerLine
+from parallelz.transport.unix_client import UnixClient
+from parallelz.transport.zmq_client import ZmqClient
 
 __all__ = [
     "Endpoint",
@@ -122,9 +122,9 @@ class PeerLink(LinkEnd[M]):
         if leases is not None:
             self.take_shared, self.took_shared = leases.take, leases.let_go
         self.line: PeerLine = (
-            PlainLine(endpoint.plain_path, link, endpoint.heartbeat)
+            UnixClient(endpoint.plain_path, link, endpoint.heartbeat)
             if endpoint.plain_path
-            else DealerLine(endpoint)
+            else ZmqClient(endpoint)
         )
         self._refusals: list[Refused] = []
         self._greet()
@@ -199,7 +199,7 @@ class PeerPoller:
 
     def __init__(self, *sources: PeerLink[Any] | Waker | WatchedFd) -> None:
         links = [source for source in sources if isinstance(source, PeerLink)]
-        self._dealers = [link.line for link in links if isinstance(link.line, DealerLine)]
+        self._dealers = [link.line for link in links if isinstance(link.line, ZmqClient)]
         # That of the system is faster, but Windows has none.
         uses_zmq = self._dealers or not hasattr(select, "poll")
         self._poller: Any = zmq.Poller() if uses_zmq else select.poll()

@@ -31,7 +31,7 @@ the lock of the interpreter.
 ROOM_CHECK_PERIOD_S = 1.0
 
 
-class PlainLine:
+class UnixClient:
     """Connects to the controller, and again whenever the connection ends.
 
     Owned by one thread at a time, but for `_send_rest`.

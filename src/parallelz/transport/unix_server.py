@@ -39,7 +39,7 @@ IN = int(getattr(select, "EPOLLIN", 0))  # other systems import this module, too
 OUT = int(getattr(select, "EPOLLOUT", 0))
 
 
-class PlainPeer:
+class UnixPeer:
     """A process at the other end of plain connections.
 
     Attributes
@@ -54,7 +54,7 @@ class PlainPeer:
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
-        self.lines: list[PlainConnection] = []
+        self.lines: list[UnixConnection] = []
         self.stopped_count = 0
         try:
             self.fd = open_pidfd(pid)
@@ -62,7 +62,7 @@ class PlainPeer:
             self.fd = -1
 
 
-class PlainConnection:
+class UnixConnection:
     """One connection.
 
     Attributes
@@ -79,7 +79,7 @@ class PlainConnection:
 
     __slots__ = ("is_ending", "is_full", "link", "number", "peer", "routing_id", "stream")
 
-    def __init__(self, stream: Stream, peer: PlainPeer, number: int, routing_id: bytes) -> None:
+    def __init__(self, stream: Stream, peer: UnixPeer, number: int, routing_id: bytes) -> None:
         self.stream = stream
         self.peer = peer
         self.number = number
@@ -89,7 +89,7 @@ class PlainConnection:
         self.is_full = False
 
 
-class PlainLines:
+class UnixServer:
     """Listens on a plain socket, and reads and writes without waiting.
 
     What a peer sends on its ``control`` link never arrives before what it has sent earlier on
@@ -121,17 +121,17 @@ class PlainLines:
 
     def __init__(self, path: str, epoll: select.epoll) -> None:
         self.arrived: deque[Arrival] = deque()
-        self.ready: dict[PlainConnection, None] = {}
+        self.ready: dict[UnixConnection, None] = {}
         self.broken: list[int] = []
         self._epoll = epoll
         self._buffer = new_buffer()
         self._prefix = os.urandom(8)  # peers elsewhere may choose their ids, but not guess this
         self._number = -1
-        self._by_fd: dict[int, PlainConnection] = {}
-        self.by_id: dict[bytes, PlainConnection] = {}
-        self._peers: dict[int, PlainPeer] = {}
-        self._peers_by_fd: dict[int, PlainPeer] = {}
-        self._strangers: dict[int, PlainConnection] = {}  # by number, the oldest first
+        self._by_fd: dict[int, UnixConnection] = {}
+        self.by_id: dict[bytes, UnixConnection] = {}
+        self._peers: dict[int, UnixPeer] = {}
+        self._peers_by_fd: dict[int, UnixPeer] = {}
+        self._strangers: dict[int, UnixConnection] = {}  # by number, the oldest first
         self._listener = socket.socket(socket.AF_UNIX)
         self._listener.settimeout(0)
         try:
@@ -194,7 +194,7 @@ class PlainLines:
             return
         self._number -= 1
         routing_id = self._prefix + b"%d" % -self._number
-        line = PlainConnection(stream, peer, self._number, routing_id)
+        line = UnixConnection(stream, peer, self._number, routing_id)
         peer.lines.append(line)
         self._by_fd[stream.fd] = self.by_id[routing_id] = line
         self._strangers[line.number] = line
@@ -204,23 +204,23 @@ class PlainLines:
         if len(self._strangers) > COUNT_MAX:
             self._drop(next(iter(self._strangers.values())))
 
-    def _peer_of(self, pid: int) -> PlainPeer:
+    def _peer_of(self, pid: int) -> UnixPeer:
         peer = self._peers.get(pid)
         if peer is None:
-            peer = PlainPeer(pid)
+            peer = UnixPeer(pid)
             if peer.fd >= 0:
                 self._peers[pid] = self._peers_by_fd[peer.fd] = peer
                 self._epoll.register(peer.fd, IN)
         return peer
 
-    def _end(self, peer: PlainPeer) -> None:
+    def _end(self, peer: UnixPeer) -> None:
         """Read what a process has left, and then end its connections."""
         self._forget(peer)
         for line in peer.lines:
             line.is_ending = True
             self.ready[line] = None
 
-    def _forget(self, peer: PlainPeer) -> None:
+    def _forget(self, peer: UnixPeer) -> None:
         if self._peers.get(peer.pid) is peer:
             del self._peers[peer.pid]
         if peer.fd >= 0:
@@ -267,7 +267,7 @@ class PlainLines:
                     reads_count -= 1
         self._read(line)
 
-    def _read(self, line: PlainConnection) -> bool:
+    def _read(self, line: UnixConnection) -> bool:
         """Read a part of what has arrived; return whether there was anything."""
         try:
             messages = line.stream.receive()
@@ -290,7 +290,7 @@ class PlainLines:
                 return False
         return True
 
-    def _drop(self, line: PlainConnection) -> None:
+    def _drop(self, line: UnixConnection) -> None:
         del self._by_fd[line.stream.fd], self.by_id[line.routing_id]
         self.ready.pop(line, None)
         self._strangers.pop(line.number, None)
@@ -307,7 +307,7 @@ class PlainLines:
         if line is not None:
             line.stream.reader.bytes_max = None
 
-    def send(self, line: PlainConnection, frames: Sequence[WireFrame]) -> bool:
+    def send(self, line: UnixConnection, frames: Sequence[WireFrame]) -> bool:
         """Send a message without waiting; return whether the connection still exists."""
         try:
             if line.stream.send(frames):
@@ -322,7 +322,7 @@ class PlainLines:
             self.ready[line] = None
         return True
 
-    def _send_rest(self, line: PlainConnection) -> None:
+    def _send_rest(self, line: UnixConnection) -> None:
         with contextlib.suppress(OSError):  # its end is read soon
             if line.stream.send_rest():
                 line.is_full = False

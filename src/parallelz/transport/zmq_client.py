@@ -35,7 +35,7 @@ RECONNECT_PERIOD_MS = 20
 RECONNECT_PERIOD_MAX_MS = 1000
 
 
-class DealerLine:
+class ZmqClient:
     """A DEALER socket and its monitor. libzmq connects again by itself.
 
     Parameters

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from parallelz.client.wire.outage_notice import NOTICE_S, Absence
+from parallelz.client.wire.outage_notice import NOTICE_S, OutageNotice
 
 
 def test_the_user_is_told_once_each_time_that_the_controller_is_away_for_long() -> None:
     notices = list[str]()
-    absence = Absence(notices)
+    absence = OutageNotice(notices)
     for start_s in (100.0, 200.0):
         notices.clear()
         absence.look(start_s, is_there=True)
@@ -22,7 +22,7 @@ def test_the_user_is_told_once_each_time_that_the_controller_is_away_for_long() 
 
 def test_the_time_in_which_an_idle_client_did_not_look_does_not_count() -> None:
     notices = list[str]()
-    absence = Absence(notices)
+    absence = OutageNotice(notices)
     absence.look(0.0, is_there=True)
     absence.look(60.0, is_there=False)
     absence.look(61.0, is_there=False)
@@ -31,7 +31,7 @@ def test_the_time_in_which_an_idle_client_did_not_look_does_not_count() -> None:
 
 def test_a_controller_that_was_never_there_is_not_missed() -> None:
     notices = list[str]()
-    absence = Absence(notices)
+    absence = OutageNotice(notices)
     absence.look(0.0, is_there=False)
     absence.look(100.0, is_there=False)
     assert notices == []

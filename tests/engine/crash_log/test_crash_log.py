@@ -16,8 +16,8 @@ from parallelz.engine.crash_log.log import (
     KEPT_COUNT,
     RESULT_BYTES_MAX,
     SLOTS_COUNT,
+    CrashLog,
     Phase,
-    StartedTasks,
 )
 from parallelz.engine.crash_log.plain_result import PlainResult
 from parallelz.ids import SessionId, TaskId
@@ -30,27 +30,27 @@ forks = pytest.mark.filterwarnings("ignore:.*multi-threaded, use of fork:Depreca
 
 
 @pytest.fixture
-def started() -> Iterator[StartedTasks]:
-    started = StartedTasks()
+def started() -> Iterator[CrashLog]:
+    started = CrashLog()
     yield started
     started.close()
 
 
-def run(started: StartedTasks, number: int, data: bytes = b"", *buffers: bytes) -> None:
+def run(started: CrashLog, number: int, data: bytes = b"", *buffers: bytes) -> None:
     """Note the start of a task and its result."""
     place = started.add(SessionId("a"), number)
     finished = TaskFinished(TaskId(f"a-{number}"), "ok", 1.0, 2.0, data, len(buffers))
     started.finish(place, finished, buffers)
 
 
-def kept(started: StartedTasks) -> list[str]:
+def kept(started: CrashLog) -> list[str]:
     """Return the ids of the tasks whose results another process can read."""
     return [message.task_id for message, _ in started.finished(pytest.fail)]
 
 
 @forks
 def test_what_a_killed_process_had_started_can_be_read() -> None:
-    started = StartedTasks()
+    started = CrashLog()
     pid = os.fork()
     if not pid:
         for number in range(3):
@@ -63,9 +63,9 @@ def test_what_a_killed_process_had_started_can_be_read() -> None:
 
 
 def test_a_process_that_only_has_the_descriptor_goes_on_counting() -> None:
-    started = StartedTasks()
+    started = CrashLog()
     started.add(SessionId("a"), 1)
-    other = StartedTasks(os.dup(started.fd))
+    other = CrashLog(os.dup(started.fd))
     other.add(SessionId("a"), 2)
     assert started.count == 2
     other.close()
@@ -73,7 +73,7 @@ def test_a_process_that_only_has_the_descriptor_goes_on_counting() -> None:
 
 
 def test_only_what_is_not_settled_is_told() -> None:
-    started = StartedTasks()
+    started = CrashLog()
     for number in range(5):
         started.add(SessionId("a"), number)
     started.settle(3)
@@ -83,7 +83,7 @@ def test_only_what_is_not_settled_is_told() -> None:
 
 
 def test_of_very_many_the_latest_are_told() -> None:
-    started = StartedTasks()
+    started = CrashLog()
     for number in range(SLOTS_COUNT + 3):
         started.add(SessionId("a"), number)
     ids = started.open()
@@ -93,7 +93,7 @@ def test_of_very_many_the_latest_are_told() -> None:
 
 
 @forks
-def test_results_of_a_killed_process_can_be_read(started: StartedTasks) -> None:
+def test_results_of_a_killed_process_can_be_read(started: CrashLog) -> None:
     pid = os.fork()
     if not pid:
         run(started, 0, b"small")
@@ -107,7 +107,7 @@ def test_results_of_a_killed_process_can_be_read(started: StartedTasks) -> None:
     assert [bytes(view_of(each)) for each in buffers] == [b"x" * 100, b"", b"y" * 3 * MEBIBYTE]
 
 
-def test_of_a_buffer_in_shared_memory_only_the_place_is_kept(started: StartedTasks) -> None:
+def test_of_a_buffer_in_shared_memory_only_the_place_is_kept(started: CrashLog) -> None:
     ref = SharedRef("engine", 1, 2, 4096, 10 * RESULT_BYTES_MAX)
     number = started.add(SessionId("a"), 0)
     finished = TaskFinished(TaskId("a-0"), "ok", 1.0, 2.0, frame_count=2)
@@ -116,14 +116,14 @@ def test_of_a_buffer_in_shared_memory_only_the_place_is_kept(started: StartedTas
     assert buffers == [b"at 4096", b"beside it"]
 
 
-def test_results_that_the_controller_has_are_not_told(started: StartedTasks) -> None:
+def test_results_that_the_controller_has_are_not_told(started: CrashLog) -> None:
     for number in range(5):
         run(started, number)
     started.settle(3)
     assert kept(started) == ["a-3", "a-4"]
 
 
-def test_the_latest_results_are_kept_if_there_is_no_room_for_all(started: StartedTasks) -> None:
+def test_the_latest_results_are_kept_if_there_is_no_room_for_all(started: CrashLog) -> None:
     count = 6 * CHUNKS_COUNT * CHUNK_BYTES // RESULT_BYTES_MAX
     for number in range(count):
         run(started, number, b"", bytes(RESULT_BYTES_MAX // 3))
@@ -132,13 +132,13 @@ def test_the_latest_results_are_kept_if_there_is_no_room_for_all(started: Starte
     assert len(names) * RESULT_BYTES_MAX // 3 > CHUNKS_COUNT * CHUNK_BYTES // 2
 
 
-def test_a_result_that_is_too_large_is_left_out(started: StartedTasks) -> None:
+def test_a_result_that_is_too_large_is_left_out(started: CrashLog) -> None:
     run(started, 0, b"", bytes(RESULT_BYTES_MAX))
     run(started, 1)
     assert kept(started) == ["a-1"]
 
 
-def test_memory_is_given_back_when_the_controller_has_all(started: StartedTasks) -> None:
+def test_memory_is_given_back_when_the_controller_has_all(started: CrashLog) -> None:
     for number in range(10):
         run(started, number, b"", bytes(8 * MEBIBYTE))
     assert os.fstat(started.fd).st_blocks * 512 > 80 * MEBIBYTE
@@ -148,7 +148,7 @@ def test_memory_is_given_back_when_the_controller_has_all(started: StartedTasks)
     assert kept(started) == ["a-10"]
 
 
-def test_what_a_crashing_process_has_written_over_is_no_result(started: StartedTasks) -> None:
+def test_what_a_crashing_process_has_written_over_is_no_result(started: CrashLog) -> None:
     run(started, 0, b"A" * 100)
     run(started, 1)
     data = os.pread(started.fd, 8 * MEBIBYTE, 0)
@@ -165,7 +165,7 @@ def test_what_a_crashing_process_has_written_over_is_no_result(started: StartedT
 def test_whatever_a_crashing_process_has_written_over_can_be_read(
     place: int, data: bytes, is_result: bool
 ) -> None:
-    started = StartedTasks()
+    started = CrashLog()
     run(started, 0, b"A" * 100)
     run(started, 1, b"", b"buffer")
     started.finish_plain(started.add(SessionId("a"), 2), 1, PlainResult(1.0, 2.0, b"plain"))
@@ -178,7 +178,7 @@ def test_whatever_a_crashing_process_has_written_over_can_be_read(
     started.close()
 
 
-def test_the_phase_is_kept_however_many_have_finished(started: StartedTasks) -> None:
+def test_the_phase_is_kept_however_many_have_finished(started: CrashLog) -> None:
     started.enter(Phase.WORKING)
     for number in range(SLOTS_COUNT + 1):
         run(started, number)
@@ -186,7 +186,7 @@ def test_the_phase_is_kept_however_many_have_finished(started: StartedTasks) -> 
     assert kept(started)[-2:] == [f"a-{SLOTS_COUNT - 1}", f"a-{SLOTS_COUNT}"]
 
 
-def test_a_task_that_waits_for_others_ends_after_them(started: StartedTasks) -> None:
+def test_a_task_that_waits_for_others_ends_after_them(started: CrashLog) -> None:
     outer = started.add(SessionId("a"), 0)
     run(started, 1)
     started.finish(outer, TaskFinished(TaskId("a-0"), "ok", 1.0, 2.0), ())
@@ -207,7 +207,7 @@ def test_a_task_that_waits_for_others_ends_after_them(started: StartedTasks) -> 
 def test_each_result_is_read_with_its_head_while_chunks_are_reused(
     steps: list[tuple[bytes, int, int]],
 ) -> None:
-    with contextlib.closing(StartedTasks()) as started:
+    with contextlib.closing(CrashLog()) as started:
         expected, settled_count = [], 0
         for number, (head, size, open_count) in enumerate(steps):
             data = bytes([number]) * size
@@ -219,7 +219,7 @@ def test_each_result_is_read_with_its_head_while_chunks_are_reused(
         assert found == expected[settled_count:]
 
 
-def test_expected_tasks_count_only_once_they_start(started: StartedTasks) -> None:
+def test_expected_tasks_count_only_once_they_start(started: CrashLog) -> None:
     started.counters[0] = SLOTS_COUNT - 2
     started.settle(SLOTS_COUNT - 2)
     assert started.expect(SessionId("a"), [7, 9, 11]) == 2  # the slots wrap around

@@ -9,7 +9,10 @@ import pytest
 
 from parallelz.engine.isolation.spawning import MainName, fill
 from parallelz.serialize.modules.importer import importable
-from parallelz.serialize.namespace.injected import current_supplies, use_supplies
+from parallelz.serialize.namespace.injected import (
+    current_injected_globals,
+    use_injected_globals,
+)
 
 CODE = """
 scale = 2
@@ -28,13 +31,13 @@ def test_functions_and_classes_come_along_and_what_cannot_stays(
     monkeypatch.setattr(importable, "started_s", None)  # `fill` sets it
     names: dict[str, object] = {"__name__": "__main__", "lock": threading.Lock(), "data": [1]}
     exec(CODE, names)
-    before = current_supplies()
+    before = current_injected_globals()
     try:
         module = pickle.loads(pickle.dumps(MainName(names)))
         there: dict[str, object] = {}
         fill(there)
     finally:
-        use_supplies(before)
+        use_injected_globals(before)
     assert module == "parallelz.engine.spawned"
     assert {"Kind", "double", "scale"} <= there.keys()
     assert there["double"](4) == 8  # type: ignore[operator]

@@ -15,7 +15,7 @@ import psutil
 import pytest
 from helpers_engine import TIMEOUT_S, FakeController, Gate, call, start_engines
 
-from parallelz.engine.crash_log.log import StartedTasks
+from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.options import EngineOptions
 from parallelz.engine.runtime.startup import EXIT_STARTUP
 from parallelz.engine.supervisor.children import Child
@@ -344,7 +344,7 @@ def test_engine_that_uses_too_much_memory_is_killed_and_replaced(
 def test_cause_is_the_reason_and_what_it_died_of_if_that_adds_something(
     code: int, cause: str
 ) -> None:
-    started = StartedTasks()
+    started = CrashLog()
     with subprocess.Popen(["sleep", "600"]) as process:
         child = Child(SessionId("s"), process.pid, started, process)
         child.end("cancelled", now_s=0.0, grace_s=1.0)
@@ -355,7 +355,7 @@ def test_cause_is_the_reason_and_what_it_died_of_if_that_adds_something(
 
 
 def test_without_free_file_descriptors_the_use_of_an_engine_is_unknown() -> None:
-    started = StartedTasks()
+    started = CrashLog()
     child = Child(SessionId("s"), os.getpid(), started)
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))

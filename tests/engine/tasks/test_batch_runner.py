@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from parallelz.engine.crash_log.log import StartedTasks
+from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.tasks.batch_runner import BatchRunner
 from parallelz.engine.tasks.results import Results
@@ -30,7 +30,7 @@ class Stage:
         main = Main()
         self.functions = FunctionTable(main.names)
         self.queue = WorkQueue()
-        self.started = StartedTasks()
+        self.started = CrashLog()
         self.runner = Runner(main)
         self.batch_runner = BatchRunner(self.runner, self.started, Results(self.queue))
 

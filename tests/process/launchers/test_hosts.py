@@ -276,7 +276,7 @@ input()
     assert script.hear() == [address for address in addresses for _ in range(2)]
     assert script.hear() == 1000.0**3
     assert script.hear() == "stopped"
-    assert "guests" not in "".join(host.run("ps", "-eo", "args") for host in cluster.hosts)
+    assert "sidecars" not in "".join(host.run("ps", "-eo", "args") for host in cluster.hosts)
     script.go_on()
 
 

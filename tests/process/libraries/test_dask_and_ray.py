@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from helpers_sidecars import check_all_have_ended, guests
+from helpers_sidecars import check_all_have_ended, sidecars
 
 from parallelz import Client
 
@@ -178,4 +178,4 @@ def test_a_missing_library_is_named(
     name = call.removeprefix("become_")
     with pytest.raises(ImportError, match=rf"missing: pip install 'parallelz\[{name}\]'"):
         getattr(rc, call)()
-    assert guests() == []
+    assert sidecars() == []

@@ -1,4 +1,4 @@
-"""How guests beside engines start and end; an idle one stands for those of dask and Ray."""
+"""How sidecars beside engines start and end; an idle one stands for those of dask and Ray."""
 
 from __future__ import annotations
 
@@ -16,24 +16,24 @@ from pathlib import Path
 import psutil
 import pytest
 from helpers_gate import wait_at
-from helpers_sidecars import check_all_have_ended, guests
+from helpers_sidecars import check_all_have_ended, sidecars
 
 from parallelz import AsyncResult, Client, Cluster
-from parallelz.client.sidecars.group import Guests, chosen_engines
+from parallelz.client.sidecars.group import Sidecars, chosen_engines
 from parallelz.errors import ClusterError
 from parallelz.sidecars.nanny import FOLLOWER, greet
 
 pytestmark = pytest.mark.process
 
-GUEST = "idle_sidecar"
+SIDECAR = "idle_sidecar"
 PROGRAM = """
 import os, sys
 from parallelz import Client
-from parallelz.client.sidecars.group import Guests, chosen_engines
+from parallelz.client.sidecars.group import Sidecars, chosen_engines
 def start():
     rc = Client(profile_dir=sys.argv[1])
     chosen = chosen_engines(rc.connection, "all")
-    Guests(rc.connection, "idle", []).lead("idle_sidecar", "", chosen)
+    Sidecars(rc.connection, "idle", []).lead("idle_sidecar", "", chosen)
 start()
 print("started", flush=True)
 sys.stdin.read()
@@ -42,38 +42,38 @@ sys.stdin.read()
 
 @pytest.fixture
 def own_rc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
-    """Return a client of engines that can import the idle guest."""
+    """Return a client of engines that can import the idle sidecar."""
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2] / "support"))
     with Cluster(n=2, profile_dir=tmp_path / "profile") as rc:
         yield rc
 
 
 @pytest.fixture
-def idle(own_rc: Client) -> Iterator[Guests]:
-    """Return guests that are not started yet; check that nothing stays of them."""
-    idle = Guests(own_rc.connection, "idle", ["cloudpickle"])
+def idle(own_rc: Client) -> Iterator[Sidecars]:
+    """Return sidecars that are not started yet; check that nothing stays of them."""
+    idle = Sidecars(own_rc.connection, "idle", ["cloudpickle"])
     yield idle
     idle.close()
     check_all_have_ended()
 
 
-def start_both(rc: Client, idle: Guests, way: str = "") -> None:
+def start_both(rc: Client, idle: Sidecars, way: str = "") -> None:
     both = chosen_engines(rc.connection, "all")
-    idle.lead(GUEST, way, both)
-    idle.start(GUEST, [(way, [each]) for each in both])
+    idle.lead(SIDECAR, way, both)
+    idle.start(SIDECAR, [(way, [each]) for each in both])
 
 
-def test_guests_end_with_all_that_they_have_started(own_rc: Client, idle: Guests) -> None:
+def test_sidecars_end_with_all_that_they_have_started(own_rc: Client, idle: Sidecars) -> None:
     start_both(own_rc, idle)
-    assert sum(command == "sleep 1000" for command in guests()) == 3
+    assert sum(command == "sleep 1000" for command in sidecars()) == 3
     assert idle.are_alive
     idle.close()
-    assert guests() == []
+    assert sidecars() == []
     assert not idle.are_alive
     idle.close()
 
 
-def test_the_history_has_no_secrets_of_guests(own_rc: Client, idle: Guests) -> None:
+def test_the_history_has_no_secrets_of_sidecars(own_rc: Client, idle: Sidecars) -> None:
     start_both(own_rc, idle, "a password")
     assert len(own_rc.hub_history()) == 3
     files = [
@@ -89,21 +89,23 @@ def test_the_history_has_no_secrets_of_guests(own_rc: Client, idle: Guests) -> N
     assert found == []
 
 
-def test_a_guest_that_does_not_end_is_killed(own_rc: Client, idle: Guests) -> None:
+def test_a_sidecar_that_does_not_end_is_killed(own_rc: Client, idle: Sidecars) -> None:
     start_both(own_rc, idle, "ignores")
     idle.close()
-    assert guests() == []
+    assert sidecars() == []
 
 
-def test_guests_outlive_an_engine(own_rc: Client, idle: Guests) -> None:
+def test_sidecars_outlive_an_engine(own_rc: Client, idle: Sidecars) -> None:
     start_both(own_rc, idle)
-    before = guests()
+    before = sidecars()
     own_rc.shutdown(own_rc.ids[0], restart=True, block=True)
     own_rc.wait_for_engines(2, timeout=20)
-    assert guests() == before
+    assert sidecars() == before
 
 
-def test_guests_end_with_the_supervisor_of_their_engines(own_rc: Client, idle: Guests) -> None:
+def test_sidecars_end_with_the_supervisor_of_their_engines(
+    own_rc: Client, idle: Sidecars
+) -> None:
     left = threading.Event()
     idle.at_end.append(left.set)
     start_both(own_rc, idle)
@@ -113,31 +115,31 @@ def test_guests_end_with_the_supervisor_of_their_engines(own_rc: Client, idle: G
 
 
 @pytest.mark.filterwarnings("ignore:idle starts when an engine has ended")
-def test_engines_with_guests_stay_although_they_are_idle(
+def test_engines_with_sidecars_stay_although_they_are_idle(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2] / "support"))
     with Cluster(n=1, n_max=2, idle_timeout=0.5, profile_dir=tmp_path) as rc:
         blocking = rc.load_balanced_view().map_async(wait_at, [tmp_path / "gate"] * 2)
         rc.wait_for_engines(2, timeout=60)
-        idle = Guests(rc.connection, "idle", [])
-        wait_for_guests = idle._answers
+        idle = Sidecars(rc.connection, "idle", [])
+        wait_for_sidecars = idle._answers
 
         def free_engines_and_wait(results: Sequence[AsyncResult]) -> object:
             (tmp_path / "gate").touch()  # not earlier: the engine must not be idle before
-            return wait_for_guests(results)
+            return wait_for_sidecars(results)
 
         monkeypatch.setattr(idle, "_answers", free_engines_and_wait)
-        idle.lead(GUEST, "", chosen_engines(rc.connection, [1]))
+        idle.lead(SIDECAR, "", chosen_engines(rc.connection, [1]))
         blocking.get(60)
         time.sleep(3.0)  # several times as long as others may be idle
         assert idle.are_alive
         idle.close()
 
 
-def test_guests_belong_to_one_process_only(own_rc: Client, idle: Guests) -> None:
+def test_sidecars_belong_to_one_process_only(own_rc: Client, idle: Sidecars) -> None:
     start_both(own_rc, idle)
-    before, (wait_end, go_end) = guests(), os.pipe()
+    before, (wait_end, go_end) = sidecars(), os.pipe()
     pid = os.fork()
     if pid == 0:
         try:
@@ -149,7 +151,7 @@ def test_guests_belong_to_one_process_only(own_rc: Client, idle: Guests) -> None
     try:
         assert os.read(wait_end, 10) == b"closed"
         assert own_rc[:].apply_sync(abs, -1) == [1, 1]
-        assert guests() == before
+        assert sidecars() == before
         assert idle.are_alive
         idle.close()
         check_all_have_ended()  # although the other process is there
@@ -161,7 +163,7 @@ def test_guests_belong_to_one_process_only(own_rc: Client, idle: Guests) -> None
 
 
 @pytest.mark.parametrize("way", [signal.SIGKILL, signal.SIGTERM, 0], ids=str)
-def test_guests_end_with_the_program_of_their_client(own_rc: Client, way: int) -> None:
+def test_sidecars_end_with_the_program_of_their_client(own_rc: Client, way: int) -> None:
     profile_dir = Path(own_rc.connection.origin).parent.parent
     with subprocess.Popen(
         [sys.executable, "-c", PROGRAM, str(profile_dir)],
@@ -170,7 +172,7 @@ def test_guests_end_with_the_program_of_their_client(own_rc: Client, way: int) -
     ) as program:
         assert program.stdout is not None
         assert program.stdout.readline() == b"started\n"
-        assert guests() != []
+        assert sidecars() != []
         if way:
             program.send_signal(way)
         else:
@@ -178,7 +180,7 @@ def test_guests_end_with_the_program_of_their_client(own_rc: Client, way: int) -
     check_all_have_ended()
 
 
-def test_strangers_can_neither_keep_nor_end_guests(own_rc: Client, idle: Guests) -> None:
+def test_strangers_can_neither_keep_nor_end_sidecars(own_rc: Client, idle: Sidecars) -> None:
     start_both(own_rc, idle)
     assert idle.head is not None
     for greeting in (b"", b"GET / HTTP/1.1\r\n\r\n", b"0" * 65):
@@ -190,10 +192,12 @@ def test_strangers_can_neither_keep_nor_end_guests(own_rc: Client, idle: Guests)
                     assert stranger.recv(1) == b""
     assert idle.are_alive
     own_rc[:].apply_sync(abs, -1)
-    assert len(guests()) > 3
+    assert len(sidecars()) > 3
 
 
-def test_a_stranger_who_speaks_slowly_cannot_keep_guests(own_rc: Client, idle: Guests) -> None:
+def test_a_stranger_who_speaks_slowly_cannot_keep_sidecars(
+    own_rc: Client, idle: Sidecars
+) -> None:
     start_both(own_rc, idle)
     assert idle.head is not None
     ended = threading.Event()
@@ -212,16 +216,16 @@ def test_a_stranger_who_speaks_slowly_cannot_keep_guests(own_rc: Client, idle: G
         ended.set()
         speaker.join()
     assert time.monotonic() - start_s < 10
-    assert guests() == []
+    assert sidecars() == []
 
 
-def test_there_may_be_more_guests_than_open_files_by_default(
-    own_rc: Client, idle: Guests
+def test_there_may_be_more_sidecars_than_open_files_by_default(
+    own_rc: Client, idle: Sidecars
 ) -> None:
     for pid in own_rc[:].apply_sync(os.getpid):
         process = psutil.Process(pid)
         process.rlimit(psutil.RLIMIT_NOFILE, (64, process.rlimit(psutil.RLIMIT_NOFILE)[1]))
-    idle.lead(GUEST, "", chosen_engines(own_rc.connection, "all"))
+    idle.lead(SIDECAR, "", chosen_engines(own_rc.connection, "all"))
     assert idle.head is not None
     with contextlib.ExitStack() as links:
         first, *_ = [
@@ -247,8 +251,8 @@ def busy_engine(rc: Client, go: Path) -> Iterator[None]:
     busy.get(10)
 
 
-def test_busy_engines_get_their_guests_later(
-    own_rc: Client, idle: Guests, tmp_path: Path
+def test_busy_engines_get_their_sidecars_later(
+    own_rc: Client, idle: Sidecars, tmp_path: Path
 ) -> None:
     expected = "1 of 2 engines are busy; idle starts beside them when"
     with busy_engine(own_rc, tmp_path / "go"):
@@ -258,52 +262,52 @@ def test_busy_engines_get_their_guests_later(
     give_up_s = time.monotonic() + 10
     while idle.late_count:
         assert time.monotonic() < give_up_s
-    assert sum(command == "sleep 1000" for command in guests()) == 3
+    assert sum(command == "sleep 1000" for command in sidecars()) == 3
 
 
 def test_a_start_that_waits_for_a_busy_engine_says_so(
-    own_rc: Client, idle: Guests, tmp_path: Path
+    own_rc: Client, idle: Sidecars, tmp_path: Path
 ) -> None:
     with busy_engine(own_rc, tmp_path / "go"):
         threading.Timer(1.0, (tmp_path / "go").touch).start()
         with pytest.warns(UserWarning, match="idle starts when an engine has ended its"):
-            idle.lead(GUEST, "", chosen_engines(own_rc.connection, 1))
+            idle.lead(SIDECAR, "", chosen_engines(own_rc.connection, 1))
 
 
-def test_guests_that_are_not_needed_any_more_do_not_start(
-    own_rc: Client, idle: Guests, tmp_path: Path
+def test_sidecars_that_are_not_needed_any_more_do_not_start(
+    own_rc: Client, idle: Sidecars, tmp_path: Path
 ) -> None:
     with busy_engine(own_rc, tmp_path / "go"):
         with pytest.warns(UserWarning, match="busy"):
             start_both(own_rc, idle)
         idle.close()
     own_rc[:].apply_sync(abs, -1)
-    assert guests() == []
+    assert sidecars() == []
 
 
 @pytest.mark.parametrize(
     ("way", "cause"), [("fails", "no room for it"), ("dies", "it ended at once; see the log")]
 )
-def test_the_cause_is_told_if_a_guest_cannot_start(
-    own_rc: Client, idle: Guests, way: str, cause: str
+def test_the_cause_is_told_if_a_sidecar_cannot_start(
+    own_rc: Client, idle: Sidecars, way: str, cause: str
 ) -> None:
     with pytest.raises(ClusterError, match=f"idle could not start on .*: {cause}"):
-        idle.lead(GUEST, way, chosen_engines(own_rc.connection, "all"))
+        idle.lead(SIDECAR, way, chosen_engines(own_rc.connection, "all"))
 
 
-def test_a_library_that_the_engines_lack_is_named(own_rc: Client, idle: Guests) -> None:
+def test_a_library_that_the_engines_lack_is_named(own_rc: Client, idle: Sidecars) -> None:
     idle.versions |= {"flowers": "2.0", "cloudpickle": "1.0"}
     with pytest.raises(ClusterError) as caught:
-        idle.lead(GUEST, "", chosen_engines(own_rc.connection, "all"))
+        idle.lead(SIDECAR, "", chosen_engines(own_rc.connection, "all"))
     text = str(caught.value)
     assert text.startswith("idle needs the same version everywhere, but the engines on ")
     assert "no flowers" in text
     assert text.endswith(f"{sys.executable} -m pip install cloudpickle==1.0 flowers==2.0")
 
 
-def test_another_python_is_named(own_rc: Client, idle: Guests) -> None:
+def test_another_python_is_named(own_rc: Client, idle: Sidecars) -> None:
     idle.versions["python"] = "3.7"
     with pytest.raises(
         ClusterError, match=r"same Python everywhere, but this is 3\.7, and the"
     ):
-        idle.lead(GUEST, "", chosen_engines(own_rc.connection, "all"))
+        idle.lead(SIDECAR, "", chosen_engines(own_rc.connection, "all"))

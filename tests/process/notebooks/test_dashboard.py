@@ -21,7 +21,7 @@ from helpers_postgres import PostgresServer, needs_psycopg, new_database
 from helpers_warnings import wait_until_warned
 
 from parallelz import Client, Cluster
-from parallelz.client.overview_poller import Onlooker
+from parallelz.client.overview_poller import OverviewPoller
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import Usage
 
@@ -87,10 +87,10 @@ def test_prometheus_reads_the_cluster_from_the_dashboard(
 
 
 def test_supervisors_tell_what_their_engines_use(rc: Client) -> None:
-    onlooker = Onlooker(rc.connection)
+    poller = OverviewPoller(rc.connection)
     usage: Mapping[EngineId, Usage] = {}
     while set(usage) != {0, 1}:  # as seen from any host
-        overview = onlooker.look(1.0)
+        overview = poller.look(1.0)
         usage = {} if overview is None else overview.usage
     assert all((each.memory_bytes or 0) > 1_000_000 for each in usage.values())
 

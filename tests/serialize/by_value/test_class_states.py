@@ -9,7 +9,7 @@ import pytest
 
 from parallelz.serialize.by_value import class_states
 from parallelz.serialize.functions.definitions import DefinitionCache, FunctionTable
-from parallelz.serialize.namespace.injected import Supplies, use_supplies
+from parallelz.serialize.namespace.injected import InjectedGlobals, use_injected_globals
 from parallelz.serialize.payload import dump, load
 
 CODE = """
@@ -24,10 +24,10 @@ Run.only = Run()
 
 
 @pytest.fixture(autouse=True)
-def _supplies_of_this_process() -> Iterator[None]:
-    before = use_supplies(Supplies({}))
+def _injected_globals_of_this_process() -> Iterator[None]:
+    before = use_injected_globals(InjectedGlobals({}))
     yield
-    use_supplies(before)
+    use_injected_globals(before)
 
 
 @pytest.fixture(params=["__main__", "module_of_a_function"])

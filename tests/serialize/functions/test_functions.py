@@ -38,7 +38,11 @@ from parallelz.serialize.functions.definitions import (
     named_definition,
 )
 from parallelz.serialize.modules.user_modules import is_own
-from parallelz.serialize.namespace.injected import Supplies, current_supplies, use_supplies
+from parallelz.serialize.namespace.injected import (
+    InjectedGlobals,
+    current_injected_globals,
+    use_injected_globals,
+)
 from parallelz.serialize.reducers.code import PYTHON
 from parallelz.serialize.references import Reference, resolve_references
 
@@ -76,9 +80,9 @@ class Engine:
 
 @pytest.fixture(autouse=True)
 def _namespace_of_this_process() -> Any:
-    before = use_supplies(Supplies({}))
+    before = use_injected_globals(InjectedGlobals({}))
     yield
-    use_supplies(before)
+    use_injected_globals(before)
 
 
 @pytest.fixture
@@ -181,48 +185,48 @@ def test_a_name_that_the_user_set_on_the_engine_wins(engine: Engine) -> None:
 
 
 def test_what_another_program_has_set_replaces_no_value_of_this_one(engine: Engine) -> None:
-    supplies = current_supplies()
-    supplies.serve("first")
+    injected_globals = current_injected_globals()
+    injected_globals.serve("first")
     engine.namespace.update(x=1, y=1)
     code = "import threading\nx = 2\ndef f(): return x\ndef g(): return y\n"
     client = Client(code)
     assert engine.take(client, "f")() == 1  # it wants its own on the engine
-    supplies.serve("second")
+    injected_globals.serve("second")
     for value in (2, 3):
         assert (engine.take(client, "f")(), engine.take(client, "g")()) == (value, 1)
         client.run("x = 3")
     client.run("x = threading.Lock()")
     with pytest.raises(NameError, match="'x'"):
         engine.take(client, "f")()
-    supplies.uncover()  # as before a pull
+    injected_globals.uncover()  # as before a pull
     assert engine.namespace["x"] == 1
     client.run("x = 4")
     assert engine.take(client, "f")() == 4
-    supplies.claim(["x"])
+    injected_globals.claim(["x"])
     engine.namespace["x"] = 1  # as by a push
     assert engine.take(client, "f")() == 1
-    supplies.serve("first")
+    injected_globals.serve("first")
     assert engine.take(client, "f")() == 4  # because that program has set it last
 
 
 def test_values_that_cover_others_go_with_their_program(engine: Engine) -> None:
-    supplies = current_supplies()
-    supplies.serve("first")
+    injected_globals = current_injected_globals()
+    injected_globals.serve("first")
     engine.namespace["x"] = 1
-    supplies.serve("second")
+    injected_globals.serve("second")
     assert engine.take(Client("x = 2\ndef f(): return x"), "f")() == 2
-    supplies.serve("first")
+    injected_globals.serve("first")
     assert engine.namespace["x"] == 1
     assert engine.take(Client("x = 2\ndef f(): return x"), "f")() == 1
 
 
 def test_a_task_that_assigns_to_a_name_sets_it_for_all(engine: Engine) -> None:
-    supplies = current_supplies()
-    supplies.serve("first")
+    injected_globals = current_injected_globals()
+    injected_globals.serve("first")
     engine.namespace["x"] = 1
-    supplies.serve("second")
+    injected_globals.serve("second")
     engine.take(Client("x = 2\ndef f():\n  global x\n  x += 5"), "f")()
-    supplies.serve("first")
+    injected_globals.serve("first")
     assert engine.namespace["x"] == 7
 
 
@@ -230,7 +234,7 @@ def test_the_last_output_at_a_prompt_is_that_of_the_client(engine: Engine) -> No
     engine.namespace.update(_=1, Out={1: 1})
     client = Client("_ = 2; Out = {1: 3}\ndef f(): return _, Out[1]")
     assert engine.take(client, "f")() == (2, 3)
-    current_supplies().uncover()
+    current_injected_globals().uncover()
     assert engine.namespace["_"] == 1
 
 
@@ -984,9 +988,9 @@ def test_nothing_is_missing_after_earlier_tasks_were_sent_again(
 
 
 def test_a_functions_namespace_is_main_on_a_client() -> None:
-    before = use_supplies(Supplies(sys.modules["__main__"].__dict__))
-    assert current_supplies().namespace is sys.modules["__main__"].__dict__
-    use_supplies(before)
+    before = use_injected_globals(InjectedGlobals(sys.modules["__main__"].__dict__))
+    assert current_injected_globals().namespace is sys.modules["__main__"].__dict__
+    use_injected_globals(before)
 
 
 def test_what_c_code_imports_is_found_from_a_function_by_value() -> None:

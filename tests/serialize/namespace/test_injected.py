@@ -7,23 +7,23 @@ from collections.abc import Callable
 
 import pytest
 
-from parallelz.serialize.namespace.injected import Supplies
+from parallelz.serialize.namespace.injected import InjectedGlobals
 
 
 class Table:
     """Something large."""
 
 
-@pytest.mark.parametrize("forget", [Supplies.forget, Supplies.forget_replaced])
+@pytest.mark.parametrize("forget", [InjectedGlobals.forget, InjectedGlobals.forget_replaced])
 def test_what_is_deleted_is_freed_although_another_program_had_set_it(
-    forget: Callable[[Supplies], None],
+    forget: Callable[[InjectedGlobals], None],
 ) -> None:
     names: dict[str, object] = {}
-    supplies = Supplies(names)
-    supplies.serve("one")
+    injected_globals = InjectedGlobals(names)
+    injected_globals.serve("one")
     names["table"] = Table()
     freed = weakref.ref(names["table"])
-    supplies.serve("two")
+    injected_globals.serve("two")
     names.clear()
-    forget(supplies)
+    forget(injected_globals)
     assert freed() is None

@@ -36,7 +36,7 @@ def activate(view: DirectView, suffix: str) -> None:
     if shell is None:
         warnings.warn(
             "activate() has no effect here, because only IPython and Jupyter have magics",
-            stacklevel=4,
+            stacklevel=3,
         )
         return
     register(shell, lambda: view, suffix)

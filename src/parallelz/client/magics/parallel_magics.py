@@ -18,7 +18,7 @@ from parallelz.client.magics.expansion import expanded
 from parallelz.client.magics.options import NO_SIGNAL, CellOptions, make_parser, targets_of
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.views.direct import DirectView
-from parallelz.client.views.view import verb
+from parallelz.client.views.view import builtin_task
 from parallelz.errors import AlreadyDisplayedError, RemoteError
 from parallelz.ids import parse_task_id
 from parallelz.options.values import integer_of
@@ -115,7 +115,7 @@ class ParallelMagics:
             sys.stdout.write(f"{how} execution on engine(s): {_targets_text(view)}\n")
         marked = view.marked(options.name or None, None)
         result = marked._submit(
-            verb("execute"), (code,), {}, bound=True, name=options.name or "%px"
+            builtin_task("execute"), (code,), {}, bound=True, name=options.name or "%px"
         )
         self._last = (result, view)
         self._assign(options.out, result)

@@ -10,7 +10,7 @@ import msgspec
 
 from parallelz.client.history import ALL, plain_query
 from parallelz.client.performance.presence import Presence, presence_of
-from parallelz.client.performance.remote_history import AskedHistory
+from parallelz.client.performance.remote_history import RemoteHistory
 from parallelz.client.results.recorded import options_from
 from parallelz.client.tasks import Jobs, ids_of
 from parallelz.client.wire.connection import Connection
@@ -112,7 +112,7 @@ def read_run(connection: Connection, chosen: Chosen) -> PastRun:
         records = find_records(connection, plain_query(chosen), KEYS)
     else:
         records = [*records_of(connection, ids_of(connection, chosen), KEYS).values()]
-    return run_of(records, AskedHistory(connection).engine_changes())
+    return run_of(records, RemoteHistory(connection).engine_changes())
 
 
 def run_of(records: Iterable[Record], changes: Iterable[EngineChange] = ()) -> PastRun:

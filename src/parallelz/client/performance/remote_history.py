@@ -16,7 +16,7 @@ from parallelz.store.recorded_run import EngineChange, RecordedRun, recorded_run
 from parallelz.store.rows import PENDING, Row
 
 
-class AskedHistory:
+class RemoteHistory:
     """Answers questions about the tasks of a cluster that is running.
 
     Every method raises `RemoteError` if the cluster has no history, or its database fails.
@@ -58,7 +58,7 @@ class AskedHistory:
         return cast("list[Record]", answer)
 
 
-class AskedEndedTasks:
+class RemoteEndedTasks:
     """Reads each task of a run once, after it has ended.
 
     Parameters
@@ -68,7 +68,7 @@ class AskedEndedTasks:
     """
 
     def __init__(
-        self, history: AskedHistory, run: RecordedRun, columns: Sequence[str], count_max: int
+        self, history: RemoteHistory, run: RecordedRun, columns: Sequence[str], count_max: int
     ) -> None:
         self._history = history
         self._run = run

@@ -85,14 +85,14 @@ def _heading(loads: Sequence[EngineLoad]) -> str:
     spans = dict.fromkeys(span_text(load.for_s) for load in sorted(loads, key=_span_s))
     span = " to ".join([*spans][:: max(len(spans) - 1, 1)])
     if len(loads) == 1:
-        who, verb = f"engine {first.engine_id} ({first.host}, pid {first.pid})", "is"
+        who, builtin_task = f"engine {first.engine_id} ({first.host}, pid {first.pid})", "is"
         what = f"{first.function}, task {first.task},"
     else:
-        who, verb = f"engines {ranges_text(load.engine_id for load in loads)}", "are"
+        who, builtin_task = f"engines {ranges_text(load.engine_id for load in loads)}", "are"
         what = first.function
     if not first.task:
-        return f"{who} {verb} {STATES.get(first.state, first.state)}"
-    return f"{who} {verb} running {what} for {span}:"
+        return f"{who} {builtin_task} {STATES.get(first.state, first.state)}"
+    return f"{who} {builtin_task} running {what} for {span}:"
 
 
 def _span_s(load: EngineLoad) -> float:

@@ -9,7 +9,7 @@ from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.ids import TaskId
 
 
-class HeldResults(Mapping[str, object]):
+class ResultRegistry(Mapping[str, object]):
     """Looks tasks up in the ledger of their client.
 
     Parameters

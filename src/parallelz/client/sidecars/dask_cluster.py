@@ -15,10 +15,10 @@ from typing import Any
 
 from parallelz.client import engines
 from parallelz.client.engines import Targets, is_all
-from parallelz.client.sidecars.group import Guests, chosen_engines
+from parallelz.client.sidecars.group import Sidecars, chosen_engines
 from parallelz.client.wire.connection import Connection
 
-GUEST = "parallelz.sidecars.dask_node"
+SIDECAR = "parallelz.sidecars.dask_node"
 CONNECT_TIMEOUT_S = 30.0
 CONNECT_PERIOD_S = 3.0  # look then whether dask is still there
 
@@ -31,7 +31,7 @@ class DaskCluster:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self._guests: Guests | None = None
+        self._sidecars: Sidecars | None = None
         self._security: object = None
         self._address = ""
         self._client: DaskClient = None
@@ -56,10 +56,10 @@ class DaskCluster:
         chosen = chosen_engines(self._connection, targets)
         present = self._connection.ledger.engines.values()
         counts = Counter(each.peer.host_id for each in present)
-        self._guests = guests = Guests(self._connection, "dask", ["distributed"])
+        self._sidecars = sidecars = Sidecars(self._connection, "dask", ["distributed"])
         try:
-            self._address = guests.lead(
-                GUEST, ("Scheduler", 1, scheduler), guests.reachable(chosen)
+            self._address = sidecars.lead(
+                SIDECAR, ("Scheduler", 1, scheduler), sidecars.reachable(chosen)
             )
             worker = {"scheduler_ip": self._address, "security": self._security, **worker_args}
             kind = "Nanny" if nanny else "Worker"
@@ -67,7 +67,7 @@ class DaskCluster:
             for each in chosen:
                 options = {"name": int(each.engine_id), **worker}
                 wanted.append(((kind, counts[each.peer.host_id], options), [each]))
-            guests.start(GUEST, wanted)
+            sidecars.start(SIDECAR, wanted)
             return self._connected()
         except BaseException:
             self.stop()
@@ -79,7 +79,7 @@ class DaskCluster:
         It is None if dask is not running. The user's client can shut it down, too.
         """
         give_up_s = time.monotonic() + CONNECT_TIMEOUT_S
-        while self._guests is not None and self._guests.are_alive:
+        while self._sidecars is not None and self._sidecars.are_alive:
             import distributed
 
             if self._client is not None and self._client.status == "running":
@@ -88,7 +88,7 @@ class DaskCluster:
                 self._client = distributed.Client(
                     self._address, security=self._security, timeout=CONNECT_PERIOD_S
                 )
-                self._guests.at_end.append(partial(_close, self._client))
+                self._sidecars.at_end.append(partial(_close, self._client))
             except OSError:
                 if time.monotonic() > give_up_s:
                     raise
@@ -105,9 +105,9 @@ class DaskCluster:
             if any(worker["name"] not in names for worker in workers):
                 client.retire_workers(names=names, close_workers=True)
                 return
-        if self._guests is not None:
-            self._guests.close()
-            self._guests = self._client = None
+        if self._sidecars is not None:
+            self._sidecars.close()
+            self._sidecars = self._client = None
 
 
 def _close(client: DaskClient) -> None:

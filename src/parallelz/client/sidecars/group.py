@@ -1,4 +1,4 @@
-"""Guests of a client: processes of dask or Ray that it has started beside engines.
+"""Sidecars of a client: processes of dask or Ray that it has started beside engines.
 
 `parallelz.sidecars` explains how they live and end.
 """
@@ -30,12 +30,12 @@ from parallelz.transport.sockets import host_id
 
 END_TIMEOUT_S = 15.0
 
-_open: set[Guests] = set()
-"""Guests stay if the client is dropped: ``Client().become_dask()`` is a usual line."""
+_open: set[Sidecars] = set()
+"""Sidecars stay if the client is dropped: ``Client().become_dask()`` is a usual line."""
 
 
-class Guests:
-    """Guests that end together: when told to, or with this process.
+class Sidecars:
+    """Sidecars that end together: when told to, or with this process.
 
     Parameters
     ----------
@@ -54,14 +54,14 @@ class Guests:
         self._connection = connection
         self._link: socket.socket | None = None
         self._watcher = threading.Thread(
-            target=self._watch, name="parallelz-guests", daemon=True
+            target=self._watch, name="parallelz-sidecars", daemon=True
         )
-        self._late: list[AsyncResult] = []  # guests of engines that are busy
-        self._kept_fd = -1  # a pipe that breaks with this process, for a guest on this host
+        self._late: list[AsyncResult] = []  # sidecars of engines that are busy
+        self._kept_fd = -1  # a pipe that breaks with this process, for a sidecar on this host
         disowned_by_forks(self)
 
     def lead(self, module: str, options: object, chosen: Sequence[EngineInfo]) -> str:
-        """Start the first guest, which the others need; return its address.
+        """Start the first sidecar, which the others need; return its address.
 
         It runs beside an engine that is free now, or waits for one.
         """
@@ -87,9 +87,9 @@ class Guests:
         return answer.address
 
     def start(self, module: str, wanted: Sequence[tuple[object, Sequence[EngineInfo]]]) -> None:
-        """Start more guests: for each its options, and the engines beside which it may run.
+        """Start more sidecars: for each its options, and the engines beside which it may run.
 
-        This does not wait for engines that are busy. Their guests start later.
+        This does not wait for engines that are busy. Their sidecars start later.
         """
         if not wanted:
             return
@@ -105,7 +105,7 @@ class Guests:
             )
 
     def start_here(self, module: str, options: object, chosen: Sequence[EngineInfo]) -> None:
-        """Start a guest on this host, which has no engine but must be reached from theirs."""
+        """Start a sidecar on this host, which has no engine but must be reached from theirs."""
         assert self._link is not None
         ip = self._link.getsockname()[0]
         with socket.create_server((ip, 0)) as probe:
@@ -123,7 +123,7 @@ class Guests:
 
     @property
     def late_count(self) -> int:
-        """How many guests wait for engines that are busy."""
+        """How many sidecars wait for engines that are busy."""
         return sum(not result.ready() for result in self._late)
 
     def free(self, chosen: Sequence[EngineInfo]) -> list[EngineInfo]:
@@ -133,7 +133,7 @@ class Guests:
         return [each for each in chosen if not _is_busy(queues.get(int(each.engine_id)))]
 
     def reachable(self, chosen: Sequence[EngineInfo]) -> Sequence[EngineInfo]:
-        """Return the engines beside which the first guest should run.
+        """Return the engines beside which the first sidecar should run.
 
         That are those on other hosts than the controller's, if there are any: their connections
         show at which address others reach them.
@@ -176,7 +176,7 @@ class Guests:
         return LOOPBACK
 
     def _answers(self, results: Sequence[AsyncResult]) -> list[Answer]:
-        """Wait for guests; if one has not started, say why and what to do."""
+        """Wait for sidecars; if one has not started, say why and what to do."""
         answers: list[Answer] = [result.get_or_cancel() for result in results]
         if unfit := [answer for answer in answers if answer.versions]:
             raise ClusterError(self._advice(unfit))
@@ -219,7 +219,7 @@ class Guests:
             self.at_end.pop()()
 
     def close(self) -> None:
-        """End all guests, and wait for that. Calling this again does nothing."""
+        """End all sidecars, and wait for that. Calling this again does nothing."""
         for result in self._late:
             with contextlib.suppress(ParallelzError, RuntimeError):  # it has ended
                 result.abort()
@@ -231,13 +231,13 @@ class Guests:
         self._let_go()
 
     def disown(self) -> None:
-        """Leave the guests to the process that this one was forked from."""
+        """Leave the sidecars to the process that this one was forked from."""
         self.at_end.clear()
         self._late.clear()
         self._let_go()
 
     def _let_go(self) -> None:
-        """Close this process's end of all connections, without a word to the guests."""
+        """Close this process's end of all connections, without a word to the sidecars."""
         if self._link is not None:
             self._link.close()
             self._link = None

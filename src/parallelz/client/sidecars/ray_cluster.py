@@ -10,14 +10,14 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from parallelz.client.engines import Targets
-from parallelz.client.sidecars.group import Guests, chosen_engines
+from parallelz.client.sidecars.group import Sidecars, chosen_engines
 from parallelz.client.wire.connection import Connection
 from parallelz.errors import ClusterError
 from parallelz.protocol.messages import EngineInfo
 from parallelz.sidecars.ray_node import RayNode
 from parallelz.transport.sockets import host_id
 
-GUEST = "parallelz.sidecars.ray_node"
+SIDECAR = "parallelz.sidecars.ray_node"
 JOIN_TIMEOUT_S = 60.0
 TOKEN = "RAY_AUTH_TOKEN"
 """The variable with the secret that connections of Ray must show."""
@@ -34,12 +34,12 @@ class RayCluster:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self._guests: Guests | None = None
+        self._sidecars: Sidecars | None = None
         self._context: RayContext = None
 
     def start(self, targets: Targets, init_args: Mapping[str, object]) -> RayContext:
         """Start Ray, unless it is running; see `Client.become_ray`."""
-        if self._guests is not None and self._guests.are_alive:
+        if self._sidecars is not None and self._sidecars.are_alive:
             return self._context
         self._connection.check_open()
         self.stop()
@@ -52,10 +52,10 @@ class RayCluster:
                 "this program uses another Ray already; call ray.shutdown() first"
             )
         chosen = chosen_engines(self._connection, targets)
-        self._guests = Guests(self._connection, "Ray", ["ray"])
-        self._guests.at_end.append(_use_own_token())
+        self._sidecars = Sidecars(self._connection, "Ray", ["ray"])
+        self._sidecars.at_end.append(_use_own_token())
         try:
-            address, count = self._start_nodes(self._guests, chosen)
+            address, count = self._start_nodes(self._sidecars, chosen)
             self._context = ray.init(address, **init_args)
             _wait_for_nodes(count)
         except BaseException:
@@ -63,7 +63,7 @@ class RayCluster:
             raise
         return self._context
 
-    def _start_nodes(self, guests: Guests, chosen: list[EngineInfo]) -> tuple[str, int]:
+    def _start_nodes(self, sidecars: Sidecars, chosen: list[EngineInfo]) -> tuple[str, int]:
         """Start a node on each host; return the address of Ray and the number of nodes."""
         hosts: defaultdict[str, list[EngineInfo]] = defaultdict(list)
         for each in chosen:
@@ -77,20 +77,20 @@ class RayCluster:
         def node(head: str, host: str) -> RayNode:
             return RayNode(head, given, len(hosts[host]) / counts[host] if host in hosts else 0)
 
-        able = guests.reachable(chosen)
-        first = (guests.free(able) or able)[0].peer.host_id
-        address = guests.lead(GUEST, node("", first), hosts[first])
+        able = sidecars.reachable(chosen)
+        first = (sidecars.free(able) or able)[0].peer.host_id
+        address = sidecars.lead(SIDECAR, node("", first), hosts[first])
         others = [(node(address, host), hosts[host]) for host in hosts if host != first]
-        guests.start(GUEST, others)
+        sidecars.start(SIDECAR, others)
         if host_id() not in hosts:
-            guests.start_here(GUEST, node(address, host_id()), able)
-        return address, len({*hosts, host_id()}) - guests.late_count
+            sidecars.start_here(SIDECAR, node(address, host_id()), able)
+        return address, len({*hosts, host_id()}) - sidecars.late_count
 
     def stop(self) -> None:
         """End all of Ray."""
-        if self._guests is not None:
-            self._guests.close()
-            self._guests = None
+        if self._sidecars is not None:
+            self._sidecars.close()
+            self._sidecars = None
 
 
 def _use_own_token() -> Callable[[], None]:

@@ -32,7 +32,7 @@ from parallelz.client.views.partition import (
     slices,
 )
 from parallelz.client.views.unsendable import items_named
-from parallelz.client.views.view import Owner, View, verb
+from parallelz.client.views.view import Owner, View, builtin_task
 from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import ParallelzError
@@ -91,7 +91,7 @@ class DirectView(View):
         name: str = "",
     ) -> AsyncResult:
         call: Call = (BOUND if bound else PLAIN, args, kwargs)
-        if function is verb("execute"):
+        if function is builtin_task("execute"):
             self._connection.engine_names.note_assigned(assigned_by_cell(str(args[0])))
         else:
             self._connection.engine_names.note_call(function, call)
@@ -248,7 +248,7 @@ class DirectView(View):
         values = {_assignable(name): value for name, value in ns.items()}
         view = self._at(targets)
         self._connection.engine_names.note_push(values, is_persistent=persist)
-        result = view._persisted(values) if persist else view._verb("push", values)
+        result = view._persisted(values) if persist else view._builtin_task("push", values)
         return self._finish(result, block)
 
     def _persisted(self, values: dict[str, object]) -> AsyncResult:
@@ -256,14 +256,14 @@ class DirectView(View):
         is_for_later = self._targets == "all" and not connection.ledger.engines
         _, submission = add_step(
             connection,
-            verb("push"),
+            builtin_task("push"),
             (PLAIN, (None, values), {}),
             [] if is_for_later else self._engine_ids(),
             self._options(),
             names=values,
             skipped=self._left_out,
         )
-        submission = submission or self._submit_parts(verb("push"), [], [])
+        submission = submission or self._submit_parts(builtin_task("push"), [], [])
         self._note(submission)
         return AsyncResult(connection, submission, "push", is_single=is_single)
 
@@ -285,11 +285,11 @@ class DirectView(View):
             Use these engines instead of those of the view.
         """
         wanted = _name_of(names) if isinstance(names, str) else _names_of(names)
-        return self._finish(self._at(targets)._verb("pull", wanted), block)
+        return self._finish(self._at(targets)._builtin_task("pull", wanted), block)
 
     def get(self, key: str) -> Value:
         """Return the value of a name, or a list with the value of each engine."""
-        return self._finish(self._verb("pull", _name_of(key)), block=True)
+        return self._finish(self._builtin_task("pull", _name_of(key)), block=True)
 
     def update(self, ns: Mapping[str, object]) -> Value:
         """Assign names; see `push`."""
@@ -350,7 +350,7 @@ class DirectView(View):
         self._connection.engine_names.note_push({key: parts})
         numbers = partition(range(len(sequence)), len(engine_ids), dist)
         with items_named(4, lambda call, place: numbers[call][place]):
-            submission = self._submit_parts(verb("push"), calls, engine_ids)
+            submission = self._submit_parts(builtin_task("push"), calls, engine_ids)
         is_single = isinstance(self._targets, int)
         return AsyncResult(self._connection, submission, "scatter", is_single=is_single)
 
@@ -384,7 +384,10 @@ class DirectView(View):
 
     def _gathered(self, key: str, dist: str) -> AsyncResult:
         submission = self._connection.submit_direct(
-            verb("pull"), (BOUND, (_name_of(key),), {}), self._engine_ids(), self._options()
+            builtin_task("pull"),
+            (BOUND, (_name_of(key),), {}),
+            self._engine_ids(),
+            self._options(),
         )
         self._note(submission)
         return AsyncJoinedResult(self._connection, submission, "gather", dist=dist)
@@ -412,7 +415,7 @@ class DirectView(View):
         if block is False:
             # Without the initializers, so that it also works where one has failed.
             result = self._at(targets)._submit(
-                Fixed(verb("clear")), (), {}, bound=True, name="clear"
+                Fixed(builtin_task("clear")), (), {}, bound=True, name="clear"
             )
         cleared = engines.resolve_to_list(connection, self._own(targets))
         is_everywhere = connection.ledger.engines.keys() <= set(cleared)
@@ -535,7 +538,7 @@ def ask_first_engine(view: DirectView, name: str, *args: object) -> Value:
         targets = view.targets
         ids = view.client.ids if targets is None or isinstance(targets, str) else targets
         first = ids if isinstance(ids, int) else ids[0]
-        result = view._at(first)._verb(name, *args)
+        result = view._at(first)._builtin_task(name, *args)
         if result.wait(ANSWER_TIMEOUT_S):
             return result.get()
         with contextlib.suppress(RuntimeError):  # it has come meanwhile

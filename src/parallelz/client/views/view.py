@@ -19,7 +19,7 @@ from parallelz.client.results.async_result import AsyncResult, Value
 from parallelz.client.results.joined_results import AsyncJoinedResult
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.outcomes import is_told_by_its_text
-from parallelz.client.results.registry import HeldResults
+from parallelz.client.results.registry import ResultRegistry
 from parallelz.client.results.task_group import CANCEL_GRACE_S
 from parallelz.client.showing import view_html
 from parallelz.client.tasks import Awaited, Jobs
@@ -72,7 +72,7 @@ _TO_CALL = ". To call a function, use apply_sync(f, *args)"
 
 
 @functools.cache
-def verb(name: str) -> Definition:
+def builtin_task(name: str) -> Definition:
     """Return the definition of a function that engines have built in."""
     return named_definition("parallelz.engine.tasks.builtin_tasks", name)
 
@@ -340,8 +340,8 @@ class View(ABC):
         name: str = "",
     ) -> AsyncResult: ...
 
-    def _verb(self, name: str, *args: object) -> AsyncResult:
-        return self._submit(verb(name), args, {}, bound=True, name=name)
+    def _builtin_task(self, name: str, *args: object) -> AsyncResult:
+        return self._submit(builtin_task(name), args, {}, bound=True, name=name)
 
     def execute(
         self,
@@ -395,7 +395,7 @@ class View(ABC):
 
     def _execute(self, code: str, *args: object, block: bool | None) -> AsyncResult:
         user_modules.want(imports_in(code))
-        result = self._verb("execute", code, *args)
+        result = self._builtin_task("execute", code, *args)
         if self._is_blocking(block):
             result.get_or_cancel(shows_output=False)  # the caller gets it
         return result
@@ -739,7 +739,7 @@ class View(ABC):
     @property
     def results(self) -> Mapping[str, object]:
         """Results of finished tasks of the client by id; see `Client.results`."""
-        return HeldResults(self._connection.ledger, is_metadata=False)
+        return ResultRegistry(self._connection.ledger, is_metadata=False)
 
     def wait(self, jobs: Awaited = None, timeout: float | None = None) -> bool:
         """Wait for tasks, by default those of this view; return whether all have ended."""

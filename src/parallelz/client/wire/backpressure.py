@@ -15,8 +15,8 @@ from parallelz.protocol.messages import SubmitDirect, SubmitMap, SubmitTask
 NOTICE_S = 5.0
 
 
-class CrowdedLink(Protocol):
-    """What `Crowding` needs from a link; see `transport.link.LinkEnd`."""
+class ThrottledLink(Protocol):
+    """What `Backpressure` needs from a link; see `transport.link.LinkEnd`."""
 
     @property
     def has_room(self) -> bool:
@@ -31,7 +31,7 @@ class CrowdedLink(Protocol):
         """How many envelopes the controller has acknowledged."""
 
 
-class Crowding:
+class Backpressure:
     """Notices when submissions cannot be sent for a while, because no earlier task ends.
 
     Parameters
@@ -45,7 +45,7 @@ class Crowding:
     """
 
     def __init__(
-        self, link: CrowdedLink, waiting: deque[Unsent], notices: MutableSequence[str]
+        self, link: ThrottledLink, waiting: deque[Unsent], notices: MutableSequence[str]
     ) -> None:
         self._link = link
         self._waiting = waiting

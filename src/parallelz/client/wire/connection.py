@@ -34,9 +34,9 @@ from parallelz.client.wire.outgoing.messages import (
     unix_now_s,
     with_inputs,
 )
-from parallelz.client.wire.outgoing.name_conflicts import EngineNames
+from parallelz.client.wire.outgoing.name_conflicts import NameConflicts
 from parallelz.client.wire.outgoing.outbox import FOLLOWING, Unsent, unsent_of
-from parallelz.client.wire.outgoing.resubmitted import Again
+from parallelz.client.wire.outgoing.resubmitted import Resubmitted
 from parallelz.client.wire.outgoing.rng_warning import SentGenerators
 from parallelz.client.wire.outgoing.slicing import Slicer, range_slices
 from parallelz.client.wire.outgoing.tracing import API, with_trace
@@ -151,7 +151,7 @@ class Connection:
         self._copies = Copies()
         self.definitions = Definitions(self._sharing.place, self.session_id)
         self.initializers = self.definitions.initializers
-        self.engine_names = EngineNames(self.ledger)
+        self.engine_names = NameConflicts(self.ledger)
         self._seen = Seen()
         self.generators = SentGenerators()
         endpoint = endpoint_for(info)
@@ -544,7 +544,7 @@ class Connection:
         self.pump.wake()
         return submission
 
-    def submit_again(self, tasks: Sequence[Again]) -> list[Submission]:
+    def submit_again(self, tasks: Sequence[Resubmitted]) -> list[Submission]:
         """Submit recorded tasks again, each with a new id, all or none."""
         self._check_room()
         tasks = [

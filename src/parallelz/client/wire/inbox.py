@@ -11,8 +11,8 @@ import msgspec
 
 from parallelz.client.wire.debugger import Debuggers
 from parallelz.client.wire.outgoing.definitions import Definitions
-from parallelz.client.wire.outgoing.name_conflicts import EngineNames
-from parallelz.client.wire.outgoing.outbox import FOLLOWING, SmallTask, Unsent, definitions_out
+from parallelz.client.wire.outgoing.name_conflicts import NameConflicts
+from parallelz.client.wire.outgoing.outbox import FOLLOWING, SmallTask, Unsent, pop_definitions
 from parallelz.client.wire.pending.answer import Answer
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pump import Pump
@@ -58,7 +58,7 @@ class Inbox:
         self.pump: Pump
         self.receipts: Receipts
         self.debuggers: Debuggers
-        self.engine_names: EngineNames
+        self.engine_names: NameConflicts
         # Yields what was sent on `bulk`, and will be sent again to a new controller.
         self.kept_messages: Callable[[], Iterator[msgspec.Raw]]
         self._loss = ""
@@ -155,7 +155,7 @@ class Inbox:
     def introduce_bulk(self, envelope_count: int) -> list[Item]:
         """Return the functions of tasks that follow, and which sent tasks are unfinished."""
         with self._registration:
-            definitions_out(self.pump.waiting)  # they come first now
+            pop_definitions(self.pump.waiting)  # they come first now
             # A copy, because other threads append questions.
             first_unsent = _first_number(self.pump.waiting.copy())
             first_again, digests = _sent_tasks(self.kept_messages())

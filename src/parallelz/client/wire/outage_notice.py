@@ -8,7 +8,7 @@ from collections.abc import MutableSequence
 NOTICE_S = 5.0
 
 
-class Absence:
+class OutageNotice:
     """Measures how long the controller has been missed, and adds one notice each time.
 
     The time counts from the first look that finds the controller away. The look before that

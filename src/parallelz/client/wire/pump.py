@@ -24,9 +24,9 @@ from collections.abc import Callable, Sequence, Sized
 from functools import partial
 from typing import Literal, Protocol
 
-from parallelz.client.wire.backpressure import Crowding
-from parallelz.client.wire.outage_notice import Absence
-from parallelz.client.wire.outgoing.outbox import Unsent, as_message, passing_out, taken_out
+from parallelz.client.wire.backpressure import Backpressure
+from parallelz.client.wire.outage_notice import OutageNotice
+from parallelz.client.wire.outgoing.outbox import Unsent, as_message, pop_merged, pop_urgent
 from parallelz.errors import ClusterError
 from parallelz.protocol.buffers import size_of
 from parallelz.protocol.envelope import Buffer, Item
@@ -134,8 +134,8 @@ class Pump:
         self._tick = tick
         self._waker = Waker()
         self._poller = PeerPoller(bulk, control, self._waker)
-        self.crowding = Crowding(bulk, self.waiting, self.notices)
-        self._absence = Absence(self.notices)
+        self.backpressure = Backpressure(bulk, self.waiting, self.notices)
+        self._absence = OutageNotice(self.notices)
         self._has_passing = False  # whether a waiting message may need no room
         self._noticed_s = 0.0
         self._is_polling = False
@@ -437,7 +437,7 @@ class Pump:
             # What was sent has also acknowledged what had arrived.
             self._due_s = min(self._due_s, now_s + TIMERS_PERIOD_S)
         else:
-            self._see_to_timers(now_s)
+            self._check_timers(now_s)
         # Later changes wake the poll; earlier ones are visible here.
         self._is_polling = not is_burst
         if is_burst:
@@ -465,13 +465,13 @@ class Pump:
         if is_last and self._has_waiting():
             self._send_waiting()  # `handle` may have added answers; other steps send them first
 
-    def _see_to_timers(self, now_s: float) -> None:
+    def _check_timers(self, now_s: float) -> None:
         """Do what is due, and note when to look again."""
         self._due_s = min(
             self._bulk.tick(now_s),
             self._control.tick(now_s),
             self._tick(now_s),
-            self.crowding.tick(now_s),
+            self.backpressure.tick(now_s),
         )
         is_there = self._bulk.welcome is not None and self._control.welcome is not None
         self._absence.look(now_s, is_there=is_there or self.is_abandoned)
@@ -510,12 +510,12 @@ class Pump:
         """Send those waiting messages that need no room."""
         if self._has_passing:
             self._has_passing = False
-            for message, buffers in passing_out(self.waiting):
+            for message, buffers in pop_urgent(self.waiting):
                 self._bulk.put(message, buffers)
 
     def _put_many(self, link: PeerLink[ToClient], waiting: deque[Unsent]) -> None:
         count = nbytes = 0
-        for message, buffers in taken_out(waiting, partial(self._is_full, link)):
+        for message, buffers in pop_merged(waiting, partial(self._is_full, link)):
             link.put(message, buffers)
             count += len(getattr(message, "items", ())) or 1
             nbytes += _size_of(message, buffers)

@@ -6,7 +6,7 @@ CHUNK_BYTES = 1024 * 1024
 CHUNKS_COUNT = 256
 
 
-class ResultRoom:
+class ChunkAllocator:
     """Finds room for results, which are numbered in the order in which they are written.
 
     The memory is divided into chunks. A chunk can be reused when the controller has all results

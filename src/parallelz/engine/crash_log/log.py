@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from parallelz.engine.crash_log.chunks import CHUNK_BYTES, CHUNKS_COUNT, ResultRoom
+from parallelz.engine.crash_log.chunks import CHUNK_BYTES, CHUNKS_COUNT, ChunkAllocator
 from parallelz.engine.crash_log.plain_result import PlainResult
 from parallelz.ids import SessionId, TaskId, task_id_of
 from parallelz.protocol.buffers import SharedBuffer, SharedRef, view_of
@@ -83,7 +83,7 @@ def slot_of(number: int) -> int:
     return (number - 1) % SLOTS_COUNT
 
 
-class StartedTasks:
+class CrashLog:
     """Ids and results in shared memory, written by an engine and read by its supervisor.
 
     Parameters
@@ -119,7 +119,7 @@ class StartedTasks:
         self._begin_to_write()
 
     def _begin_to_write(self) -> None:
-        self._room = ResultRoom()
+        self._room = ChunkAllocator()
         self._position = _RESULTS_START
         self._end = self._mapped_end = _RESULTS_START + CHUNK_BYTES
         self._is_in_series = False  # then the position is that of `_memory`

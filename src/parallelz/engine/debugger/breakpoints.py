@@ -1,6 +1,6 @@
 """Stops tasks at breakpoints, and opens failed tasks, for a user who sits at a client.
 
-The debugger runs in the thread of the task. It reads and writes through a `Conversation`, which
+The debugger runs in the thread of the task. It reads and writes through a `RemoteIO`, which
 uses the connection of the engine. IPython is imported when the first task is debugged.
 """
 
@@ -15,7 +15,7 @@ from types import FrameType
 from typing import Any
 
 from parallelz.engine.debugger.post_mortem import KeptErrors
-from parallelz.engine.debugger.remote_io import Conversation, Say
+from parallelz.engine.debugger.remote_io import RemoteIO, Say
 from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.user_frames import users_part
@@ -37,7 +37,7 @@ class Debugging:
         self._say: Say | None = None
         self._wait_s = 0.0
         self._main: Main | None = None
-        self._talk: Conversation | None = None  # of the running task, since it stopped first
+        self._talk: RemoteIO | None = None  # of the running task, since it stopped first
         self._debuggers: dict[int, Any] = {}  # by thread, for the same time
         # By client: tasks below this number pass their breakpoints, as nobody was there.
         self._unattended: dict[SessionId, int] = {}
@@ -119,7 +119,7 @@ class Debugging:
         failed_id
             The failed task. "": the one that failed last.
         theme
-            See `Conversation`.
+            See `RemoteIO`.
 
         Returns
         -------
@@ -140,14 +140,14 @@ class Debugging:
         if task_id is not None and self._is_attended(task_id):
             self._show(error, *self._debugger(task_id))
 
-    def _show(self, error: BaseException, debugger: Any, talk: Conversation) -> None:  # noqa: ANN401 - a TaskDebugger
+    def _show(self, error: BaseException, debugger: Any, talk: RemoteIO) -> None:  # noqa: ANN401 - a TaskDebugger
         if users_part(error.__traceback__) is None:
             return
         talk.write(f"{type(error).__name__}: {text_of(error)}\n")
         debugger.reset()
         debugger.interaction(None, error)
 
-    def _debugger(self, task_id: TaskId) -> tuple[Any, Conversation]:
+    def _debugger(self, task_id: TaskId) -> tuple[Any, RemoteIO]:
         """Return the debugger of this thread for the running task, and its conversation."""
         from parallelz.engine.debugger.task_pdb import TaskDebugger  # IPython is slow to import
 
@@ -157,7 +157,7 @@ class Debugging:
             self._main.after_task.append(self._end_task)
         talk = self._talk
         if talk is None or talk.task_id != task_id or talk.ending is not None:
-            talk = self._talk = Conversation(task_id, self._say)
+            talk = self._talk = RemoteIO(task_id, self._say)
             self._debuggers.clear()
         thread_id = threading.get_ident()
         if thread_id not in self._debuggers:
@@ -181,7 +181,7 @@ class Debugging:
         passed_count = self._unattended.get(session_of(task_id), 0)
         return bool(self._wait_s) and number_of(task_id) >= passed_count
 
-    def _wait_for_user(self, talk: Conversation, where: str) -> bool:
+    def _wait_for_user(self, talk: RemoteIO, where: str) -> bool:
         """Wait until someone opens the debugger; return False if the task must go on."""
         if not self._is_attended(talk.task_id):  # another thread has waited already
             return False

@@ -22,7 +22,7 @@ Say = Callable[[DebuggerSaid], object]
 Saying = Literal["stopped", "prompt", "completions", "closed"]
 
 
-class Ending(enum.Enum):
+class SessionEnd(enum.Enum):
     """Why the user no longer answers."""
 
     QUIT = enum.auto()
@@ -30,7 +30,7 @@ class Ending(enum.Enum):
     INTERRUPTED = enum.auto()
 
 
-class Conversation(io.TextIOBase):
+class RemoteIO(io.TextIOBase):
     """A text stream whose other end is the user: debuggers write to it and read from it.
 
     The thread that runs a debugger reads and writes. The I/O thread hands over what the user
@@ -53,7 +53,7 @@ class Conversation(io.TextIOBase):
         super().__init__()
         self.task_id = task_id
         self.is_open = False
-        self.ending: Ending | None = None
+        self.ending: SessionEnd | None = None
         self.turn = threading.RLock()
         self.theme = ""  # the colours that the user's IPython has
         self.submitted_count: int | None = None  # tasks of the client when it noticed the stop
@@ -80,7 +80,7 @@ class Conversation(io.TextIOBase):
         if self._is_command_interrupted:
             self._is_command_interrupted = False
         else:
-            self._end(Ending.INTERRUPTED)
+            self._end(SessionEnd.INTERRUPTED)
             self._orders.put(None)  # another thread may be waiting
 
     # -- called by the debugger ------------------------------------------------------------
@@ -130,7 +130,7 @@ class Conversation(io.TextIOBase):
                     raise  # the user's, which came too late for the command
                 return ""
             if order is None:
-                self._end(Ending.NOBODY_THERE)
+                self._end(SessionEnd.NOBODY_THERE)
                 return ""
             match order.what:
                 case "line":
@@ -142,7 +142,7 @@ class Conversation(io.TextIOBase):
                     self._say("completions", "\n".join([fragment, *texts]))
                 case "quit" | "nobody":
                     is_quit = order.what == "quit"
-                    self._end(Ending.QUIT if is_quit else Ending.NOBODY_THERE)
+                    self._end(SessionEnd.QUIT if is_quit else SessionEnd.NOBODY_THERE)
                     return ""
                 case _:
                     pass  # it arrived too late
@@ -172,7 +172,7 @@ class Conversation(io.TextIOBase):
 
     # --------------------------------------------------------------------------------------
 
-    def _end(self, ending: Ending) -> None:
+    def _end(self, ending: SessionEnd) -> None:
         self.ending = self.ending or ending
 
     def _next_order(self, until_s: float) -> TellDebugger | None:

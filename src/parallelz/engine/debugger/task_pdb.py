@@ -11,7 +11,7 @@ from typing import Any
 from IPython.core.completer import IPCompleter
 from IPython.core.debugger import Pdb
 
-from parallelz.engine.debugger.remote_io import Conversation, Ending
+from parallelz.engine.debugger.remote_io import RemoteIO, SessionEnd
 from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.user_frames import is_below_task, is_ours
 
@@ -33,8 +33,8 @@ class TaskDebugger(Pdb):
     def __init__(
         self,
         completekey: str | None = None,
-        stdin: Conversation | None = None,
-        stdout: Conversation | None = None,
+        stdin: RemoteIO | None = None,
+        stdout: RemoteIO | None = None,
         *,
         wait_for_user: Callable[[str], bool] = lambda where: False,
         **options: Any,  # noqa: ANN401 - those of IPython
@@ -66,10 +66,10 @@ class TaskDebugger(Pdb):
                 super().interaction(frame, tb_or_exc)  # type: ignore[no-untyped-call]
         finally:
             sys.stdin = before
-        if talk.ending is Ending.INTERRUPTED:
+        if talk.ending is SessionEnd.INTERRUPTED:
             self.set_continue()
             raise KeyboardInterrupt
-        if talk.ending is Ending.NOBODY_THERE:
+        if talk.ending is SessionEnd.NOBODY_THERE:
             self.set_continue()
             sys.stderr.write("This task went on, because nobody answered its debugger.\n")
 

@@ -35,7 +35,7 @@ class _Guarded:
             logger.exception("! a signal handler of an earlier task has raised an error")
 
 
-class LeftHandlers:
+class SignalHandlers:
     """Guards the handlers that tasks install.
 
     Parameters

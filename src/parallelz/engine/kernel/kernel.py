@@ -19,7 +19,7 @@ from parallelz.engine.kernel import cells
 from parallelz.engine.kernel.cells import Reply
 from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.cell_output import CellOutput
-from parallelz.engine.tasks.main_thread_call import Visit
+from parallelz.engine.tasks.main_thread_call import MainThreadCall
 
 OUTPUT_PERIOD_S = 0.05
 BUSY_NOTICE_S = 1.0
@@ -52,7 +52,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
         """Start to answer; call `on_shutdown` when a frontend wants the kernel to end."""
         self._engine = engine
         self._on_shutdown = on_shutdown
-        self._cell: Visit[Reply] | None = None
+        self._cell: MainThreadCall[Reply] | None = None
         self.start()
 
     @property
@@ -87,7 +87,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
         """Run a cell, and send its output while it runs."""
         self._allow_stdin = allow_stdin
         shown = CellOutput()
-        self._cell = cell = Visit(
+        self._cell = cell = MainThreadCall(
             partial(
                 cells.run_cell,
                 code,
@@ -164,7 +164,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
 
     async def _answer(self, function: Callable[[], Reply], usual: Reply) -> Reply:
         """Return the answer of the main thread, or the usual one if that is busy."""
-        visit = Visit(function)
+        visit = MainThreadCall(function)
         self._engine.visit(visit)
         answer = asyncio.wrap_future(visit.future)
         await asyncio.wait([answer], timeout=BUSY_TIMEOUT_S)

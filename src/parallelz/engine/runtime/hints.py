@@ -7,7 +7,7 @@ import os
 import sys
 
 from parallelz.errors import RemoteError
-from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.namespace.injected import current_injected_globals
 
 _replaces_another = False
 
@@ -43,7 +43,7 @@ def add_hint(error: BaseException) -> None:
 def _add_variable_hint(error: NameError) -> None:
     if not isinstance(error.name, str) or isinstance(error, UnboundLocalError | RemoteError):
         return  # it is about something else
-    if current_supplies().hint(error.name):
+    if current_injected_globals().hint(error.name):
         return  # there is another reason
     error.add_note(
         "This engine has replaced one that ended. Variables that were set there, such as with"

@@ -14,7 +14,7 @@ from typing import Any, NoReturn, Self
 
 from parallelz.engine.isolation.spawning import MainName
 from parallelz.serialize.functions.initializers import forget_steps
-from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.reducers.open_files import close_files_in
 
 Names = dict[str, object]
@@ -148,7 +148,7 @@ class Main:
         """Delete all names but those that existed at the start."""
         for prepare in self.before_clear:
             prepare()
-        current_supplies().forget()
+        current_injected_globals().forget()
         forget_steps()
         self.names.clear()
         self.names.update(self._initial)

@@ -16,7 +16,7 @@ from typing import Any, Protocol, TextIO
 
 import msgspec
 
-from parallelz.engine.runtime.truncated_text import KeptText
+from parallelz.engine.runtime.truncated_text import TruncatedText
 from parallelz.ids import TaskId
 from parallelz.protocol.buffers import view_of
 from parallelz.protocol.messages import LiveOutput
@@ -66,8 +66,8 @@ class TaskStream(io.TextIOBase):
         self._live: list[str] = []  # not yet taken by `take_live`
         self._live_length = self._live_cut_length = 0
         self.length = 0  # of everything that this task has written, and that stays
-        self._written = KeptText()
-        self._shown = KeptText()  # as on a terminal, with the last state of progress bars
+        self._written = TruncatedText()
+        self._shown = TruncatedText()  # as on a terminal, with the last state of progress bars
         self.is_catching = False
         self.is_used = False
 
@@ -177,7 +177,7 @@ class TaskStream(io.TextIOBase):
             self._sort_in()
             self._keep(self._changing.finish())
             texts = self._written.text(), self._shown.text(), self._shown.cut_length
-            self._written, self._shown = KeptText(), KeptText()
+            self._written, self._shown = TruncatedText(), TruncatedText()
             self._live.clear()
             self._live_length = self._live_cut_length = self.length = 0
             self.is_used = False

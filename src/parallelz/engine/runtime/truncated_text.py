@@ -7,7 +7,7 @@ from collections import deque
 from parallelz.protocol.outputs import STREAM_LENGTH_MAX, cut_mark
 
 
-class KeptText:
+class TruncatedText:
     """About `STREAM_LENGTH_MAX` characters of a stream: its head and its tail."""
 
     def __init__(self) -> None:

@@ -23,7 +23,7 @@ from typing import NamedTuple
 import msgspec
 import psutil
 
-from parallelz.engine.crash_log.log import Phase, StartedTasks
+from parallelz.engine.crash_log.log import CrashLog, Phase
 from parallelz.engine.engine import Engine
 from parallelz.engine.isolation.randomness import draw_other_numbers
 from parallelz.engine.options import EngineOptions
@@ -33,7 +33,7 @@ from parallelz.ids import SessionId
 from parallelz.options.option import as_arguments, as_variables
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.messages import Usage
-from parallelz.sidecars import start as guests
+from parallelz.sidecars import start as sidecars
 from parallelz.system.cores import thread_variables, usable_core_count
 from parallelz.system.joblib_hook import backend_of_engines, introduce_to_joblib
 from parallelz.transport.endpoint import endpoint_for
@@ -83,7 +83,7 @@ class Child:
         self,
         session_id: SessionId,
         pid: int,
-        started: StartedTasks,
+        started: CrashLog,
         process: subprocess.Popen[bytes] | None = None,
     ) -> None:
         self.session_id = session_id
@@ -198,7 +198,7 @@ def fork(plan: Plan, slot: Slot, alive_fd: int, kept_fd: int) -> Child:
         Both ends of the pipe that breaks when this process ends.
     """
     session_id = new_session_id()
-    started = StartedTasks()
+    started = CrashLog()
     sys.stdout.flush()
     sys.stderr.flush()
     pid = os.fork()
@@ -236,7 +236,7 @@ def spawn(plan: Plan, slot: Slot, alive_fd: int, *, is_replacement: bool = True)
     command = [sys.executable, "-m", "parallelz.engine.process", "--orders"]
     command += ["--session-id", session_id, "--alive-fd", str(alive_fd)]
     command += ["-n", str(plan.engine_count), *(["--replacement"] if is_replacement else [])]
-    started = StartedTasks()
+    started = CrashLog()
     command += ["--started-fd", str(started.fd), *as_arguments(plan.options)]
     if plan.log_dir is not None:
         command += ["--log-dir", str(plan.log_dir)]
@@ -268,7 +268,7 @@ def run_engine(
     plan: Plan,
     session_id: SessionId,
     alive_fd: int | None = None,
-    started: StartedTasks | None = None,
+    started: CrashLog | None = None,
     *,
     log_name: str = "",
 ) -> int:
@@ -292,7 +292,7 @@ def run_engine(
     )
     share_cores()
     introduce_to_joblib(backend_of_engines)
-    guests.serve(plan.info, alive_fd, plan.options.memory_limit)
+    sidecars.serve(plan.info, alive_fd, plan.options.memory_limit)
     try:
         engine = Engine(plan.info, session_id, alive_fd, plan.options, started)
         if not (plan.options.startup_file or plan.options.startup_code):

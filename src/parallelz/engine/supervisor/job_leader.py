@@ -16,7 +16,7 @@ import time
 from types import FrameType
 
 from parallelz.engine.supervisor.children import PASSED_ON, cause_of
-from parallelz.system.backoff import Pauses
+from parallelz.system.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 
@@ -51,7 +51,7 @@ class _Leader:
         self._is_ending = False
         self._pid = 0  # of the supervisor; 0: there is none now
         self._started_s = 0.0
-        self._pauses = Pauses()
+        self._pauses = Backoff()
         numbers = (signal.SIGTERM, *PASSED_ON)
         self._usual = {number: signal.signal(number, self._take) for number in numbers}
 

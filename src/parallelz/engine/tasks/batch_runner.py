@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Any, NamedTuple
 
-from parallelz.engine.crash_log.log import StartedTasks, slot_of
+from parallelz.engine.crash_log.log import CrashLog, slot_of
 from parallelz.engine.crash_log.plain_result import PlainResult
 from parallelz.engine.runtime.output import output
 from parallelz.engine.tasks import flush_interval
@@ -44,7 +44,7 @@ class LastTask(NamedTuple):
     """A task whose outcome is not a plain result."""
 
     task: QueuedTask
-    number: int  # from `StartedTasks.add`
+    number: int  # from `CrashLog.add`
     outcome: Outcome
 
 
@@ -64,7 +64,7 @@ class BatchRunner:
     def __init__(
         self,
         runner: Runner,
-        started: StartedTasks,
+        started: CrashLog,
         results: Results,
         pack: Callable[[memoryview], Buffer] = memoryview,
     ) -> None:

@@ -12,13 +12,13 @@ from parallelz.engine.runtime.current_shell import (
 )
 from parallelz.engine.runtime.namespace import Namespace
 from parallelz.serialize.execute_reply import ExecuteReply
-from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.namespace.injected import current_injected_globals
 
 
 def push(namespace: Namespace, values: dict[str, object]) -> None:
     """Assign each value to its name, which may be dotted or indexed (``a.b``, ``x[3]``)."""
     names = main_module().names
-    current_supplies().claim(values)
+    current_injected_globals().claim(values)
     for name, value in values.items():
         if name.isidentifier():
             names[name] = value
@@ -28,7 +28,7 @@ def push(namespace: Namespace, values: dict[str, object]) -> None:
 
 def pull(namespace: Namespace, names: str | list[str]) -> object:
     """Return the value of a name or expression, or a list of values for a list."""
-    current_supplies().uncover()
+    current_injected_globals().uncover()
     if isinstance(names, str):
         return _pull_one(names)
     return [_pull_one(name) for name in names]
@@ -58,7 +58,7 @@ def execute(
 
     A `silent` cell does not keep its value. The client fills in the reply.
     """
-    current_supplies().uncover()
+    current_injected_globals().uncover()
     number = None
     try:
         if filename:
@@ -69,7 +69,7 @@ def execute(
             number = shell().execution_count - silent  # a silent cell gets no number of its own
             shell().run(code, silent=silent)
     finally:
-        current_supplies().forget_replaced()
+        current_injected_globals().forget_replaced()
     return ExecuteReply(execution_count=number)
 
 

@@ -15,7 +15,7 @@ T = TypeVar("T")
 _numbers = itertools.count(1)
 
 
-class Visit(Generic[T]):
+class MainThreadCall(Generic[T]):
     """A function that the main thread calls between two tasks.
 
     Attributes

@@ -21,7 +21,7 @@ from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.user_frames import files_to_skip
 from parallelz.engine.tasks.import_hooks import Imports
-from parallelz.engine.tasks.main_thread_call import Visit
+from parallelz.engine.tasks.main_thread_call import MainThreadCall
 from parallelz.engine.tasks.tracing import Tracing
 from parallelz.engine.tasks.workqueue import QueuedTask
 from parallelz.errors import (
@@ -39,7 +39,7 @@ from parallelz.serialize.exceptions import FailedItem, describe
 from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.modules.bundles import NO_MODULES
 from parallelz.serialize.modules.importer import importable
-from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.payload import BOUND_CHUNK, CHUNK, JOINT, PLAIN, Call
 from parallelz.serialize.reducers import memmap
 from parallelz.serialize.references import (
@@ -161,7 +161,7 @@ class Runner:
         self.running = None
         return _report(task, _Failure.of_name(error), started_s)
 
-    def run_visit(self, visit: Visit[Any]) -> None:
+    def run_visit(self, visit: MainThreadCall[Any]) -> None:
         """Call the function of a visit, unless it was cancelled."""
         if not visit.future.set_running_or_notify_cancel():
             return
@@ -282,7 +282,7 @@ class Runner:
         before, self._client_id = self._client_id, client_id
         if program_of(client_id) != program_of(before):
             belong_to(client_id)
-            current_supplies().serve(program_of(client_id))
+            current_injected_globals().serve(program_of(client_id))
             output.install()  # the earlier program may have left a closed log file there
             importable.begin_program()
 

@@ -18,7 +18,7 @@ from comm.base_comm import BaseComm
 from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.cell_output import CellOutput
 from parallelz.engine.runtime.output import output
-from parallelz.engine.widgets.output_widget import Captured
+from parallelz.engine.widgets.output_widget import CapturedOutput
 from parallelz.engine.widgets.relay import relay
 from parallelz.ids import SessionId, session_of
 from parallelz.protocol.messages import CommMessage
@@ -46,10 +46,10 @@ class EngineComm(BaseComm):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:  # noqa: ANN401 - as in the base class
         task_id = output.task_id
-        self.session_id = session_of(task_id) if task_id else relay.guest_id
+        self.session_id = session_of(task_id) if task_id else relay.sidecar_id
         self.kernel = self
-        self._captured: Captured | None = None  # of an `Output` widget
-        self._guest_before = SessionId("")
+        self._captured: CapturedOutput | None = None  # of an `Output` widget
+        self._sidecar_before = SessionId("")
         super().__init__(*args, **kwargs)
 
     def get_parent(self) -> dict[str, object]:
@@ -83,15 +83,15 @@ class EngineComm(BaseComm):
     def _capture(self, *, is_on: bool) -> None:
         """Begin or end the block of an `Output` widget."""
         if self._captured is None:
-            self._captured = Captured(partial(relay.ask_later, self._add_captured))
+            self._captured = CapturedOutput(partial(relay.ask_later, self._add_captured))
         if is_on:
-            self._guest_before = relay.guest_id
-            relay.guest_id = self.session_id
+            self._sidecar_before = relay.sidecar_id
+            relay.sidecar_id = self.session_id
             self._captured.begin()
         else:
             current_shell.shell().print_errors(None)  # those that the block has raised
             self._captured.end()
-            relay.guest_id = self._guest_before
+            relay.sidecar_id = self._sidecar_before
 
     def _add_captured(self) -> None:
         """Send what the block has shown so far."""
@@ -125,7 +125,7 @@ def _handle_one(target: EngineComm, message: CommMessage) -> None:
     content = msgspec.msgpack.decode(message.content)
     request = {"content": {**content, "comm_id": target.comm_id}, "buffers": message.buffers}
     shown = CellOutput()
-    relay.guest_id = target.session_id
+    relay.sidecar_id = target.session_id
     try:
         with output.diverted(shown.write, shown.display, shown.clear):
             try:
@@ -134,5 +134,5 @@ def _handle_one(target: EngineComm, message: CommMessage) -> None:
             except BaseException:  # noqa: BLE001 - the user's handler may raise SystemExit
                 traceback.print_exc()
     finally:
-        relay.guest_id = SessionId("")
+        relay.sidecar_id = SessionId("")
         relay.show(target.session_id, shown.take())

@@ -15,7 +15,7 @@ Output = dict[str, object]
 """An output in the format of notebooks."""
 
 
-class Captured:
+class CapturedOutput:
     """The outputs of one widget, which later blocks extend or clear.
 
     Parameters

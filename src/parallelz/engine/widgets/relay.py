@@ -36,7 +36,7 @@ class CommRelay:
 
     Attributes
     ----------
-    guest_id
+    sidecar_id
         The client whose user causes what happens now, if no task is running.
     on_news
         Called when there is something to send.
@@ -47,7 +47,7 @@ class CommRelay:
     """
 
     def __init__(self) -> None:
-        self.guest_id = SessionId("")
+        self.sidecar_id = SessionId("")
         self.on_news: Callable[[], object] = lambda: None
         self.handle: Callable[[], object] = lambda: None
         self.has_news = False

@@ -129,7 +129,7 @@ class JobbedController(BatchJobs):
     def has_failed(self) -> bool:
         """Whether it ended though nobody had asked for that."""
         is_meant = self._terminated or self.poll() in ENDS_WHEN_ASKED
-        return self._ended.is_there and not is_meant
+        return self._ended.is_set and not is_meant
 
     def leave(self) -> None:
         """Let it run: nothing here is needed for that."""

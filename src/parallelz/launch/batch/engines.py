@@ -32,7 +32,7 @@ from parallelz.launch.batch.environment import (
 from parallelz.launch.batch.job import BatchOptions, JobNeeds, JobPlan, job_script, spread
 from parallelz.launch.batch.queue import UNSEEN, BatchQueue, QueueError
 from parallelz.launch.batch.system import BatchSystem, Job, JobSystem, to_walltime_s
-from parallelz.launch.exit_event import Ending
+from parallelz.launch.exit_event import ExitEvent
 from parallelz.launch.launcher import (
     LaunchedFacts,
     LaunchState,
@@ -72,7 +72,7 @@ class BatchJobs:
         self._planned: list[tuple[JobPlan, str]] = []
         self._unseen: list[str] = []  # jobs that count as ended only because nothing lists them
         self._terminated = False
-        self._ended = Ending()
+        self._ended = ExitEvent()
 
     @classmethod
     def queue_for(cls, launcher_options: Mapping[str, Any]) -> BatchQueue:
@@ -178,14 +178,14 @@ class BatchJobs:
             self._unseen.append(job_id)
         self._jobs[job_id] = job
         if job.state == "ended" and not self.open_jobs:
-            self._ended.come()
+            self._ended.set()
 
     @property
     def state(self) -> LaunchState:
         """Whether it was started, runs (or waits to), or has ended."""
         if not self._jobs:
             return "before"
-        return "after" if self._ended.is_there else "running"
+        return "after" if self._ended.is_set else "running"
 
     @property
     def is_stopping(self) -> bool:
@@ -200,7 +200,7 @@ class BatchJobs:
     def poll(self) -> int | None:
         """Return the exit code, the first that is not 0; None while one of the jobs is left."""
         codes = [job.exit_code for job in self._jobs.values() if job.exit_code]
-        return next(iter(codes), 0) if self._ended.is_there else None
+        return next(iter(codes), 0) if self._ended.is_set else None
 
     def wait(self, timeout_s: float | None = None) -> bool:
         """Wait until all jobs have ended; return whether they have."""
@@ -208,7 +208,7 @@ class BatchJobs:
 
     def on_stop(self, callback: Callable[[], None]) -> None:
         """Call `callback` once all have ended, from another thread or, if late, at once."""
-        self._ended.call(callback)
+        self._ended.add_callback(callback)
 
     def signal(self, signum: int) -> None:
         """Send a signal to each engine; SIGTERM and SIGKILL cancel the jobs.
@@ -514,8 +514,8 @@ class JobEngines(BatchJobs):
         self.queue.watch(self)
 
     def _reopen(self) -> None:
-        if self._ended.is_there:
-            self._ended = Ending()
+        if self._ended.is_set:
+            self._ended = ExitEvent()
 
     # -- what to tell ----------------------------------------------------------------------
 

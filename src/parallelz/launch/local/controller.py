@@ -32,7 +32,7 @@ from parallelz.launch.launcher import (
     describe_end,
 )
 from parallelz.launch.local.engines import NO_LAUNCHER_OPTIONS, LocalProcess
-from parallelz.launch.local.tombstone import LastWord
+from parallelz.launch.local.tombstone import Tombstone
 from parallelz.options.option import as_arguments
 from parallelz.transport.security import read_secrets
 
@@ -131,7 +131,7 @@ class LocalController(LocalProcess):
         self._was_ready = False
         self._limit = RestartLimit()
         self._verdict = ""  # why it was not started again
-        self._last_word: LastWord | None = None
+        self._tombstone: Tombstone | None = None
 
     @classmethod
     def check(cls, launcher_options: Mapping[str, Any]) -> None:
@@ -218,9 +218,9 @@ class LocalController(LocalProcess):
     def stop(self, grace_s: float = settings.STOP_GRACE_S) -> None:
         """Ask the controller to end; after `grace_s`, kill it and its recorder."""
         super().stop(grace_s)
-        if self._last_word is not None:
-            self._last_word.close()
-            self._last_word = None
+        if self._tombstone is not None:
+            self._tombstone.close()
+            self._tombstone = None
         self._close_ready_fd()
 
     def to_facts(self) -> LaunchedFacts:
@@ -256,7 +256,7 @@ class LocalController(LocalProcess):
             secrets = read_secrets(self._place.profile_dir, self._place.cluster_id)
         except (ClusterError, OSError):
             return  # the cluster has been stopped meanwhile, or the file cannot be read now
-        self._last_word = LastWord(secrets, reason)
+        self._tombstone = Tombstone(secrets, reason)
 
     def _start_again(self, returncode: int) -> Callable[[], int] | None:
         """Restart the controller if it died; return what waits for its end, or None."""

@@ -28,7 +28,7 @@ from typing import Any, ClassVar, Protocol, Self, TypeVar
 from parallelz import settings
 from parallelz.engine.options import NO_OPTIONS, EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.launch.exit_event import Ending
+from parallelz.launch.exit_event import ExitEvent
 from parallelz.launch.launcher import (
     LaunchedFacts,
     LaunchState,
@@ -38,7 +38,7 @@ from parallelz.launch.launcher import (
 )
 from parallelz.launch.pids import is_alive, process_started
 from parallelz.options.option import as_arguments, as_variables
-from parallelz.system.backoff import Pauses
+from parallelz.system.backoff import Backoff
 from parallelz.system.calls import open_pidfd
 from parallelz.system.cores import usable_core_count
 
@@ -95,7 +95,7 @@ class LocalProcess:
         self._started = ""
         self._returncode: int | None = None
         self._terminated = False
-        self._ended = Ending()
+        self._ended = ExitEvent()
         self._may_start = threading.RLock()  # held while another is started in its place
         self._is_unwanted = threading.Event()  # no other is to be started
 
@@ -104,7 +104,7 @@ class LocalProcess:
         """Whether it was started, runs, or has ended."""
         if not self._pid:
             return "before"
-        return "after" if self._ended.is_there else "running"
+        return "after" if self._ended.is_set else "running"
 
     @property
     def log(self) -> Path:
@@ -118,7 +118,7 @@ class LocalProcess:
 
     def poll(self) -> int | None:
         """Return the exit code (negative: the signal), None while it runs."""
-        return self._returncode if self._ended.is_there else None
+        return self._returncode if self._ended.is_set else None
 
     def wait(self, timeout_s: float | None = None) -> bool:
         """Wait until it has ended; return whether it has."""
@@ -126,7 +126,7 @@ class LocalProcess:
 
     def on_stop(self, callback: Callable[[], None]) -> None:
         """Call `callback` once it has ended, from another thread or, if late, at once."""
-        self._ended.call(callback)
+        self._ended.add_callback(callback)
 
     def signal(self, signum: int) -> None:
         """Send a signal to the process alone."""
@@ -219,7 +219,7 @@ class LocalProcess:
             try:
                 self._follow(wait)
             finally:  # whatever fails here, nobody must wait for ever
-                self._ended.come()
+                self._ended.set()
 
         threading.Thread(target=follow, name=f"waits for {self._name}", daemon=True).start()
 
@@ -293,7 +293,7 @@ class LocalProcess:
 
     def _end(self, returncode: int) -> None:
         self._returncode = returncode
-        self._ended.come()
+        self._ended.set()
 
     def _kill_group(self) -> None:
         # Gone already, or (macOS) only zombies are left of it.
@@ -417,7 +417,7 @@ class LocalEngines(LocalProcess):
 
     def _follow(self, wait: Callable[[], int]) -> None:
         following: Callable[[], int] | None = wait
-        returncode, pauses = 0, Pauses()
+        returncode, pauses = 0, Backoff()
         while following is not None:
             began_s = time.monotonic()
             returncode = following()

@@ -29,7 +29,7 @@ CALLS_AGAIN_S = 2.0  # by then, every peer has tried to reconnect
 _decode_greeting = msgspec.msgpack.Decoder(Envelope[Hello]).decode
 
 
-class LastWord:
+class Tombstone:
     """Tells every peer that reconnects why the controller is gone, in a separate thread.
 
     Parameters

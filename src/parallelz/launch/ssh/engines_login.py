@@ -48,7 +48,7 @@ from parallelz.launch.ssh.engines import (
 )
 from parallelz.options.option import from_arguments
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.system.backoff import PAUSE_MAX_S, Pauses
+from parallelz.system.backoff import PAUSE_MAX_S, Backoff
 from parallelz.transport.security import read_connection_file
 from parallelz.transport.sockets import host_id
 from parallelz.transport.tunnel import target_of, through
@@ -116,7 +116,7 @@ class EnginesKeeper:
         self._log_dir = log_dir
         self._logins: list[Login] = []
         self._returns: list[Return] = []
-        self._pauses: dict[str, Pauses] = {}  # by host
+        self._pauses: dict[str, Backoff] = {}  # by host
         self._reached: set[str] = set()  # hosts where a login has succeeded
         self._exit_code = 0
         self._is_ending = False
@@ -195,9 +195,9 @@ class EnginesKeeper:
             self._logins.remove(login)
             _close_input(login.process)
             if code and not self._is_ending:
-                self._see_to_failure(login, code)
+                self._check_failure(login, code)
 
-    def _see_to_failure(self, login: Login, code: int) -> None:
+    def _check_failure(self, login: Login, code: int) -> None:
         """Plan another login after a broken connection or a kill; report any other failure."""
         name = login.host.host
         what = "the login" if code == SSH_FAILED or code < 0 else "what ran there"
@@ -208,7 +208,7 @@ class EnginesKeeper:
             logger.error("%s%s", FAILED.lstrip(), story)
             return
         now_s = time.monotonic()
-        pause_s = self._pauses.setdefault(name, Pauses()).after(now_s - login.started_s)
+        pause_s = self._pauses.setdefault(name, Backoff()).after(now_s - login.started_s)
         self._returns.append(Return(login.host, now_s + pause_s))
         logger.warning("= %s; logging in again in %g s", story, pause_s)
 

@@ -25,7 +25,7 @@ from typing import Any
 
 from parallelz.serialize.by_value.pickler import (
     DataPickler,
-    Scale,
+    SizeCounter,
     global_names,
     is_sent_by_value,
 )
@@ -131,7 +131,7 @@ class Survey:
     """
 
     def __init__(self, nbytes_max: int | None = None) -> None:
-        scale = Scale(nbytes_max)
+        scale = SizeCounter(nbytes_max)
         self._pickler = DataPickler(scale, scale.add_buffer)
         self.is_complete = True
 

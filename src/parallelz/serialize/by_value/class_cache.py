@@ -17,10 +17,14 @@ from weakref import WeakSet, WeakValueDictionary
 from parallelz.ids import Digest, digest_of
 from parallelz.serialize.by_value import class_states
 from parallelz.serialize.by_value.pickler import is_sent_by_value
-from parallelz.serialize.by_value.snapshot import Watch
+from parallelz.serialize.by_value.snapshot import Snapshot
 from parallelz.serialize.modules.bundles import Modules
 from parallelz.serialize.modules.importer import importable
-from parallelz.serialize.namespace.injected import Globals, Supplies, current_supplies
+from parallelz.serialize.namespace.injected import (
+    Globals,
+    InjectedGlobals,
+    current_injected_globals,
+)
 
 KEPT_COUNT_MAX = 256
 
@@ -46,11 +50,11 @@ Classes = dict[int, PickledClass]
 
 
 class _Kept(NamedTuple):
-    watch: Watch  # keeps the class alive, so that its id is not reused
+    watch: Snapshot  # keeps the class alive, so that its id is not reused
     pickled: PickledClass
 
 
-class PickledClasses:
+class ClassCache:
     """The classes that this process has sent.
 
     Parameters
@@ -95,7 +99,7 @@ class PickledClasses:
         return not self._kept.keys().isdisjoint(map(id, map(type, items)))
 
     def _pickled(self, kind: type) -> _Kept | None:
-        watch = Watch(kind)  # first, because another thread may change something now
+        watch = Snapshot(kind)  # first, because another thread may change something now
         data = self._dump(kind) if watch.is_complete else None
         class_id = class_states.id_of(kind)
         if data is None or class_id is None:
@@ -108,7 +112,7 @@ class PickledClasses:
 
 class _Arrived(NamedTuple):
     digest: Digest
-    supplies: Supplies
+    injected_globals: InjectedGlobals
     modules: Modules | None  # of the program, to which the globals may refer
     globals: Globals  # that came with its methods
 
@@ -172,16 +176,16 @@ def arrived_class(
     kind: type | None = class_states.class_with(class_id)
     if kind is not None and class_states.is_of_this_process(kind):
         return kind
-    supplies = current_supplies()
-    place = (digest, supplies, importable.modules)
+    injected_globals = current_injected_globals()
+    place = (digest, injected_globals, importable.modules)
     known = None if kind is None else _arrived.pop(class_id, None)
     if kind is None or known is None or known[:3] != place:
-        with supplies.collecting() as sent:
+        with injected_globals.collecting() as sent:
             kind = load(_brought[digest].data if data is None else data)
         known = _Arrived(*place, sent)
     _arrived[class_id] = known
     if len(_arrived) > KEPT_COUNT_MAX:
         _arrived.popitem(last=False)
     # Another function may have supplied other values since.
-    supplies.take(known.globals)
+    injected_globals.take(known.globals)
     return kind

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple, cast
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from parallelz.ids import Digest
-from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.namespace.injected import current_injected_globals
 
 Class = Any
 _Attributes = tuple[dict[str, object], object]
@@ -155,7 +155,7 @@ def _set_state(kind: Class, sent: _SentState) -> None:
     if kind not in _sent:
         restore = partial(_restore, kind, *sent)
         restore()
-        current_supplies().restore_later(f"class {id(kind)}", restore)
+        current_injected_globals().restore_later(f"class {id(kind)}", restore)
 
 
 def _restore(

@@ -49,7 +49,7 @@ from parallelz.ids import Digest, digest_of
 from parallelz.serialize.by_value.class_states import with_mark
 from parallelz.serialize.by_value.copied_rng import warn_of_generators
 from parallelz.serialize.modules.user_modules import is_own
-from parallelz.serialize.namespace.injected import MISSING, Globals, current_supplies
+from parallelz.serialize.namespace.injected import MISSING, Globals, current_injected_globals
 from parallelz.serialize.namespace.shipped_globals import note_shipped
 from parallelz.serialize.namespace.variables import Variable, plain
 from parallelz.serialize.reducers import unsendable
@@ -305,7 +305,7 @@ def _values_of(function: FunctionType, cells: dict[int, object]) -> dict[str, ob
 def _make_function(
     code: CodeType, own: dict[str, object] | None, cell_count: int
 ) -> FunctionType:
-    namespace = current_supplies().namespace
+    namespace = current_injected_globals().namespace
     if own is not None:
         # C code that imports something, such as numpy's, expects it there.
         own.setdefault("__builtins__", builtins)
@@ -327,12 +327,12 @@ def _set_function(function: FunctionType, values: tuple[object, ...]) -> None:
         assert function.__closure__ is not None
         function.__closure__[number].cell_contents = content
     show_source(*state.source)
-    supplies = current_supplies()
-    if function.__globals__ is supplies.namespace:
-        supplies.take(Globals(state.supplied, state.withheld))
+    injected_globals = current_injected_globals()
+    if function.__globals__ is injected_globals.namespace:
+        injected_globals.take(Globals(state.supplied, state.withheld))
     else:
         function.__globals__.update(plain(state.supplied))
-        supplies.explain(state.withheld)
+        injected_globals.explain(state.withheld)
 
 
 # -- the picklers -------------------------------------------------------------------------
@@ -416,7 +416,7 @@ class _StateProbe(ByValuePickler):
     it, which the receiver assigns anyway.
     """
 
-    def __init__(self, scale: Scale) -> None:
+    def __init__(self, scale: SizeCounter) -> None:
         super().__init__(scale, scale.add_buffer, reduce_class=lambda kind: (id, (id(kind),)))  # type: ignore[arg-type]
         self._reducers = self._reducers | dict.fromkeys(unsendable.kinds, reduce_left)
 
@@ -431,7 +431,7 @@ class _StateProbe(ByValuePickler):
 
 def digest_of_state(state: object) -> Digest:
     """Return a digest of functions, or of a class's state as cloudpickle has found it."""
-    scale = Scale(keeps=True)
+    scale = SizeCounter(keeps=True)
     try:
         _StateProbe(scale).dump(state)
     except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
@@ -496,7 +496,7 @@ def _make_memoryview(buffer: memoryview, code: Any, shape: tuple[int, ...]) -> A
 
 def _find_variable(mark: str, value: object) -> Variable:
     """Unpickle a variable of a function that an earlier release has stored."""
-    return current_supplies().variable(mark, value)
+    return current_injected_globals().variable(mark, value)
 
 
 _REDUCERS: dict[type, Callable[[Any], object]] = {
@@ -587,7 +587,7 @@ class _TooLarge(Exception):
     """Stops a measurement."""
 
 
-class Scale:
+class SizeCounter:
     """A file that only measures what is written to it, and computes its digest."""
 
     def __init__(self, nbytes_max: int | None = None, *, keeps: bool = False) -> None:
@@ -626,7 +626,7 @@ class DataPickler(ByValuePickler):
 
     def __init__(
         self,
-        file: io.BytesIO | Scale,
+        file: io.BytesIO | SizeCounter,
         buffer_callback: Callable[[pickle.PickleBuffer], object],
         *,
         is_bare: bool = False,
@@ -687,6 +687,6 @@ def _data_to_send(value: object, share: Share | None, *, is_of_main: bool) -> ob
     _refuse(value)
     if share is not None:
         return share.value(value, is_of_main=is_of_main)
-    scale = Scale()
+    scale = SizeCounter()
     DataPickler(scale, scale.add_buffer, leaves_clients=False).dump(value)
     return value

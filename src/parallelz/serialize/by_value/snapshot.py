@@ -44,7 +44,7 @@ _REFERENCE_BYTES = 8
 _UNUSED = 2  # references to an object that nothing else needs
 
 
-class Watch:
+class Snapshot:
     """Everything that a function, class or other object refers to.
 
     Parameters

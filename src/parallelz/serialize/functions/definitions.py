@@ -62,7 +62,7 @@ from parallelz.serialize.by_value.pickler import (
     is_any_by_value,
     is_importable,
 )
-from parallelz.serialize.by_value.snapshot import Watch, are_same
+from parallelz.serialize.by_value.snapshot import Snapshot, are_same
 from parallelz.serialize.functions.object_graph import Graph, Splitter
 from parallelz.serialize.functions.task_copies import Copyable, copyable
 from parallelz.serialize.lint.module_values import (
@@ -81,9 +81,9 @@ from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.mutable_members import Members, overlap
 from parallelz.serialize.namespace.injected import (
     Globals,
-    Supplies,
+    InjectedGlobals,
     set_namespace,
-    use_supplies,
+    use_injected_globals,
 )
 from parallelz.serialize.namespace.variables import COPY, SentTogether, SentVariables, Variable
 from parallelz.serialize.payload import Payload
@@ -227,7 +227,7 @@ class DefinitionCache:
         self._kept: OrderedDict[int, _ByValue | _ByName] = OrderedDict()
         self._kept_bytes = 0
         self._objects: OrderedDict[tuple[int, ...], _Held] = OrderedDict()
-        self._own_modules = user_modules.current()
+        self._user_modules = user_modules.current()
         self._latest_ids: tuple[object, Set[int]] = (None, set())  # see `ids_reached_by`
         self._run_there: set[FunctionName] = set()
         self._with_modules: dict[tuple[Digest, int], Definition] = {}
@@ -238,7 +238,7 @@ class DefinitionCache:
 
         Any thread may call this at any time. It runs for each task.
         """
-        if user_modules.current() is not self._own_modules:
+        if user_modules.current() is not self._user_modules:
             return None
         if type(function) is not FunctionType:
             held = self._objects.get(_key_of(function))
@@ -270,7 +270,7 @@ class DefinitionCache:
             If it is a coroutine function.
         """
         own = user_modules.current()
-        if own is not self._own_modules:
+        if own is not self._user_modules:
             self._forget_all(own)
         if (known := self.known(function)) is not None:
             return known
@@ -294,7 +294,7 @@ class DefinitionCache:
             self._keep(id(function), _ByName(function, constants, definition))
             return definition
         # First, because another thread may change something now.
-        watch = Watch(function, _WATCHED_BYTES_MAX)
+        watch = Snapshot(function, _WATCHED_BYTES_MAX)
         self._forget(id(function.__code__))
         definition, variables = self._pickled(function)
         if user_modules.want(watch.imports):
@@ -306,7 +306,7 @@ class DefinitionCache:
 
     def _of_object(self, function: Callable[..., object]) -> Definition:
         """Return the definition of anything else that can be called, such as a method."""
-        watch = Watch(function)  # first, because another thread may change something now
+        watch = Snapshot(function)  # first, because another thread may change something now
         self._objects.pop(_key_of(function), None)
         wrapped = copyable(function) if watch.is_complete else None
         definition, variables = self._pickled(function, wrapped)
@@ -344,7 +344,7 @@ class DefinitionCache:
     def with_modules(self, definition: Definition) -> Definition:
         """Return a definition that brings along the user's own modules that it may need."""
         own = user_modules.current()
-        if own is not self._own_modules:
+        if own is not self._user_modules:
             self._forget_all(own)
         pickled = definition.payload
         modules = own.needed_by(pickled.data or bytes(view_of(pickled.buffers[0])))
@@ -374,9 +374,9 @@ class DefinitionCache:
         together = _WithModules(brought, pickled.data, buffers)
         return define(definition.name, payload.dump(together), parts)
 
-    def _forget_all(self, own: user_modules.OwnModules) -> None:
+    def _forget_all(self, own: user_modules.UserModules) -> None:
         """Forget all definitions, because the user's own modules have changed."""
-        self._own_modules = own
+        self._user_modules = own
         self._kept.clear()
         self._kept_bytes = 0
         self._objects.clear()
@@ -408,7 +408,7 @@ class _Held(NamedTuple):
     """The definition of an object that can be called."""
 
     function: object  # keeps it alive, so that its id is not reused
-    watch: Watch
+    watch: Snapshot
     variables: SentTogether
     definition: Definition
 
@@ -506,7 +506,7 @@ class _ByValue:
     def __init__(
         self,
         function: FunctionType,
-        watch: Watch,
+        watch: Snapshot,
         constants: list[ModuleConstant],
         variables: SentTogether,
         definition: Definition,
@@ -563,14 +563,14 @@ class DefinedFunction:
 
     def __init__(
         self,
-        supplies: Supplies,
+        injected_globals: InjectedGlobals,
         name: str,
         data: bytes,
         frames: Sequence[Buffer],
         parts: Mapping[Digest, DefinedFunction] | None = None,
     ) -> None:
         self.name = name
-        self._supplies = supplies
+        self._injected_globals = injected_globals
         self._parts = (
             _parts if parts is None else parts
         )  # None: it belongs to another definition
@@ -626,7 +626,7 @@ class DefinedFunction:
         function = self._loaded
         self.supply()
         if isinstance(function, Reference):
-            function = function.resolve(self._supplies.namespace)
+            function = function.resolve(self._injected_globals.namespace)
         return cast("Callable[..., object]", function)
 
     @property
@@ -641,9 +641,9 @@ class DefinedFunction:
         """Assign the values that came with it, because another function may have others."""
         supplied, withheld = self._present
         if supplied:
-            self._supplies.supply(supplied)
+            self._injected_globals.supply(supplied)
         if withheld:
-            self._supplies.withhold(withheld)
+            self._injected_globals.withhold(withheld)
 
     def adopt_globals(self) -> None:
         """Use the global values of a copy that was just unpickled, for the present task.
@@ -651,7 +651,7 @@ class DefinedFunction:
         Only the functions of `functools.cache` stay, with the results that they have kept.
         """
         supplied, withheld = self._globals
-        namespace = self._supplies.namespace
+        namespace = self._injected_globals.namespace
         copies = {
             name: namespace[name]
             for name, value in supplied.items()
@@ -693,7 +693,7 @@ class DefinedFunction:
         elif is_function and _is_small(pickled) and may_change(loaded):
             self._again = pickled
             self._carries_globals = _overlaps(loaded, self._globals.supplied.values())
-            namespace = self._supplies.namespace
+            namespace = self._injected_globals.namespace
             if wrapped and not self._carries_globals and wrapped.can_share_code(namespace):
                 self._copyable = wrapped
         self._loaded, self._pickled = loaded, None
@@ -715,14 +715,14 @@ class DefinedFunction:
     def _loading(self, collected: Globals | None) -> Iterator[None]:
         """Provide what is needed to unpickle this definition."""
         global _parts
-        supplies = self._supplies
-        before = use_supplies(supplies), supplies.collected, _parts
-        supplies.collected, _parts = collected, self._parts
+        injected_globals = self._injected_globals
+        before = use_injected_globals(injected_globals), injected_globals.collected, _parts
+        injected_globals.collected, _parts = collected, self._parts
         try:
             yield
         finally:
-            use_supplies(before[0])
-            supplies.collected, _parts = before[1:]
+            use_injected_globals(before[0])
+            injected_globals.collected, _parts = before[1:]
 
 
 def _overlaps(function: object, values: Collection[object]) -> bool:
@@ -750,7 +750,7 @@ class FunctionTable:
     """
 
     def __init__(self, namespace: dict[str, object]) -> None:
-        self._supplies = set_namespace(namespace)
+        self._injected_globals = set_namespace(namespace)
         self._known: KnownDefinitions[DefinedFunction] = KnownDefinitions()
 
     def define(
@@ -763,7 +763,7 @@ class FunctionTable:
     ) -> None:
         """Store a definition when it arrives, without unpickling it."""
         known = {part: self._known.look_up(part) for part in parts if part in self._known}
-        defined = DefinedFunction(self._supplies, name, data, frames, known)
+        defined = DefinedFunction(self._injected_globals, name, data, frames, known)
         self._known.put(digest, defined, Payload(data, frames).nbytes, parts)
 
     def clear(self) -> None:

@@ -23,7 +23,7 @@ from parallelz.serialize.by_value.assigned_names import assigned_by_function
 from parallelz.serialize.functions.definitions import DefinedFunction, Part
 from parallelz.serialize.modules.bundles import NO_MODULES
 from parallelz.serialize.modules.importer import importable
-from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.references import resolve_references
 from parallelz.system.lending import lenders
 
@@ -122,18 +122,21 @@ def _load(
 def _run(step: Step, progress: _Progress) -> None:
     """Run a step and record its outcome. An interrupted step runs again with the next task."""
     assert not isinstance(step.body, Part)
-    supplies, modules = current_supplies(), importable.modules or NO_MODULES
+    injected_globals, modules = current_injected_globals(), importable.modules or NO_MODULES
     progress.is_running = True
     try:
-        with supplies.collecting():  # its globals are not those of the task's function
-            defined = DefinedFunction(supplies, step.title, *step.body[0])
+        with injected_globals.collecting():  # its globals are not those of the task's function
+            defined = DefinedFunction(injected_globals, step.title, *step.body[0])
             function: Callable[..., object] = defined.resolve()
             call: Any = payload.load(*step.body[1])
-            args, kwargs = resolve_references(call[1], call[2], supplies.namespace)
+            args, kwargs = resolve_references(call[1], call[2], injected_globals.namespace)
             function(*args, **kwargs)
-        if type(function) is FunctionType and function.__globals__ is supplies.namespace:
+        if (
+            type(function) is FunctionType
+            and function.__globals__ is injected_globals.namespace
+        ):
             # Like assigned names, these now belong to the engine: no later copy replaces them.
-            supplies.claim(filter(_is_data, assigned_by_function(function).changed))
+            injected_globals.claim(filter(_is_data, assigned_by_function(function).changed))
         progress.number = step.number
         if step.title != PUSH_TITLE:
             progress.functions.append(defined)
@@ -145,5 +148,5 @@ def _run(step: Step, progress: _Progress) -> None:
 
 
 def _is_data(name: str) -> bool:
-    value = current_supplies().namespace.get(name)
+    value = current_injected_globals().namespace.get(name)
     return not issubclass(type(value), type | ModuleType | FunctionType)

@@ -20,10 +20,10 @@ from typing import Any
 from parallelz.ids import Digest
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.captured import Survey
-from parallelz.serialize.by_value.pickler import DataPickler, Scale
+from parallelz.serialize.by_value.pickler import DataPickler, SizeCounter
 from parallelz.serialize.functions.object_graph import Reduced
 from parallelz.serialize.mutable_members import Members, overlap
-from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.payload import JOINT, Call, Payload
 from parallelz.system.signal_errors import pass_on_signal_error
 
@@ -77,7 +77,7 @@ class _Loan:
 
     def __init__(self, load: Callable[[], Any]) -> None:
         self._originals = load()[1]
-        with current_supplies().collecting() as self._globals:
+        with current_injected_globals().collecting() as self._globals:
             self._function, self._members = load()
         self._digest = _digest_of(self._members)
         self._count = 0
@@ -93,13 +93,13 @@ class _Loan:
             return None
         self._count += 1
         self._latest = expected[1]
-        current_supplies().take(self._globals)
+        current_injected_globals().take(self._globals)
         return [self._function, *lent]
 
 
 def _borrow(key: bytes, load: Callable[[], Any], numbers: Sequence[int]) -> list[object]:
     # Only that of the latest map is kept. None: its tasks change their data.
-    loans: dict[bytes, _Loan | None] = current_supplies().loans
+    loans: dict[bytes, _Loan | None] = current_injected_globals().loans
     if key not in loans:
         loans.clear()
         loans[key] = _Loan(load)
@@ -111,7 +111,7 @@ def _borrow(key: bytes, load: Callable[[], Any], numbers: Sequence[int]) -> list
 
 
 def _digest_of(members: list[object]) -> Digest | None:
-    scale = Scale(keeps=True)
+    scale = SizeCounter(keeps=True)
     pickler = DataPickler(scale, scale.add_buffer)
     try:
         pickler.dump(members)

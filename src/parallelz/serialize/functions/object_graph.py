@@ -35,7 +35,7 @@ from parallelz.serialize.by_value.pickler import (
 )
 from parallelz.serialize.by_value.writers import writers_among
 from parallelz.serialize.mutable_members import Members, Memo, members_in, overlap
-from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.namespace.variables import (
     COPY,
     Sent,
@@ -370,7 +370,9 @@ def _variable(
 ) -> Variable:
     """Return the variable with this mark, which tasks may have changed, or a new one."""
     is_kept = mark not in ("", COPY)
-    variable = current_supplies().variable(mark, None) if is_kept else Variable(mark, None)
+    variable = (
+        current_injected_globals().variable(mark, None) if is_kept else Variable(mark, None)
+    )
     if variable.members is None:
         outsides.append(outside)
         try:

@@ -31,7 +31,7 @@ from parallelz.serialize.lint.module_constants import (
 )
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.imported_names import imports_of
-from parallelz.serialize.modules.user_modules import OwnModules, is_own
+from parallelz.serialize.modules.user_modules import UserModules, is_own
 from parallelz.serialize.namespace.injected import MISSING
 from parallelz.serialize.reducers.table import MAIN_MODULES
 from parallelz.system.warn_user import warn_user
@@ -212,7 +212,7 @@ def _constants_of(module: str) -> Mapping[str, Constant]:
 
 
 @functools.lru_cache(maxsize=256)
-def _constants_among(own: OwnModules, module: str) -> Mapping[str, Constant]:
+def _constants_among(own: UserModules, module: str) -> Mapping[str, Constant]:
     text = own.sources[module].text or ""
     # Engines may import the modules that change it, too.
     own_name = module.rpartition(".")[2]

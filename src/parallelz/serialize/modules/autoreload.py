@@ -14,7 +14,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from parallelz.serialize.modules.bundles import Imported
-from parallelz.serialize.namespace.injected import current_supplies
+from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.reducers.decorated import CACHED
 
 
@@ -23,15 +23,15 @@ def renew_variables(old: Imported) -> None:
     old = {name: each for name, each in old.items() if sys.modules.get(name) is not each}
     if not old:
         return
-    supplies = current_supplies()
-    for name, value in list(supplies.namespace.items()):
+    injected_globals = current_injected_globals()
+    for name, value in list(injected_globals.namespace.items()):
         try:
             new = _newer(value, old)
         except Exception as error:  # noqa: BLE001 - the user's module may raise anything
-            supplies.drop(name, f"cannot be imported here ({error})")
+            injected_globals.drop(name, f"cannot be imported here ({error})")
         else:
             if new is not value:
-                supplies.renew(name, new)
+                injected_globals.renew(name, new)
     _renew_instances(old)
 
 

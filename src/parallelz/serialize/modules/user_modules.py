@@ -45,7 +45,7 @@ _MAIN_MARK = b"__main__"
 _WORD = re.compile(r"[^\W\d]\w*")
 
 
-class OwnModules:
+class UserModules:
     """The user's own modules, in the state in which this process runs them.
 
     Parameters
@@ -178,7 +178,7 @@ class _Watch:
     """Notices when the user imports, removes or reloads their own modules."""
 
     def __init__(self) -> None:
-        self._now = OwnModules({}, frozenset(), {}, {})
+        self._now = UserModules({}, frozenset(), {}, {})
         self._settings = ProgramSettings()
         self._count = 0
         self._last: object = None
@@ -189,7 +189,7 @@ class _Watch:
         self._uploads: dict[str, Upload] = {}
         self._uploaded: dict[str, Source] = {}
 
-    def current(self) -> OwnModules:
+    def current(self) -> UserModules:
         """Return the own modules, which are the same object until one of them changes.
 
         This runs for each task. It suffices to look at the end of `sys.modules`, because each
@@ -241,7 +241,7 @@ class _Watch:
         self._count = 0
         self._late.clear()
 
-    def _look(self) -> OwnModules:
+    def _look(self) -> UserModules:
         """Read the modules that are new or have changed; return the present state."""
         known = {name: self._read(name, spec) for name, spec in _own_specs()}
         self._known = {name: each for name, each in known.items() if each is not None}
@@ -250,7 +250,7 @@ class _Watch:
         add_namespaces(sources)
         wanted = frozenset(_top(name) for name in self._wanted if name in sources)
         settings = self._settings.current()
-        now = OwnModules(sources, wanted | self._uploads.keys(), self._uploads, settings)
+        now = UserModules(sources, wanted | self._uploads.keys(), self._uploads, settings)
         before = self._now
         if now.content == before.content:
             return before

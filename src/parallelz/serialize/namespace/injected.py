@@ -45,7 +45,7 @@ class _Owned(NamedTuple):
     value: object
 
 
-class Supplies:
+class InjectedGlobals:
     """The names in a namespace that came with functions, as opposed to those set by users."""
 
     def __init__(self, namespace: dict[str, object]) -> None:
@@ -202,23 +202,23 @@ class Supplies:
         return f"the client did not send its {name!r}, because it {reason}" if reason else ""
 
 
-_current = Supplies(sys.modules["__main__"].__dict__)
+_current = InjectedGlobals(sys.modules["__main__"].__dict__)
 
 
-def current_supplies() -> Supplies:
+def current_injected_globals() -> InjectedGlobals:
     """Return the supplies of the namespace that functions of ``__main__`` use here."""
     return _current
 
 
-def set_namespace(namespace: dict[str, object]) -> Supplies:
+def set_namespace(namespace: dict[str, object]) -> InjectedGlobals:
     """Set the globals of functions of ``__main__`` that are unpickled from now on."""
     if _current.namespace is not namespace:
-        use_supplies(Supplies(namespace))
+        use_injected_globals(InjectedGlobals(namespace))
     return _current
 
 
-def use_supplies(supplies: Supplies) -> Supplies:
+def use_injected_globals(injected_globals: InjectedGlobals) -> InjectedGlobals:
     """Use these supplies for functions of ``__main__``; return the previous ones."""
     global _current
-    before, _current = _current, supplies
+    before, _current = _current, injected_globals
     return before

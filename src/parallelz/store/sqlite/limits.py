@@ -61,14 +61,14 @@ _UNUSED = (
 _ENDS = f"SELECT coalesce((SELECT min(rowid) FROM task_rows), 1), {NEXT_ROWID} - 1"
 
 
-class Doomed(NamedTuple):
+class Expired(NamedTuple):
     """Tasks that exceed the limits."""
 
     rows: dict[int, int]  # by rowid: how many of the tasks there, from the first one on
     keeps_rows: bool = False  # whether to delete only their data
 
 
-class Culling:
+class Pruning:
     """Finds tasks that exceed the limits of a history."""
 
     def __init__(self) -> None:
@@ -77,7 +77,7 @@ class Culling:
         # By statement: up to this rowid, no task had data that it finds, unless it was pending.
         self._emptied: dict[str, int] = {}
 
-    def doomed(self, db: sqlite3.Connection, limits: HistoryOptions, now_s: float) -> Doomed:
+    def doomed(self, db: sqlite3.Connection, limits: HistoryOptions, now_s: float) -> Expired:
         """Return some tasks to forget, or none if the history is within its limits.
 
         Parameters
@@ -89,27 +89,27 @@ class Culling:
             until_s = now_s - limits.max_age_s
             rowids = _some(db.execute(_TOO_OLD, [until_s, until_s]), CULL_BYTES_MAX)
             if rowids:
-                return Doomed(rowids)
+                return Expired(rowids)
         if limits.max_count is not None:
             count = self._count(db, limits.max_count) - limits.max_count
             rowids = self._oldest(db, count, CULL_BYTES_MAX)
             if rowids:
-                return Doomed(rowids)
+                return Expired(rowids)
         if limits.bytes_max is None:
-            return Doomed({})
+            return Expired({})
         return self._to_make_room(db, limits.bytes_max)
 
-    def _to_make_room(self, db: sqlite3.Connection, bytes_max: int) -> Doomed:
+    def _to_make_room(self, db: sqlite3.Connection, bytes_max: int) -> Expired:
         surplus = bytes_used(db) - bytes_max
         count_max = rows_max(bytes_max)
         if surplus > 0 and self._count(db, count_max) <= count_max:
             rowids = self._oldest_with_data(db, min(surplus, CULL_BYTES_MAX))
             if rowids:
-                return Doomed(rowids, keeps_rows=True)
+                return Expired(rowids, keeps_rows=True)
             surplus -= int(db.execute(_PENDING_BYTES).fetchone()[0])
         if surplus <= 0:
-            return Doomed({})
-        return Doomed(self._oldest(db, INT_MAX, min(surplus, CULL_BYTES_MAX)))
+            return Expired({})
+        return Expired(self._oldest(db, INT_MAX, min(surplus, CULL_BYTES_MAX)))
 
     def _oldest(self, db: sqlite3.Connection, count: int, size: int) -> dict[int, int]:
         """Return the oldest ended tasks: at most `count`, or as many as take `size`."""
@@ -195,7 +195,7 @@ def _some(
     more_bytes: int = 0,
     count_max: int = INT_MAX,
 ) -> dict[int, int]:
-    """Return the first rows, as in `Doomed`, until they reach `bytes_max` or `count_max`.
+    """Return the first rows, as in `Expired`, until they reach `bytes_max` or `count_max`.
 
     Parameters
     ----------

@@ -54,7 +54,7 @@ from parallelz.store.sqlite import old_journal, schema
 from parallelz.store.sqlite import select as sqlite_select
 from parallelz.store.sqlite.file import open_for_writing
 from parallelz.store.sqlite.limits import (
-    Culling,
+    Pruning,
     bytes_used,
     delete_unused_functions,
     delete_unused_values,
@@ -146,7 +146,7 @@ class SqliteStore(Store):
         self._place = self._log_place = _NOWHERE  # identities of the open files
         self._run: tuple[Run, float] | None = None  # and its start
         self._run_number = 0
-        self._culling = Culling()
+        self._culling = Pruning()
         with self._failures():
             self._connected()
 

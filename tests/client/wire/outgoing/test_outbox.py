@@ -11,8 +11,8 @@ from parallelz.client.wire.outgoing.outbox import (
     SmallTask,
     Unsent,
     as_message,
-    passing_out,
-    taken_out,
+    pop_merged,
+    pop_urgent,
 )
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import Digest, SessionId, TaskId
@@ -43,7 +43,7 @@ def large(number: int) -> Item:
 
 
 def sent(*waiting: Unsent) -> list[Message]:
-    return [message for message, _ in taken_out(deque(waiting))]
+    return [message for message, _ in pop_merged(deque(waiting))]
 
 
 def test_tasks_that_wait_together_leave_as_a_map_and_keep_their_times() -> None:
@@ -55,7 +55,7 @@ def test_tasks_that_wait_together_leave_as_a_map_and_keep_their_times() -> None:
 def test_one_task_alone_stays_what_it_is() -> None:
     waiting = deque([task(7)])
     single = (SubmitTask(TaskId("c-7"), F, 1.75, b"x"), ())
-    assert list(taken_out(waiting)) == [as_message(task(7))] == [single]
+    assert list(pop_merged(waiting)) == [as_message(task(7))] == [single]
     assert not waiting
 
 
@@ -121,7 +121,7 @@ def test_what_waits_on_when_it_is_full_leaves_later_in_order() -> None:
     waiting = deque(everything)
     rounds = []
     while waiting:
-        rounds.append([message for message, _ in taken_out(waiting, lambda: True)])
+        rounds.append([message for message, _ in pop_merged(waiting, lambda: True)])
     assert rounds == [
         [*sent(task(0), task(1)), large(2)[0]],
         [*sent(task(3), task(4)), large(5)[0]],
@@ -135,5 +135,5 @@ def test_questions_and_values_pass_what_waits_for_room() -> None:
     define = (DefineFunction(G, "g", b""), ())
     first, last = task(2), task(3, G)
     waiting = deque([first, question, define, value, last])
-    assert passing_out(waiting) == [question, value]
+    assert pop_urgent(waiting) == [question, value]
     assert [*waiting] == [first, define, last]

@@ -56,7 +56,7 @@ def _program() -> Mapping[str, object]:
     return vars(sys.modules["__main__"])
 
 
-class EngineNames:
+class NameConflicts:
     """The names that a client has set on engines.
 
     Attributes

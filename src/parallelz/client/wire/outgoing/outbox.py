@@ -75,7 +75,7 @@ def as_message(unsent: Unsent) -> Item:
     return (message, ())
 
 
-def taken_out(
+def pop_merged(
     waiting: deque[Unsent], is_full: Callable[[], bool] = lambda: False
 ) -> Iterator[Item]:
     """Take out all waiting messages in order, and combine tasks where possible.
@@ -120,7 +120,7 @@ def taken_out(
         yield _merged(together, alike_count)
 
 
-def passing_out(waiting: deque[Unsent]) -> list[Item]:
+def pop_urgent(waiting: deque[Unsent]) -> list[Item]:
     """Take out messages that must not wait for room: questions, and values for other tasks.
 
     Room appears when tasks end. A user who asks about tasks cannot wait for that, and tasks
@@ -129,7 +129,7 @@ def passing_out(waiting: deque[Unsent]) -> list[Item]:
     return _all_out(waiting, FOLLOWING | ProvideValue)
 
 
-def definitions_out(waiting: deque[Unsent]) -> list[Item]:
+def pop_definitions(waiting: deque[Unsent]) -> list[Item]:
     """Take out definitions, which a new controller gets before everything else."""
     return _all_out(waiting, DefineFunction)
 

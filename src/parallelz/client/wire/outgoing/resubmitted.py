@@ -12,7 +12,7 @@ from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import Payload
 
 
-class Again(NamedTuple):
+class Resubmitted(NamedTuple):
     """The parts of a recorded task.
 
     Attributes

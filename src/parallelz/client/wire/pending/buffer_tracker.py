@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from parallelz.protocol.buffers import Buffer
 
 
-class SendWatch:
+class BufferTracker:
     """Knows when the buffers of a call are not needed any more.
 
     Buffers are not copied, and are kept until the controller has acknowledged them. Everything

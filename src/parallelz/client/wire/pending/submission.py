@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator, Sequence
 import msgspec
 
 from parallelz.client.wire.pending.answer import Answer, Answers, SliceAnswer
-from parallelz.client.wire.pending.buffer_tracker import SendWatch
+from parallelz.client.wire.pending.buffer_tracker import BufferTracker
 from parallelz.client.wire.pending.live_output import LiveTask
-from parallelz.client.wire.pending.unretrieved import UnseenFailures
+from parallelz.client.wire.pending.unretrieved import UnretrievedFailures
 from parallelz.ids import EngineId, SessionId, TaskId, task_id_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import LiveOutput, TaskOptions
@@ -69,8 +69,8 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
     pending_count: int = 1
     inputs: tuple[Submission, ...] = ()
     definitions: tuple[Definition, ...] = ()
-    sending: list[SendWatch] | None = None
-    failures: UnseenFailures | None = None
+    sending: list[BufferTracker] | None = None
+    failures: UnretrievedFailures | None = None
     watchers: list[Callable[[int], None]] | None = None
     live: dict[int, LiveTask] | None = None
     live_watchers: tuple[Callable[[int], None], ...] = ()
@@ -123,8 +123,8 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         return 1 if self.several is None else len(self.several)
 
     def watch_sending(self, buffers: Sequence[Buffer], on_free: Callable[[], object]) -> None:
-        """Add buffers to `sending`; see `SendWatch`."""
-        watch = SendWatch(buffers, on_free) if buffers else None
+        """Add buffers to `sending`; see `BufferTracker`."""
+        watch = BufferTracker(buffers, on_free) if buffers else None
         if watch:
             if self.sending is None:
                 self.sending = []
@@ -216,13 +216,13 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         if answer.status == "impossible" and (needed.after or needed.follow or needed.inputs):
             return  # the task that it depends on has failed and is logged itself
         if self.failures is None:
-            self.failures = UnseenFailures(self.name)
+            self.failures = UnretrievedFailures(self.name)
         self.failures.add(answer.error)
 
     def see_failures(self) -> None:
         """Note that its failures, including later ones, need not be logged."""
         if self.failures is None:
-            self.failures = UnseenFailures(self.name)
+            self.failures = UnretrievedFailures(self.name)
         self.failures.see()
 
     def show(self, index: int, message: LiveOutput) -> None:

@@ -15,7 +15,7 @@ logger = logging.getLogger(__name__)
 _counts: dict[tuple[str, ...], int] = {}  # dropped results by kind of failure
 
 
-class UnseenFailures:
+class UnretrievedFailures:
     """Logs the failures of a call when it is deleted, unless somebody has looked at them.
 
     The rest is logged when the program exits. Only calls with a failure have such an object, so

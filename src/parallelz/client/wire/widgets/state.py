@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 
-class WidgetCopy:
+class WidgetState:
     """The latest state of a widget, for browsers that are opened or loaded again.
 
     They ask the kernel for all widgets at once, which `ipywidgets` answers if it is installed,

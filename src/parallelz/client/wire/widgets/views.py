@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from parallelz.client.wire.widgets.state import WidgetCopy
+from parallelz.client.wire.widgets.state import WidgetState
 from parallelz.ids import EngineId
 from parallelz.ipython_shell import running_shell
 from parallelz.protocol.messages import CommMessage, Message, WidgetsChanged, WidgetsUsed
@@ -60,7 +60,7 @@ class WidgetViews:
     def __init__(self, put: Callable[[Message], object]) -> None:
         self._put = put
         self._seen: dict[EngineId, int] = {}
-        self._copies: dict[str, WidgetCopy] = {}
+        self._copies: dict[str, WidgetState] = {}
 
     def take(self, message: WidgetsChanged) -> None:
         """Pass changes on to the browser. The thread that drives the connection calls this."""
@@ -92,7 +92,7 @@ class WidgetViews:
                     **told,
                 )
                 view.on_msg(partial(self._use, engine_id))
-                known = self._copies[message.comm_id] = WidgetCopy(view)
+                known = self._copies[message.comm_id] = WidgetState(view)
                 known.take(content["data"], message.buffers)
             elif known is None:
                 continue
