@@ -314,7 +314,7 @@ def test_tcp_needs_a_key_that_is_on_the_list() -> None:
             for stranger in (plain, wrong):
                 stranger.linger = 0
                 stranger.connect(url)
-                with contextlib.suppress(zmq.Resubmitted):  # it may have been refused already
+                with contextlib.suppress(zmq.Again):  # it may have been refused already
                     stranger.send(pack(1, 0, [AskQueues(1, [])]), zmq.NOBLOCK)
             with context().socket(zmq.DEALER) as ours:
                 ours.linger, ours.rcvtimeo = 0, 5000

@@ -16,8 +16,8 @@ TIMEOUT_S = 30
 ENDED = 128 + signal.SIGTERM  # not 0, so that Kubernetes replaces a pod
 SUPERVISOR = """
 import os, signal, sys, time
-from parallelz import pauses
-pauses.PAUSE_MIN_S = 0.01
+from parallelz.system import backoff
+backoff.PAUSE_MIN_S = 0.01
 from parallelz.engine.supervisor.job_leader import lead_job
 leader = lead_job(passes_signals=sys.argv[1] == "passes")
 assert leader == os.getppid()
@@ -89,8 +89,8 @@ os._exit(3 if leader.fork() else 4)
 def test_the_job_goes_on_if_the_system_refuses_a_supervisor_at_first() -> None:
     code = """
 import errno, os
-from parallelz import pauses
-pauses.PAUSE_MIN_S = 0.01
+from parallelz.system import backoff
+backoff.PAUSE_MIN_S = 0.01
 from parallelz.engine.supervisor.job_leader import lead_job
 fork = os.fork
 def refuse():

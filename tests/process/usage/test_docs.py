@@ -15,7 +15,7 @@ from parallelz import Client, Cluster, DirectView, LoadBalancedView
 
 pytestmark = pytest.mark.process
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 PAGES = sorted(page for page in ROOT.glob("docs/*.md") if "\n>>> " in page.read_text())
 OPTIONS = doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE
 SCRIPT_TIMEOUT_S = 120
