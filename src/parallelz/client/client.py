@@ -8,19 +8,17 @@ in `tasks`, for past tasks in `history` and `resubmission`, and for the present 
 from __future__ import annotations
 
 import itertools
-import json
 import os
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from pathlib import Path
-from types import TracebackType
 from typing import Literal, ParamSpec, Self, SupportsIndex, TypeVar, overload
 
 from parallelz import settings
 from parallelz.client import debugger, engines, history, resubmission, state, tasks
 from parallelz.client.dashboard import Dashboard, open_dashboard
-from parallelz.client.engines import SomeTargets, Targets, is_all
+from parallelz.client.engines import SomeTargets, Targets
 from parallelz.client.hints import give_hints
 from parallelz.client.initializers import add_initializer
 from parallelz.client.magics import activation
@@ -36,13 +34,13 @@ from parallelz.client.sidecars.dask_cluster import DaskCluster
 from parallelz.client.sidecars.ray_cluster import RayCluster
 from parallelz.client.suggestions import OF_CLIENTS, explaining
 from parallelz.client.tasks import Awaited, Jobs
+from parallelz.client.views import factory
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.views.broadcast import BroadcastView
 from parallelz.client.views.direct import DirectView
 from parallelz.client.views.executor import ViewExecutor
 from parallelz.client.views.imap import LazyMapIterator
 from parallelz.client.views.remote import ParallelFunction, RemoteFunction
-from parallelz.client.views.view import View
 from parallelz.client.wire.connect import connect
 from parallelz.client.wire.limits import (
     OUTSTANDING_MAX,
@@ -141,7 +139,7 @@ class Client:
         self.max_outstanding = limit
         self.when_full = when_full
         self._block = False
-        self._views: dict[object, View] = {}
+        self._views = factory.ViewCache()
         self._dashboard: Dashboard | None = None
         self._dask = DaskCluster(self.connection)
         self._ray = RayCluster(self.connection)
@@ -169,12 +167,7 @@ class Client:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         self.close()
 
     @property
@@ -188,8 +181,7 @@ class Client:
     @block.setter
     def block(self, value: bool) -> None:
         self._block = bool(value)
-        # Existing views do not change.
-        self._views = {key: view.with_flags(block=value) for key, view in self._views.items()}
+        self._views.set_block(block=value)
 
     @property
     def max_outstanding(self) -> int:
@@ -229,7 +221,7 @@ class Client:
     def view(
         self,
         targets: Targets = None,
-        balanced: bool | None = None,  # noqa: FBT001 - as users know it
+        balanced: bool | None = None,  # noqa: FBT001 - as in ipyparallel
     ) -> DirectView | LoadBalancedView:
         """Return a view. The same arguments return the same object.
 
@@ -242,31 +234,15 @@ class Client:
             True: one free engine runs each call. False: every engine runs it. None: True if
             `targets` is None.
         """
-        is_balanced = targets is None if balanced is None else balanced
-        chosen = None if is_all(targets) else engines.resolve(self.connection, targets)
-        key = (is_balanced, tuple(chosen) if isinstance(chosen, list) else chosen)
-        found = self._views.get(key)
-        if found is None:
-            make = self._balanced_view if is_balanced else self._direct_view
-            found = self._views.setdefault(key, make(chosen))
-        assert isinstance(found, DirectView | LoadBalancedView)
-        return found
-
-    def _direct_view(self, chosen: int | list[int] | None) -> DirectView:
-        return DirectView(self, "all" if chosen is None else chosen)
-
-    def _balanced_view(self, chosen: int | list[int] | None) -> LoadBalancedView:
-        return LoadBalancedView(self, [chosen] if isinstance(chosen, int) else chosen)
+        return self._views.get(self, targets, balanced=balanced)
 
     def direct_view(self, targets: Targets = "all", **flags: object) -> DirectView:
         """Return a new view whose engines all run each call; see `view`."""
-        chosen = None if is_all(targets) else engines.resolve(self.connection, targets)
-        return self._direct_view(chosen).set_flags(**flags)
+        return factory.direct_view(self, targets).set_flags(**flags)
 
     def load_balanced_view(self, targets: Targets = None, **flags: object) -> LoadBalancedView:
         """Return a new view that runs each call on one free engine; see `view`."""
-        chosen = None if is_all(targets) else engines.resolve(self.connection, targets)
-        return self._balanced_view(chosen).set_flags(**flags)
+        return factory.balanced_view(self, targets).set_flags(**flags)
 
     def broadcast_view(
         self,
@@ -283,10 +259,7 @@ class Client:
         is_coalescing
             Has no effect, because results always arrive as one list.
         """
-        chosen = engines.resolve(self.connection, targets)
-        return BroadcastView(self, [chosen] if isinstance(chosen, int) else chosen).set_flags(
-            **flags
-        )
+        return factory.broadcast_view(self, targets).set_flags(**flags)
 
     def executor(self, targets: Targets = None) -> ViewExecutor[LoadBalancedView]:
         """Return a new `concurrent.futures.Executor` for some engines; None: for all."""
@@ -391,7 +364,7 @@ class Client:
     def queue_status(
         self,
         targets: Targets = "all",
-        verbose: bool = False,  # noqa: FBT001, FBT002 - the order that users know
+        verbose: bool = False,  # noqa: FBT001, FBT002 - as in ipyparallel
     ) -> dict[object, object]:
         """Return the numbers of waiting, completed and placed tasks per engine.
 
@@ -423,7 +396,7 @@ class Client:
         self,
         sig: SupportsIndex | str,
         targets: Targets = None,
-        block: bool | None = None,  # noqa: FBT001 - as users know it
+        block: bool | None = None,  # noqa: FBT001 - as in ipyparallel
     ) -> None:
         """Send a signal to the processes of engines.
 
@@ -456,7 +429,7 @@ class Client:
     def shutdown(
         self,
         targets: Targets = "all",
-        restart: bool = False,  # noqa: FBT001, FBT002 - the order that users know
+        restart: bool = False,  # noqa: FBT001, FBT002 - as in ipyparallel
         hub: bool = False,  # noqa: FBT001, FBT002
         block: object = None,
     ) -> None:
@@ -484,7 +457,7 @@ class Client:
         f: UserFunction,
         args: Sequence[object] | None = None,
         kwargs: Mapping[str, object] | None = None,
-        bound: bool = False,  # noqa: FBT001, FBT002 - the order that users know
+        bound: bool = False,  # noqa: FBT001, FBT002 - as in ipyparallel
         block: bool | None = None,  # noqa: FBT001
         track: bool = False,  # noqa: FBT001, FBT002
         targets: Targets = None,
@@ -531,17 +504,9 @@ class Client:
             raise TypeError(f"args must be tuple or list, not {type(args)}")
         if kwargs is not None and not isinstance(kwargs, Mapping):
             raise TypeError(f"kwargs must be dict, not {type(kwargs)}")
-        view = self.view(targets, balanced)
-        conditions = (("after", after), ("follow", follow), ("timeout", timeout))
-        given = {name: value for name, value in conditions if value is not None}
-        if given:
-            if not isinstance(view, LoadBalancedView):
-                raise ValueError(
-                    "after, follow and timeout are for balanced calls only: give"
-                    " balanced=True or no targets"
-                )
-            view = view.with_flags(**given)
-        view = view.marked(label, tags)
+        view = factory.with_dependencies(
+            self.view(targets, balanced), after=after, follow=follow, timeout=timeout
+        ).marked(label, tags)
         call = view.apply_async_bound if bound else view.apply_async
         result = call(f, *(args or ()), **(kwargs or {}))
         return result.get_or_cancel() if self._is_blocking(block) else result
@@ -553,7 +518,7 @@ class Client:
         self,
         code: str,
         targets: Targets = "all",
-        block: bool | None = None,  # noqa: FBT001 - as users know it
+        block: bool | None = None,  # noqa: FBT001 - as in ipyparallel
         *,
         silent: bool = False,
         label: str | None = None,
@@ -568,7 +533,7 @@ class Client:
         self,
         filename: str | Path,
         targets: Targets = "all",
-        block: bool | None = None,  # noqa: FBT001 - as users know it
+        block: bool | None = None,  # noqa: FBT001 - as in ipyparallel
         *,
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
@@ -619,7 +584,7 @@ class Client:
 
     def remote(
         self,
-        block: bool | None = None,  # noqa: FBT001 - as users know it
+        block: bool | None = None,  # noqa: FBT001 - as in ipyparallel
         *,
         targets: Targets = None,
         balanced: bool | None = None,
@@ -631,7 +596,7 @@ class Client:
     def parallel(
         self,
         dist: str = "b",
-        block: bool | None = None,  # noqa: FBT001 - as users know it
+        block: bool | None = None,  # noqa: FBT001 - as in ipyparallel
         *,
         targets: Targets = None,
         balanced: bool | None = None,
@@ -646,7 +611,7 @@ class Client:
         self,
         ns: Mapping[str, object],
         targets: Targets = "all",
-        block: bool | None = None,  # noqa: FBT001 - as users know it
+        block: bool | None = None,  # noqa: FBT001 - as in ipyparallel
         track: object = None,
         *,
         persist: bool = False,
@@ -675,7 +640,7 @@ class Client:
         self,
         names: str | Iterable[str],
         targets: Targets = "all",
-        block: bool | None = None,  # noqa: FBT001 - as users know it
+        block: bool | None = None,  # noqa: FBT001 - as in ipyparallel
     ) -> Value:
         """Return the values of names on engines; see `DirectView.pull`."""
         return self._direct(targets).pull(names, self._is_blocking(block))
@@ -685,21 +650,20 @@ class Client:
         key: str,
         seq: Iterable[object],
         dist: str = "b",
-        flatten: bool = False,  # noqa: FBT001, FBT002 - as users know it
+        flatten: bool = False,  # noqa: FBT001, FBT002 - as in ipyparallel
         targets: Targets = "all",
         block: bool | None = None,  # noqa: FBT001
         track: object = None,
     ) -> Value:
         """Assign a part of a sequence to a name on each engine; see `DirectView.scatter`."""
-        is_blocking = self._is_blocking(block)
-        return self._direct(targets).scatter(key, seq, dist, flatten, is_blocking)
+        return self._direct(targets).scatter(key, seq, dist, flatten, self._is_blocking(block))
 
     def gather(
         self,
         key: str,
         dist: str = "b",
         targets: Targets = "all",
-        block: bool | None = None,  # noqa: FBT001 - as users know it
+        block: bool | None = None,  # noqa: FBT001 - as in ipyparallel
     ) -> Value:
         """Join the parts of a sequence from the engines; see `DirectView.gather`."""
         return self._direct(targets).gather(key, dist, self._is_blocking(block))
@@ -707,7 +671,7 @@ class Client:
     def clear(
         self,
         targets: Targets = "all",
-        block: bool | None = None,  # noqa: FBT001 - as users know it
+        block: bool | None = None,  # noqa: FBT001 - as in ipyparallel
     ) -> AsyncResult | None:
         """Delete all names that users have assigned on engines; see `DirectView.clear`."""
         return self._direct(targets).clear(block=block)
@@ -816,7 +780,7 @@ class Client:
         Raises
         ------
         KeyError
-            If a text is not the id of a task.
+            If a string is not a task id.
         """
         tasks.abort(self.connection, jobs, targets)
 
@@ -839,7 +803,7 @@ class Client:
         Raises
         ------
         KeyError
-            If a text is not the id of a task.
+            If a string is not a task id.
         """
         tasks.cancel(self.connection, jobs, grace)
 
@@ -855,7 +819,7 @@ class Client:
         Returns
         -------
         Story
-            A list of texts. For recent tasks, the controller knows every step. For older ones,
+            A list of strings. For recent tasks, the controller knows every step. For older ones,
             the history knows when they were submitted, started and ended. Empty for an unknown
             task.
         """
@@ -926,7 +890,7 @@ class Client:
         Raises
         ------
         NothingToDebug
-            If no task has failed, or the engine no longer has its frames. The text says why.
+            If no task has failed, or the engine no longer has its frames. The message says why.
         """
         debugger.debug(self.connection, task, targets)
 
@@ -989,11 +953,7 @@ class Client:
         path
             Also write it to this file as JSON. None: do not write a file.
         """
-        known = state.dump(self.connection)
-        if path is not None:
-            text = json.dumps(known, indent=1, default=str) + "\n"
-            Path(path).write_text(text, encoding="utf-8")
-        return known
+        return state.dump(self.connection, path)
 
     def timeline(self, path: str | os.PathLike[str], tasks: Chosen = None) -> None:
         """Write what ran when to a file that https://ui.perfetto.dev and Chrome open.
@@ -1043,7 +1003,7 @@ class Client:
         self,
         targets: Targets = "all",
         port: int = 0,
-        nanny: bool = False,  # noqa: FBT001, FBT002 - the order that users know
+        nanny: bool = False,  # noqa: FBT001, FBT002 - as in ipyparallel
         scheduler_args: Mapping[str, object] | None = None,
         **worker_args: object,
     ) -> Value:
@@ -1080,13 +1040,7 @@ class Client:
             If the engines have no dask or another version, or this computer cannot reach their
             hosts.
         """
-        return self._dask.start(
-            targets,
-            port=port,
-            nanny=nanny,
-            scheduler_args=scheduler_args or {},
-            worker_args=worker_args,
-        )
+        return self._dask.start(targets, port, scheduler_args or {}, worker_args, nanny=nanny)
 
     def stop_dask(self, targets: Targets = "all") -> None:
         """End the dask of `become_dask`, with all data that it holds; wait until it has ended.
@@ -1140,7 +1094,7 @@ class Client:
     def get_result(
         self,
         ids: Jobs = None,
-        block: bool | None = None,  # noqa: FBT001 - the order that users know
+        block: bool | None = None,  # noqa: FBT001 - as in ipyparallel
         owner: object = None,
     ) -> AsyncResult:
         """Return the AsyncResult of tasks of any client, even from earlier runs of the cluster.
@@ -1175,7 +1129,7 @@ class Client:
     def result_status(
         self,
         msg_ids: Jobs,
-        status_only: bool = True,  # noqa: FBT001, FBT002 - the order that users know
+        status_only: bool = True,  # noqa: FBT001, FBT002 - as in ipyparallel
     ) -> dict[str, object]:
         """Return which tasks have ended. They may belong to any client.
 
@@ -1200,7 +1154,7 @@ class Client:
         self,
         indices_or_msg_ids: Jobs = None,
         metadata: object = None,
-        block: bool | None = None,  # noqa: FBT001 - the order that users know
+        block: bool | None = None,  # noqa: FBT001 - as in ipyparallel
     ) -> AsyncResult:
         """Submit recorded tasks again, from any client and any run of the cluster.
 
@@ -1286,7 +1240,7 @@ class Client:
         ValueError
             If neither `jobs` nor `targets` is given.
         KeyError
-            If a text is not the id of a task.
+            If a string is not a task id.
         RuntimeError
             If a task has not ended. Then nothing is deleted.
 
@@ -1312,7 +1266,7 @@ class Client:
         ValueError
             If neither `jobs` nor `targets` is given.
         KeyError
-            If a text is not the id of a task.
+            If a string is not a task id.
         RuntimeError
             If a task has not ended. Then nothing is deleted.
         """
@@ -1336,7 +1290,7 @@ class Client:
         ValueError
             If neither `jobs` nor `targets` is given.
         KeyError
-            If a text is not the id of a task.
+            If a string is not a task id.
         RuntimeError
             If a task has not ended. Then nothing is deleted.
         """

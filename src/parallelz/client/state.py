@@ -6,8 +6,11 @@ answers for older ones.
 
 from __future__ import annotations
 
+import json
+import os
 import time
 from collections.abc import Iterable
+from pathlib import Path
 from typing import Any, Literal, Self, cast
 
 import msgspec
@@ -218,9 +221,12 @@ def _why_by_history(connection: Connection, task_ids: list[TaskId]) -> dict[Task
 # -- asking -------------------------------------------------------------------------------
 
 
-def dump(connection: Connection) -> dict[str, object]:
+def dump(connection: Connection, path: str | os.PathLike[str] | None) -> dict[str, object]:
     """Return everything that the controller knows; see `Client.dump`."""
-    return msgspec.msgpack.decode(_ask_state(connection, "dump", []), type=dict[str, object])
+    known = msgspec.msgpack.decode(_ask_state(connection, "dump", []), type=dict[str, object])
+    if path is not None:
+        Path(path).write_text(json.dumps(known, indent=1, default=str) + "\n", encoding="utf-8")
+    return known
 
 
 def _ask_state(

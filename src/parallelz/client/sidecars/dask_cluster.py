@@ -39,11 +39,11 @@ class DaskCluster:
     def start(
         self,
         targets: Targets,
-        *,
         port: int,
-        nanny: bool,
         scheduler_args: Mapping[str, object],
         worker_args: Mapping[str, object],
+        *,
+        nanny: bool,
     ) -> DaskClient:
         """Start dask, unless it is running; see `Client.become_dask`."""
         found = self._connected()
