@@ -98,6 +98,7 @@ __all__ = [
     "register_serializer",
     "remote",
     "require",
+    "rng",
     "submit_graph",
     "use_cloudpickle",
     "use_dill",

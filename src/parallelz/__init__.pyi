@@ -16,6 +16,7 @@ from parallelz.client.views.direct import DirectView
 from parallelz.client.views.executor import TaskFuture, ViewExecutor
 from parallelz.client.views.remote import ParallelFunction, RemoteFunction, parallel, remote
 from parallelz.cluster import Cluster
+from parallelz.engine.isolation.seeding import rng
 from parallelz.engine.kernel.binding import bind_kernel
 from parallelz.engine.runtime.output import publish_data
 from parallelz.errors import (
@@ -102,6 +103,7 @@ __all__ = [
     "register_serializer",
     "remote",
     "require",
+    "rng",
     "submit_graph",
     "use_cloudpickle",
     "use_dill",

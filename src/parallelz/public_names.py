@@ -30,6 +30,7 @@ HOMES = {
     "register_serializer": "parallelz.serialize.payload",
     "remote": "parallelz.client.views.remote",
     "require": "parallelz.serialize.conditions",
+    "rng": "parallelz.engine.isolation.seeding",
     "submit_graph": "parallelz.client.interop.dag",
     "use_cloudpickle": "parallelz.serialize.reducers.dill_fallback",
     "use_dill": "parallelz.serialize.reducers.dill_fallback",

@@ -83,6 +83,12 @@ The arguments of a joint call are ``(kind, args, kwargs, f)``: a call that share
 its function, and a copy of the function that is pickled together with it.
 """
 
+SEEDED = 8
+"""A flag in the kind of a call whose last two arguments are the index of its stream and a seed.
+
+A chunk has a sequence of indices.
+"""
+
 
 class Payload(NamedTuple):
     """A pickled object: data for a message, and buffers for frames."""
@@ -452,7 +458,7 @@ def replaced_in(call: Call, look: Callable[[object], object]) -> Call:
     If `look` replaces such a container, its items are not visited.
     """
     kind, args, kwargs = call
-    if kind in (CHUNK, BOUND_CHUNK):  # the arguments of a chunk, in columns
+    if kind & ~SEEDED in (CHUNK, BOUND_CHUNK):  # the arguments of a chunk, in columns
         columns = [
             _replaced_inside(column, look, _ARGUMENTS_DEPTH)
             if type(column) in (tuple, list)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import copy
+import itertools
 import time
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
-from itertools import chain
 from types import MappingProxyType
 from typing import Never, SupportsIndex, TypeVar
 
@@ -35,6 +35,7 @@ from parallelz.client.views.partition import (
     chunks_of_columns,
     partition,
 )
+from parallelz.client.views.seeds import Seed
 from parallelz.client.views.task_option import TaskOption
 from parallelz.client.views.unsendable import items_named
 from parallelz.client.views.view import Owner, View
@@ -46,7 +47,7 @@ from parallelz.ids import EngineId, TaskId
 from parallelz.protocol import messages
 from parallelz.protocol.messages import TaskOptions
 from parallelz.serialize.functions.definitions import Definition
-from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, PLAIN, Call
+from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, PLAIN, SEEDED, Call
 from parallelz.serialize.reducers.unsendable import stays
 from parallelz.store.tags import TagValue
 from parallelz.system.gc_pause import collection_paused
@@ -120,15 +121,22 @@ class LoadBalancedView(View):
         bound: bool,
         name: str = "",
     ) -> AsyncResult:
-        submission = self._connection.submit_task(
-            function, (BOUND if bound else PLAIN, args, kwargs), self._options()
-        )
+        call, options = (BOUND if bound else PLAIN, args, kwargs), self._options()
+        if self._streams is not None and (streams := self._streams_for(function)):
+            options, call = streams.recorded(options), streams.seeded_next(call)
+        submission = self._connection.submit_task(function, call, options)
         self._note(submission)
         return AsyncResult(self._connection, submission, name, is_single=True)
 
-    def _submit_map(self, function: Function, calls: Sequence[Call]) -> Submission:
+    def _submit_map(
+        self, function: Function, calls: Sequence[Call], indices: Iterable[object] = ()
+    ) -> Submission:
+        """Submit calls. With a seed, `indices` has the streams of each."""
         if calls:
-            submission = self._connection.submit_map(function, calls, self._options())
+            if streams := self._streams_for(function):
+                calls = [*map(streams.seeded, calls, indices)]
+            options = self._options_with(streams)
+            submission = self._connection.submit_map(function, calls, options)
             self._note(submission)
             return submission
         return Submission(self._connection.session_id, 0, time.time()).with_tasks(0)
@@ -136,7 +144,10 @@ class LoadBalancedView(View):
     def _submit_items(
         self, function: Function, kind: int, sequences: Sequence[Iterable[object]]
     ) -> list[Submission]:
-        submissions = self._connection.submit_items(function, kind, sequences, self._options())
+        if streams := self._streams:
+            kind, sequences = kind | SEEDED, streams.columns(sequences)
+        options = self._options_with(streams)
+        submissions = self._connection.submit_items(function, kind, sequences, options)
         for submission in submissions:
             self._note(submission)
         return submissions or [self._submit_map(function, [])]
@@ -193,7 +204,7 @@ class LoadBalancedView(View):
         """Return a function that creates the options of a node when the ids are known."""
         numbers = {node: number for number, node in enumerate(order)}
         earlier = [[numbers[each] for each in predecessors[node]] for node in order]
-        flags = self._options() or TaskOptions()
+        flags = self._options_with(self._streams) or TaskOptions()
         prefix = f"{self.label}: " if self.label else ""
         labels = [f"{prefix}{node}" for node in order]
 
@@ -215,12 +226,18 @@ class LoadBalancedView(View):
                 raise ValueError(f"there is no job for node {node!r}")
         kind = BOUND if self.bound else PLAIN
         batch: list[PreparedTask] = []
+        streams = self._streams
+        # In the order of `jobs`, because that of a graph with sets differs between processes.
+        indices = {} if streams is None else dict(zip(jobs, streams.calls, strict=False))
         for node in order:
             function, args, kwargs = as_call(jobs[node])
             if not callable(function):
                 raise TypeError(f"the job of node {node!r} must be callable, not {function!r}")
+            call: Call = (kind, args, kwargs)
+            if streams is not None:
+                call = streams.seeded(call, indices[node])
             try:
-                batch.append(self._connection.prepare(function, (kind, args, kwargs)))
+                batch.append(self._connection.prepare(function, call))
             except SerializationError as error:
                 raise SerializationError(f"the job of node {node!r}: {error}") from error
         return batch
@@ -250,6 +267,7 @@ class LoadBalancedView(View):
         fail_fast: bool = False,
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
+        seed: Seed | None = None,
         **others: Never,
     ) -> AsyncMapResult:
         """Call `f` on each item without waiting, with `chunksize` items per task; see `map`."""
@@ -259,7 +277,7 @@ class LoadBalancedView(View):
         check_iterable(sequences)
         size = 1 if chunksize is None else check_chunksize(chunksize)
         is_bound = self.bound if bound is None else bound
-        view = self.marked(label, tags)
+        view = self.marked(label, tags, seed)
         lengths: list[int] | None = None
         with items_named(2 if size == 1 else 3, lambda call, at: call * size + at % size):
             if size == 1:
@@ -271,10 +289,15 @@ class LoadBalancedView(View):
                 )
                 chunks = list(chunks_of_columns(sequences, size))
                 lengths = [len(chunk[0]) for chunk in chunks]
-                submissions = [view._submit_map(f, [(kind, args, kwargs) for args in chunks])]
+                calls: list[Call] = [(kind, args, kwargs) for args in chunks]
+                indices = view._stream_indices()
+                parts = (indices[start : start + size] for start in itertools.count(0, size))
+                submissions = [view._submit_map(f, calls, parts)]
         return AsyncMapResult(
             self._connection,
-            submissions[0] if len(submissions) == 1 else [*chain(*map(places_of, submissions))],
+            submissions[0]
+            if len(submissions) == 1
+            else [place for each in submissions for place in places_of(each)],
             submissions[0].name,
             chunk_lengths=lengths,
             ordered=ordered,
@@ -292,18 +315,20 @@ class LoadBalancedView(View):
     ) -> AsyncJoinedResult:
         """Call `f` on parts of the sequences, usually one per engine, and join the results."""
         length = len(sequences[0])
-        if chunksize is None:
+        if self._streams is not None:
+            count = length
+        elif chunksize is None:
             count = min(len(self), length)
         else:
             count = -(-length // check_chunksize(chunksize))
         parts = [partition(sequence, max(1, count), dist) for sequence in sequences]
         kind = BOUND if self.bound else PLAIN
         calls: list[Call] = [(kind, args, {}) for args in zip(*parts, strict=True)]
-        submission = self._submit_map(f, calls)
+        submission = self._submit_map(f, calls, self._stream_indices())
         return AsyncJoinedResult(self._connection, submission, dist=dist)
 
     def _submitter(self) -> Callable[..., Submission]:
-        options = self._options()
+        options = self._options_with(self._streams)
 
         def submit(function: Function, *calls: Call) -> Submission:
             if len(calls) == 1:

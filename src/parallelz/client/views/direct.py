@@ -31,6 +31,7 @@ from parallelz.client.views.partition import (
     partition,
     slices,
 )
+from parallelz.client.views.seeds import Seed
 from parallelz.client.views.unsendable import items_named
 from parallelz.client.views.view import Owner, View, builtin_task
 from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
@@ -95,20 +96,32 @@ class DirectView(View):
             self._connection.engine_names.note_assigned(assigned_by_cell(str(args[0])))
         else:
             self._connection.engine_names.note_call(function, call)
-        submission = self._connection.submit_direct(
-            function, call, self._engine_ids(), self._options()
-        )
-        self._note(submission)
+        engine_ids = self._engine_ids()
+        if self._streams is not None and (streams := self._streams_for(function)):
+            first = next(streams.calls)  # as in a balanced view; other engines get others
+            indices = [first, *((first, place) for place in range(1, len(engine_ids)))]
+            calls = [call] * len(engine_ids)
+            submission = self._submit_parts(function, calls, engine_ids, indices)
+        else:
+            options = self._options()
+            submission = self._connection.submit_direct(function, call, engine_ids, options)
+            self._note(submission)
         is_single = isinstance(self._targets, int)
         return AsyncResult(self._connection, submission, name, is_single=is_single)
 
     def _submit_parts(
-        self, function: Function, calls: Sequence[Call], engine_ids: Sequence[EngineId]
+        self,
+        function: Function,
+        calls: Sequence[Call],
+        engine_ids: Sequence[EngineId],
+        indices: Iterable[object] = (),
     ) -> Submission:
+        """Submit a call to each engine. With a seed, `indices` has the streams of each."""
         if calls:
-            submission = self._connection.submit_parts(
-                function, calls, engine_ids, self._options()
-            )
+            if streams := self._streams_for(function):
+                calls = [*map(streams.seeded, calls, indices)]
+            options = self._options_with(streams)
+            submission = self._connection.submit_parts(function, calls, engine_ids, options)
             self._note(submission)
             return submission
         return Submission(self._connection.session_id, 0, time.time(), ()).with_tasks(0)
@@ -134,7 +147,7 @@ class DirectView(View):
         return result
 
     def _submitter(self) -> Callable[[Function, Call], Submission]:
-        options = self._options()
+        options = self._options_with(self._streams)
         turns = itertools.count()
 
         def submit(function: Function, call: Call) -> Submission:
@@ -170,6 +183,7 @@ class DirectView(View):
         fail_fast: bool = False,
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
+        seed: Seed | None = None,
         **others: Never,
     ) -> AsyncMapResult:
         """Call `f` on each item without waiting, with one part per engine; see `map`."""
@@ -186,8 +200,10 @@ class DirectView(View):
             (kind, tuple(cut(col, part) for col in cols), kwargs) for part in parts
         ]
         self._connection.engine_names.note_call(f, (PLAIN, (), {}))
+        view = self.marked(label, tags, seed)
+        indices = map(view._stream_indices().__getitem__, parts)
         with items_named(3, lambda call, place: parts[call].start + place):
-            submission = self.marked(label, tags)._submit_parts(f, calls, engine_ids)
+            submission = view._submit_parts(f, calls, engine_ids, indices)
         return AsyncMapResult(
             self._connection,
             submission,
@@ -210,10 +226,13 @@ class DirectView(View):
             warnings.warn("`chunksize` is ignored unless load balancing", stacklevel=3)
         engine_ids = self._engine_ids()
         count = max(1, min(len(engine_ids), len(sequences[0])))
+        if self._streams is not None:
+            count = max(1, len(sequences[0]))
+            engine_ids = [*itertools.islice(itertools.cycle(engine_ids), count)]
         parts = [partition(sequence, count, dist) for sequence in sequences]
         kind = BOUND if self.bound else PLAIN
         calls: list[Call] = [(kind, args, {}) for args in zip(*parts, strict=True)]
-        submission = self._submit_parts(f, calls, engine_ids)
+        submission = self._submit_parts(f, calls, engine_ids, self._stream_indices())
         return AsyncJoinedResult(self._connection, submission, dist=dist)
 
     # -- namespaces ------------------------------------------------------------------------

@@ -17,8 +17,9 @@ from parallelz.client.results.outcomes import Failed, outcome_of
 from parallelz.client.results.output.echo import OutputEcho, echo_outputs
 from parallelz.client.results.task_group import cancel_soon
 from parallelz.client.state import are_running
-from parallelz.client.views.imap import Chunk, call_for, chunks_of, submitter_of
+from parallelz.client.views.imap import Chunk, call_for, chunks_of, rows_of, submitter_of
 from parallelz.client.views.partition import check_iterable
+from parallelz.client.views.seeds import Streams
 from parallelz.client.views.unread_output import UnreadOutput
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Function
@@ -232,6 +233,8 @@ class ViewExecutor(Executor, Generic[V]):
         Submits one task.
     abort
         Aborts tasks that have not started.
+    streams
+        The random streams of the view, if it has a seed.
 
     Attributes
     ----------
@@ -251,6 +254,7 @@ class ViewExecutor(Executor, Generic[V]):
         submit: Callable[[Function, Call], Submission],
         abort: Callable[[list[TaskId]], None],
         view: V,
+        streams: Streams | None = None,
     ) -> None:
         self.connection = connection
         self.view = view
@@ -259,6 +263,7 @@ class ViewExecutor(Executor, Generic[V]):
         self.unread = UnreadOutput()
         self._submit = submit
         self._abort = abort
+        self._streams = streams
         # Futures without a result, by task id. One that has its result is removed, so that the
         # result can be freed as soon as the user drops the future.
         self._pending: dict[TaskId, TaskFuture[Any]] = {}
@@ -285,7 +290,8 @@ class ViewExecutor(Executor, Generic[V]):
         SerializationError
             Something in the call cannot be pickled.
         """
-        return self._start(fn, (PLAIN, args, kwargs))
+        call, streams = (PLAIN, args, kwargs), self._streams
+        return self._start(fn, call if streams is None else streams.seeded_next(call))
 
     def _start(self, fn: Function, call: Call) -> TaskFuture[Any]:
         if self.is_shut_down:
@@ -358,10 +364,10 @@ class ViewExecutor(Executor, Generic[V]):
         check_iterable(iterables)
         until_s = None if timeout is None else time.monotonic() + timeout
         start = submitter_of(self.connection, fn, self._start)
-        futures = (
-            (start(call_for(chunk, is_bound=False, return_exceptions=False)), chunk)
-            for chunk in chunks_of(zip(*iterables, strict=False), chunksize)
-        )
+        streams = self._streams if iterables else None
+        call_of = partial(call_for, is_bound=False, return_exceptions=False, streams=streams)
+        chunks = chunks_of(rows_of(iterables, streams), chunksize)
+        futures = ((start(call_of(chunk)), chunk) for chunk in chunks)
         return self._results(futures, size, until_s)
 
     def _results(

@@ -17,6 +17,7 @@ from parallelz.client.results.outcomes import is_told_by_its_text
 from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.results.slice_values import SliceValues
 from parallelz.client.views.partition import check_chunksize
+from parallelz.client.views.seeds import Streams
 from parallelz.client.views.unsendable import items_named
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import without_partial
@@ -315,8 +316,20 @@ def _chunks_of(items: Iterable[tuple[object, ...]], size: int) -> Iterator[Chunk
         yield tuple(chunk)
 
 
-def call_for(chunk: Chunk, *, is_bound: bool, return_exceptions: bool) -> Call:
-    """Return the call for the task of a chunk."""
+def rows_of(
+    sequences: Iterable[Iterable[object]], streams: Streams | None
+) -> Iterator[tuple[object, ...]]:
+    """Return the arguments for each item; with a seed, the last is the index of its stream."""
+    return zip(*sequences, *(() if streams is None else [streams.indices]), strict=False)
+
+
+def call_for(
+    chunk: Chunk, *, is_bound: bool, return_exceptions: bool, streams: Streams | None = None
+) -> Call:
+    """Return the call for the task of a chunk of `rows_of`."""
+    if streams is not None:
+        call = call_for(chunk, is_bound=is_bound, return_exceptions=return_exceptions)
+        return streams.seeded_by_last(call)
     if len(chunk) == 1:
         return (BOUND if is_bound else PLAIN, chunk[0], {})
     kwargs: dict[str, object] = {"return_exceptions": True} if return_exceptions else {}

@@ -25,6 +25,7 @@ from parallelz.client.views.partition import (
     as_sliceable,
     check_chunksize,
 )
+from parallelz.client.views.seeds import streams_of
 from parallelz.client.wire.outgoing.definitions import UserFunction
 from parallelz.protocol.safe_strings import printable
 
@@ -105,6 +106,8 @@ class RemoteFunction(Generic[P, R]):
         self.func = function
         self.block = block
         self.flags = flags
+        if "seed" in flags:  # once, so that each call gets the next stream
+            flags["seed"] = streams_of(flags["seed"])
         self._flagged_view()  # raises now if an option is wrong
         self.__name__ = getattr(function, "__name__", type(function).__name__)
         self.__qualname__ = getattr(function, "__qualname__", self.__name__)
@@ -229,7 +232,8 @@ def parallel(
     """Return a decorator that divides the arguments of each call between engines.
 
     The engines of the view run the function on the parts, and the results are joined. ``f.map``
-    calls the function for each item instead.
+    calls the function for each item instead. With a ``seed``, each part has one item, so that
+    the result does not depend on the number of engines.
 
     Parameters
     ----------

@@ -31,6 +31,7 @@ from parallelz.client.views.imap import (
     call_for,
     chunks_of,
     limit_of,
+    rows_of,
     submitter_of,
 )
 from parallelz.client.views.keywords import refuse
@@ -45,6 +46,7 @@ from parallelz.client.views.remote import (
     parallel,
     remote,
 )
+from parallelz.client.views.seeds import Seed, Streams, streams_of
 from parallelz.client.views.task_option import (
     Changing,
     TaskOption,
@@ -55,7 +57,7 @@ from parallelz.client.views.task_option import (
     with_changing,
 )
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.outgoing.definitions import Function, UserFunction
+from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import EngineId, TaskId, task_id_of
 from parallelz.options.values import nearest
@@ -112,6 +114,7 @@ class View(ABC):
 
     _lasting: list[TaskOptions | None]  # prepared options; empty: they must be prepared again
     _changing: Changing = ()
+    _streams: Streams | None = None
 
     def __init__(self, client: Owner, targets: int | str | Sequence[int] | None) -> None:
         self._client = client
@@ -134,6 +137,8 @@ class View(ABC):
         options = {name: vars(self)[name] for name in flags_of(kind) if name in vars(self)}
         if self.block:
             options["block"] = True
+        if self.seed is not None:
+            options["seed"] = self.seed
         return view_html(kind.__name__, self._connection, self._targets, options)
 
     def __len__(self) -> int:
@@ -207,6 +212,19 @@ class View(ABC):
     def block(self, value: bool | None) -> None:
         self._block = self._client.block if value is None else bool(value)
 
+    @property
+    def seed(self) -> Seed | None:
+        """Makes the random numbers of calls and maps reproducible; see `parallelz.rng`.
+
+        An integer, 0 or more, or a tuple of them. Each item of a map gets the stream of its
+        index, and each `apply` that of its number since the seed was set. None: no seed.
+        """
+        return None if self._streams is None else self._streams.seed
+
+    @seed.setter
+    def seed(self, value: Seed | None) -> None:
+        self._streams = streams_of(value)
+
     def _is_blocking(self, block: bool | None) -> bool:  # noqa: FBT001
         return self.block if block is None else block
 
@@ -269,9 +287,11 @@ class View(ABC):
         """
         return copy.copy(self).set_flags(**flags)
 
-    def marked(self, label: str | None, tags: Mapping[str, TagValue] | None) -> Self:
-        """Return this view, or a copy with another label or other tags."""
-        given = {"label": label, "tags": tags}
+    def marked(
+        self, label: str | None, tags: Mapping[str, TagValue] | None, seed: Seed | None = None
+    ) -> Self:
+        """Return this view, or a copy with another label, other tags or another seed."""
+        given = {"label": label, "tags": tags, "seed": seed}
         flags = {name: value for name, value in given.items() if value is not None}
         return self.with_flags(**flags) if flags else self
 
@@ -282,6 +302,18 @@ class View(ABC):
             choice = self._choice()
             prepared.append(lasting_options(type(self), vars(self), engine_ids=choice))
         return with_changing(prepared[0], self._changing) if self._changing else prepared[0]
+
+    def _streams_for(self, function: Function) -> Streams | None:
+        """Return the streams for calls of a function; built-in tasks such as push get none."""
+        return None if isinstance(function, Definition | Fixed) else self._streams
+
+    def _stream_indices(self) -> Sequence[int]:
+        """Return the index of the stream for each item of a map; none without a seed."""
+        return () if self._streams is None else self._streams.indices
+
+    def _options_with(self, streams: Streams | None) -> TaskOptions | None:
+        """Return the options for a task that may have a seed."""
+        return self._options() if streams is None else streams.recorded(self._options())
 
     def _choice(self) -> list[EngineId] | None:
         """Return the engines that may run a balanced task; None: all."""
@@ -427,6 +459,7 @@ class View(ABC):
         fail_fast: bool = False,
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
+        seed: Seed | None = None,
         **others: Never,
     ) -> AsyncMapResult:
         """Call `f` on each item without waiting; see `map`."""
@@ -456,6 +489,7 @@ class View(ABC):
         max_outstanding: MaxOutstanding | None = None,
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
+        seed: Seed | None = None,
     ) -> Value:
         """Call `f` on each item of a sequence, or on corresponding items of several.
 
@@ -481,6 +515,9 @@ class View(ABC):
             tasks at once.
         label, tags
             Stored with the tasks. None: as in the view.
+        seed
+            Give each item its own reproducible random numbers; see `parallelz.rng`. None: as in
+            the view.
 
         Returns
         -------
@@ -502,6 +539,7 @@ class View(ABC):
             "return_exceptions": return_exceptions,
             "label": label,
             "tags": tags,
+            "seed": seed,
         }
         is_blocking = self._is_blocking(block)
         if max_outstanding is None:
@@ -527,6 +565,7 @@ class View(ABC):
         max_outstanding: MaxOutstanding | None = None,
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
+        seed: Seed | None = None,
         **others: Never,
     ) -> list[Value]:
         """Call `f` on each item and return the list of results; see `map`."""
@@ -543,6 +582,7 @@ class View(ABC):
             max_outstanding=max_outstanding,
             label=label,
             tags=tags,
+            seed=seed,
         )
         assert isinstance(result, list)
         return result
@@ -559,6 +599,7 @@ class View(ABC):
         max_outstanding: MaxOutstanding = "auto",
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
+        seed: Seed | None = None,
         **others: Never,
     ) -> LazyMapIterator:
         """Call `f` on each item, and return an iterator over the results.
@@ -580,22 +621,26 @@ class View(ABC):
             How many tasks may be unfinished or have unread results. ``"auto"``: a few per
             engine, and up to 64 while the items of a list, tuple, range or array take less than
             a millisecond and have small results. 0: submit all tasks at once.
-        label, tags
-            Stored with the tasks. None: as in the view.
+        label, tags, seed
+            See `map`.
         """
         refuse("imap", others)
         if not sequences:
             raise ValueError("imap needs at least one sequence")
         check_iterable(sequences)
         is_bound = self.bound if bound is None else bound
-        submit = submitter_of(self._connection, f, self.marked(label, tags)._submitter())
+        view = self.marked(label, tags, seed)
+        submit = submitter_of(self._connection, f, view._submitter())
         call_of = functools.partial(
-            call_for, is_bound=is_bound, return_exceptions=return_exceptions
+            call_for,
+            is_bound=is_bound,
+            return_exceptions=return_exceptions,
+            streams=view._streams,
         )
         return LazyMapIterator(
             self._connection,
             lambda *chunks: submit(*map(call_of, chunks)),
-            chunks_of(zip(*sequences, strict=False), chunksize),
+            chunks_of(rows_of(sequences, view._streams), chunksize),
             limit_of(max_outstanding, self.__len__),
             functools.partial(tasks.abort, self._connection),
             ordered=ordered,
@@ -702,7 +747,7 @@ class View(ABC):
         Each call is one task on one engine. The engines of a DirectView take turns.
         """
         abort = functools.partial(tasks.abort, self._connection)
-        return ViewExecutor(self._connection, self._submitter(), abort, self)
+        return ViewExecutor(self._connection, self._submitter(), abort, self, self._streams)
 
     # -- tasks and control -----------------------------------------------------------------
 
@@ -844,4 +889,4 @@ class _TemporaryFlags(ContextDecorator, AbstractContextManager[None]):
 @functools.cache
 def flags_of(kind: type[View]) -> tuple[str, ...]:
     """Return the names of all options of a class of views."""
-    return ("block", "bound", "track", *options_of(kind))
+    return ("block", "bound", "track", "seed", *options_of(kind))

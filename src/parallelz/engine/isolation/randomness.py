@@ -15,6 +15,7 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any
 
+from parallelz.engine.isolation.seeding import loaded_torch, seed_imported_torch
 from parallelz.serialize.modules.files import is_own_file
 from parallelz.system.after_import import call_after_import
 
@@ -32,20 +33,15 @@ def draw_other_numbers(*, unless_seeded: bool = False) -> None:
     numpy_random: Any = sys.modules.get("numpy.random")
     if numpy_random is not None and not (unless_seeded and _is_seeded(numpy_random)):
         _renew(numpy_random)
-    torch = _torch()
+    torch = loaded_torch()
     if torch is not None and (not unless_seeded or torch.initial_seed() in _own_seeds):
         _own_seeds[:] = [torch.seed()]
 
 
-def _torch() -> Any:  # noqa: ANN401 - a module
-    """Return torch if its import has finished, otherwise None."""
-    torch = sys.modules.get("torch")
-    return torch if hasattr(torch, "initial_seed") else None
-
-
 def _note_torch() -> None:
-    if (torch := _torch()) is not None:
+    if (torch := loaded_torch()) is not None:
         _own_seeds[:] = [torch.initial_seed()]
+        seed_imported_torch()
 
 
 def _is_seeded(numpy_random: Any) -> bool:  # noqa: ANN401 - a module
@@ -92,7 +88,7 @@ def _execute(execute: Callable[[ModuleType], object], module: ModuleType) -> Non
     numpy_random: Any = modules.get("numpy.random")
     numpy_state = None if numpy_random is None else numpy_random.get_state()
     was_seeded = numpy_random is not None and _is_seeded(numpy_random)
-    torch = _torch()
+    torch = loaded_torch()
     torch_state = None if torch is None else torch.get_rng_state()
     try:
         execute(module)
@@ -110,11 +106,12 @@ def _execute(execute: Callable[[ModuleType], object], module: ModuleType) -> Non
 
 def _restore_torch(state: Any) -> None:  # noqa: ANN401 - a tensor
     """Undo what an import has done to torch's generators. None: it has imported torch."""
-    torch = _torch()
+    torch = loaded_torch()
     if torch is None:
         return
     if state is None:
-        _own_seeds[:] = [torch.seed()]
+        if not seed_imported_torch():
+            _own_seeds[:] = [torch.seed()]
         return
     seed = torch.initial_seed()
     torch.set_rng_state(state)

@@ -15,6 +15,7 @@ import msgspec
 from parallelz.engine.crash_log.plain_result import PlainResult
 from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.engine.isolation import forked
+from parallelz.engine.isolation.seeding import seeded, stream_suspended
 from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.hints import add_hint
 from parallelz.engine.runtime.namespace import Main
@@ -40,7 +41,7 @@ from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.modules.bundles import NO_MODULES
 from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.namespace.injected import current_injected_globals
-from parallelz.serialize.payload import BOUND_CHUNK, CHUNK, JOINT, PLAIN, Call
+from parallelz.serialize.payload import BOUND_CHUNK, CHUNK, JOINT, PLAIN, SEEDED, Call
 from parallelz.serialize.reducers import memmap
 from parallelz.serialize.references import (
     column_may_refer,
@@ -187,7 +188,8 @@ class Runner:
         modules = importable.modules or NO_MODULES
         shown = output.suspend()
         try:
-            yield
+            with stream_suspended():
+                yield
         finally:
             importable.use(modules)
             output.resume(shown)
@@ -240,7 +242,7 @@ class Runner:
         if self.is_to_interrupt(task):
             raise KeyboardInterrupt
 
-    def call(self, task: QueuedTask, loaded: Call | None = None) -> object:
+    def call(self, task: QueuedTask, loaded: Call | None = None) -> object:  # noqa: C901
         """Call the function of a task, whose arguments may be `loaded`; return its value."""
         if task.function is None:
             raise UnknownFunction(f"the function of task {task.task_id} was never sent here")
@@ -256,6 +258,8 @@ class Runner:
             self.is_disturbed = True  # the next task needs the usual global values again
         if kwargs and kwargs.pop(WRITABLE, False):
             function, args, kwargs = writable_call(function, args, kwargs, is_joint=is_joint)
+        if kind >= SEEDED:
+            kind, function, args = kind - SEEDED, seeded(function, args[-1]), args[:-1]
         if task.inputs:  # results bring classes and variables as they were when their task ran
             task.function.supply()
         may_refer = (

@@ -58,8 +58,7 @@ def warn_of_generators(
     for name, generator, _ in generators_among(values, function):
         warn_user(
             f"{function_name} uses the random generator {name!r}. Each engine gets a"
-            " copy of it, so all draw the same numbers. Create a generator in the task"
-            f" instead, from a seed that is an argument: {replacement_for(generator)}"
+            f" copy of it, so all draw the same numbers. {advice_for(generator)}"
         )
 
 
@@ -71,16 +70,17 @@ def library_of(generator: object) -> str:
     return "numpy"
 
 
-def replacement_for(generator: object) -> str:
-    """Return how a task creates a generator of a similar kind from its own seed."""
-    return {
-        "random": "random.Random(seed), with a different seed for each task",
-        "torch": "torch.Generator().manual_seed(seed), with a different seed for each task",
-        "numpy": (
-            "numpy.random.default_rng(seed), with seeds from"
-            " numpy.random.SeedSequence().spawn(n)"
-        ),
+def advice_for(generator: object) -> str:
+    """Return how tasks get their own numbers instead of those of a copied generator."""
+    instead = {
+        "random": "the functions of the module random",
+        "torch": "torch's default generator",
+        "numpy": "parallelz.rng()",
     }[library_of(generator)]
+    return (
+        f"Use {instead} in the task instead. For reproducible numbers, pass seed= to map, or"
+        " set view.seed"
+    )
 
 
 def generators_among(values: Mapping[str, object], function: object = None) -> Iterator[Found]:

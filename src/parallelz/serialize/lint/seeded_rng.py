@@ -14,9 +14,9 @@ from types import ModuleType
 from typing import Any
 
 from parallelz.serialize.by_value.copied_rng import (
+    advice_for,
     generators_among,
     library_of,
-    replacement_for,
 )
 from parallelz.serialize.lint.module_values import ModuleValue
 from parallelz.serialize.modules.user_modules import is_own
@@ -36,8 +36,7 @@ def warn_of_module_generators(function_name: str, values: Iterable[ModuleValue])
             warn_user(
                 f"{function_name} uses the random generator '{module}.{name}', which its module"
                 " makes from a fixed seed. Each engine does so when it imports the module, so"
-                " all draw the same numbers. Make a generator in the task instead, from a seed"
-                f" that is an argument: {replacement_for(generator)}"
+                f" all draw the same numbers. {advice_for(generator)}"
             )
 
 

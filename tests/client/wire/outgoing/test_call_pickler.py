@@ -218,8 +218,8 @@ def test_the_advice_on_copies_suits_the_kind_of_generator(
     controller: tuple[LoadBalancedView, Told],
 ) -> None:
     for generator, advice in (
-        (random.Random(1), r"random\.Random\(seed\)"),
-        (np.random.default_rng(1), r"rng\.spawn\(n\)"),
+        (random.Random(1), "the module random .* seed="),
+        (np.random.default_rng(1), r"parallelz\.rng\(\) .* seed="),
     ):
         with pytest.warns(UserWarning, match=advice):
             controller[0].map_async(max, [generator] * 2)

@@ -10,20 +10,15 @@ from typing import Any
 from parallelz.client.wire.outgoing.definitions import Fixed
 from parallelz.serialize.by_value.copied_rng import (
     Found,
+    advice_for,
     generators_among,
     library_of,
-    replacement_for,
 )
 from parallelz.serialize.payload import Call, replaced_in
 from parallelz.serialize.reducers.table import copied_generators
 from parallelz.system.warn_user import warn_user
 
 _SENT_COUNT_MAX = 16
-
-_ADVICE_FOR_NUMPY = (
-    "Give each task its own generator, from rng.spawn(n), or its own seed, from"
-    " numpy.random.SeedSequence().spawn(n)"
-)
 
 
 class SentGenerators:
@@ -71,12 +66,9 @@ class SentGenerators:
                 is_again = True
             if found and is_again:
                 generator = next(iter(found.values())).generator
-                advice = f"Give each task its own {replacement_for(generator)}"
-                if library_of(generator) == "numpy":
-                    advice = _ADVICE_FOR_NUMPY
                 warn_user(
                     f"several tasks of {function_name} get a copy of the same random generator,"
-                    f" so they draw the same numbers. {advice}"
+                    f" so they draw the same numbers. {advice_for(generator)}"
                 )
                 return
             seen |= found.keys()

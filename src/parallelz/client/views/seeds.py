@@ -1,0 +1,101 @@
+"""Gives each call of a seeded view its random stream; engines use `isolation.seeding`.
+
+The seed and the index of the stream are the last two arguments of the call itself. So they stay
+the same wherever and however often it runs: in another chunk, as a retry, or from the history.
+"""
+
+from __future__ import annotations
+
+import itertools
+import sys
+from collections.abc import Iterable, Sequence
+from typing import SupportsIndex
+
+import msgspec
+
+from parallelz.options.values import integer_of
+from parallelz.protocol.messages import TaskOptions
+from parallelz.protocol.safe_strings import brief_repr
+from parallelz.serialize.payload import SEEDED, Call
+from parallelz.store.tags import TAG_LENGTH_MAX, TagValue, is_value
+
+SEED_TAG = "seed"
+"""The tag under which the history records the seed."""
+
+Seed = SupportsIndex | Sequence[SupportsIndex]
+
+_ALL_INDICES = range(sys.maxsize)
+
+
+class Streams:
+    """A seed, and the indices of the streams that a view derives from it.
+
+    Attributes
+    ----------
+    seed
+        An integer or a tuple of them.
+    indices
+        The index for each item of a map. Pass others to submit only some items of a map.
+    calls
+        Yields the index for each single call.
+    """
+
+    def __init__(self, seed: object, indices: Sequence[int] = _ALL_INDICES) -> None:
+        self.seed = _checked(seed)
+        self.indices = indices
+        self.calls = iter(indices)
+        self._tag: TagValue = self.seed if is_value(self.seed) else str(self.seed)
+        self._recorded: tuple[TaskOptions | None, TaskOptions] | None = None
+
+    def columns(self, sequences: Sequence[Iterable[object]]) -> tuple[Iterable[object], ...]:
+        """Return the sequences of a map, followed by the indices and the seed of each item."""
+        return *sequences, self.indices, itertools.repeat(self.seed)
+
+    def seeded(self, call: Call, index: object) -> Call:
+        """Return a call with the stream of this index; a chunk takes one for each item."""
+        kind, args, kwargs = call
+        return kind | SEEDED, (*args, index, self.seed), kwargs
+
+    def seeded_by_last(self, call: Call) -> Call:
+        """The same as `seeded`, for a call whose last argument is the index."""
+        kind, args, kwargs = call
+        return kind | SEEDED, (*args, self.seed), kwargs
+
+    def seeded_next(self, call: Call) -> Call:
+        """Return a single call with the next stream."""
+        return self.seeded(call, next(self.calls))
+
+    def recorded(self, options: TaskOptions | None) -> TaskOptions:
+        """Add the seed to the tags of tasks.
+
+        Equal calls get the same object, so that they travel as one message.
+        """
+        last = self._recorded
+        if last is None or last[0] is not options:
+            known = options or TaskOptions()
+            tags = {SEED_TAG: self._tag, **known.tags}
+            if tags[SEED_TAG] != self._tag:
+                raise ValueError(
+                    f"the history records seed={self.seed} as the tag {SEED_TAG!r}, which you"
+                    f" have set to {tags[SEED_TAG]!r}. Give your tag another name"
+                )
+            last = self._recorded = options, msgspec.structs.replace(known, tags=tags)
+        return last[1]
+
+
+def streams_of(seed: object) -> Streams | None:
+    """Return the streams for a value of the option ``seed``."""
+    return seed if seed is None or isinstance(seed, Streams) else Streams(seed)
+
+
+def _checked(seed: object) -> int | tuple[int, ...]:
+    given = seed if isinstance(seed, list | tuple) else [seed]
+    numbers = tuple(number for number in map(integer_of, given) if number is not None)
+    wanted = f"seed must be an int, 0 or more, or a tuple of them, not {brief_repr(seed)}"
+    if len(numbers) < len(given):
+        raise TypeError(wanted)
+    if not numbers or min(numbers) < 0:
+        raise ValueError(wanted)
+    if sum(number.bit_length() // 3 + 3 for number in numbers) > TAG_LENGTH_MAX:
+        raise ValueError("this seed is too long for the history; streams use only 128 bits")
+    return numbers if given is seed else numbers[0]

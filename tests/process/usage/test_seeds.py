@@ -1,0 +1,161 @@
+"""With a seed, each item draws the same numbers however and wherever it runs."""
+
+from __future__ import annotations
+
+import os
+import random
+import signal
+from functools import partial
+
+import numpy as np
+import pytest
+from helpers_gate import wait_at
+
+import parallelz
+from parallelz import Client, Cluster
+from parallelz.client.views.seeds import Streams
+from parallelz.engine.isolation.seeding import seeded
+
+pytestmark = [pytest.mark.process]
+
+COUNT = 7
+ITEMS = range(COUNT)
+
+
+def make_draw():
+    def draw(*_):
+        return parallelz.rng().random(), random.random(), np.random.normal()
+
+    return draw
+
+
+draw = make_draw()  # by value, because engines cannot import the tests
+EXPECTED = [seeded(draw, 1)(index) for index in ITEMS]
+
+
+def test_streams_are_the_children_of_a_seed_sequence():
+    children = np.random.SeedSequence(1).spawn(COUNT)
+    assert [each[0] for each in EXPECTED] == [
+        np.random.default_rng(k).random() for k in children
+    ]
+    assert len({number for each in EXPECTED for number in each}) == 3 * COUNT
+    assert len(set(seeded(lambda: (random.random(), np.random.random()), 1)(0))) == 2
+
+
+def test_a_release_does_not_change_the_numbers():
+    assert EXPECTED[0] == pytest.approx(
+        (0.6990345474368357, 0.6918749162958242, 0.9616298935402018), abs=1e-12
+    )
+
+
+@pytest.mark.parametrize("chunksize", [None, 2, 3, 100])
+@pytest.mark.parametrize("items", [range, lambda n: iter("x" * n), lambda n: np.ones((n, 2))])
+def test_maps_agree(lv, dv, items, chunksize):
+    assert lv.map_sync(draw, items(COUNT), seed=1, chunksize=chunksize) == EXPECTED
+    assert dv.map_sync(draw, items(COUNT), seed=1) == EXPECTED
+    for view in (lv, dv):
+        assert list(view.imap(draw, items(COUNT), seed=1, chunksize=chunksize)) == EXPECTED
+        executor = view.with_flags(seed=1).executor
+        assert list(executor.map(draw, items(COUNT), chunksize=chunksize or 1)) == EXPECTED
+
+
+def test_other_ways_to_map_agree(rc, lv, dv):
+    for view in (lv, dv, rc[0]):
+        assert view.map_sync(draw, ITEMS, ITEMS, seed=1, bound=True) == EXPECTED
+        assert view.map_sync(partial(draw, 1), ITEMS, seed=1, max_outstanding=2) == EXPECTED
+        assert view.map_sync(draw, ITEMS, seed=1, return_exceptions=True) == EXPECTED
+        assert view.parallel(block=True, seed=1)(draw).map(ITEMS) == EXPECTED
+        on_parts = view.parallel(block=True, seed=1)(lambda part: [draw() for _ in part])
+        assert on_parts(ITEMS) == EXPECTED
+        some = view.with_flags(seed=Streams(1, [5, 2, 3]))
+        assert some.map_sync(draw, "abc") == [EXPECTED[5], EXPECTED[2], EXPECTED[3]]
+    shared = [[number] for number in ITEMS]  # the function and its arguments overlap
+    assert lv.map_sync(lambda x: x in shared and draw(), shared, seed=1) == EXPECTED
+    assert lv.map_sync(draw, ITEMS, seed=(1, 2)) != EXPECTED
+
+
+def test_calls_are_counted_since_the_seed_was_set(rc, lv):
+    for view in (lv, rc[1]):
+        view.seed = 1
+        first = view.apply_sync(draw)
+        view.execute("pass", block=True)
+        view.map_sync(draw, ITEMS)
+        with view.temp_flags(seed=5):
+            view.apply_sync(draw)
+        second = view.with_flags(label="x").apply_sync(draw, [1])
+        assert [first, second, view.executor.submit(draw).result()] == EXPECTED[:3]
+        view.seed = view.seed
+        assert view.apply_sync(draw) == first
+        remote = view.remote(block=True, seed=1)(draw)
+        assert [remote(), remote()] == EXPECTED[:2]
+    results = lv.with_flags(seed=1).submit_graph({"a": ["b"], "b": []}, {"a": draw, "b": draw})
+    assert [results["a"].get(), results["b"].get()] == EXPECTED[:2]
+
+
+def test_engines_of_a_direct_call_draw_different_numbers(dv):
+    first, second = dv.with_flags(seed=1).apply_sync(draw)
+    assert first == EXPECTED[0]
+    assert second not in EXPECTED
+    assert dv.with_flags(seed=1).apply_sync(draw) == [first, second]
+
+
+def test_retries_and_resubmissions_agree(rc, lv, tmp_path):
+    def fail_once(number):
+        numbers, mark = draw(), tmp_path / str(number)
+        if not mark.exists():
+            mark.touch()
+            raise OSError
+        return numbers
+
+    result = lv.with_flags(retries=1).map_async(fail_once, ITEMS, seed=1, tags={"run": 2})
+    assert result.get() == EXPECTED
+    assert rc.resubmit(result.msg_ids[::-1]).get() == EXPECTED[::-1]
+    found = rc.db_query({"tags.seed": 1, "tags.run": 2}, keys=["msg_id"])
+    assert {each["msg_id"] for each in found} >= set(result.msg_ids)
+
+
+def test_tasks_without_a_seed_draw_fresh_numbers_afterwards(rc, dv):
+    drawn = []
+    for _ in range(2):
+        for engine in (rc[0], rc[1]):
+            with pytest.raises(ZeroDivisionError):
+                engine.with_flags(seed=1).apply_sync(lambda: 1 / 0)
+        drawn += dv.apply_sync(draw)
+    assert len({number for each in drawn for number in each}) == 12
+
+
+def test_a_waiting_task_keeps_its_stream(rc):
+    def nest():
+        before = draw()
+        with Client() as inner:
+            view = inner.load_balanced_view([0])  # its own engine
+            drawn = [view.apply_sync(draw), *view.map_sync(draw, [0], seed=1)]
+        return [before, draw()], drawn
+
+    own, drawn = rc.load_balanced_view([0]).with_flags(seed=1).apply_sync(nest)
+    assert own == seeded(lambda: [draw(), draw()], 1)(0)
+    assert drawn[1] == EXPECTED[0]
+    assert set(drawn[0]).isdisjoint(own[1])
+
+
+@pytest.mark.parametrize("seed", [-1, 1.5, "1", True, (), (1, None), [2**99] * 50])
+def test_bad_seeds_are_refused(lv, seed):
+    with pytest.raises((TypeError, ValueError), match="seed"):
+        lv.map(draw, ITEMS, seed=seed)
+
+
+def test_the_history_has_any_seed_and_loses_no_tag(lv):
+    assert lv.map_async(draw, [0], seed=2**127).metadata[0].tags == {"seed": str(2**127)}
+    with pytest.raises(ValueError, match="Give your tag another name"):
+        lv.map(draw, ITEMS, seed=1, tags={"seed": 2})
+
+
+@pytest.mark.slow
+def test_a_restart_of_the_controller_changes_nothing(tmp_path):
+    gate, cluster = tmp_path / "gate", Cluster(n=1, profile_dir=tmp_path / "profile")
+    with cluster as rc:
+        result = rc.view().map_async(lambda _: wait_at(gate) or draw(), ITEMS, seed=1)
+        rc.hub_history()
+        os.kill(cluster.controller.pid, signal.SIGKILL)
+        gate.touch()
+        assert result.get(60) == EXPECTED
