@@ -11,7 +11,7 @@ from simulation.simulation import Simulation
 from simulation.work import SimWork
 from simulation.workload import Workload
 
-from parallelz.controller.controller import PIECES_MAX
+from parallelz.controller.outbox import PIECES_MAX
 from parallelz.protocol.buffers import Pieces
 from parallelz.protocol.envelope import WireFrame
 

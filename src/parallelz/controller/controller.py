@@ -21,6 +21,7 @@ from parallelz.controller.limits import USUAL_LIMITS, ControllerLimits
 from parallelz.controller.liveness import Verdict, judge
 from parallelz.controller.membership import Membership
 from parallelz.controller.memory import MemoryReturn
+from parallelz.controller.outbox import Outbox
 from parallelz.controller.recording import Recording
 from parallelz.controller.rejoining import Rejoining
 from parallelz.controller.requests import Requests
@@ -78,7 +79,6 @@ from parallelz.protocol.messages import (
 )
 from parallelz.protocol.roles import FromClient, FromEngine, FromRecorder, FromSupervisor
 from parallelz.transport.host_router import open_router
-from parallelz.transport.link import TELL_PERIOD_S, UNTOLD_COUNT_MAX
 from parallelz.transport.security import ClusterSecrets
 from parallelz.transport.sockets import Waker
 from parallelz.transport.zmq_server import Arrival, MessageRouter
@@ -87,9 +87,7 @@ logger = logging.getLogger(__name__)
 
 # Limits of one turn, so that timers and broken connections are not neglected.
 ARRIVALS_MAX = 256
-PIECES_MAX = 256  # of large buffers; a single envelope may have more
 TURN_S = 0.05
-TELL_CHECK_PERIOD_S = 0.005  # rarely enough to cost nothing per task
 FLUSH_PERIOD_S = 0.002
 TIMERS_PERIOD_S = 1.0
 
@@ -153,48 +151,26 @@ class Controller:
         self._waker = Waker()
         self._router.watch(self._waker)
         self._parent_pid = parent_pid
-        self._dirty: dict[int, Link] = {}
-        self._tell_by_s = self._tell_check_s = 0.0
         self._flushed_s = self._timers_seen_s = 0.0
-        self._piece_count = 0  # of large buffers, sent in this turn
         self._stop_reason = ""
         self._memory = MemoryReturn()
         self._shared = SharedMemory(shared_memory)
-        self._scheduler = Scheduler() if scheduler is None else scheduler
-        self._sessions = Sessions(secrets, self.id)
         self._recording = recording
-        recording.connect(self._touch)
-        self._throttled_log = ThrottledLog()
-        self._tasks = Tasks(
-            self._scheduler, self._sessions, recording, self._touch, self._throttled_log
-        )
-        sessions, tasks = self._sessions, self._tasks
-        self._deadlock = DeadlockDetector(self._scheduler, sessions, self._touch)
-        self._requests = Requests(self._scheduler, sessions, tasks, recording, self._touch)
-        self._membership = Membership(
-            self._router,
-            sessions,
-            tasks,
-            self._requests,
-            recording,
-            judging,
-            self._touch,
-            self._throttled_log,
-            limits,
+        self._scheduler = scheduler = Scheduler() if scheduler is None else scheduler
+        self._sessions = sessions = Sessions(secrets, self.id)
+        self._outbox = Outbox(self._router, sessions, recording)
+        self._throttled_log = log = ThrottledLog()
+        self._tasks = tasks = Tasks(scheduler, sessions, recording, log)
+        self._deadlock = DeadlockDetector(scheduler, sessions)
+        self._requests = Requests(scheduler, sessions, tasks, recording)
+        self._membership = membership = Membership(
+            self._router, sessions, tasks, self._requests, recording, judging, log, limits
         )
         self._returning = Rejoining(
-            self._scheduler,
-            tasks,
-            recording,
-            self._membership,
-            sessions,
-            self._touch,
-            self._catch_up,
+            scheduler, tasks, recording, membership, sessions, self._catch_up
         )
-        self._expected_engines = ExpectedEngines(self._scheduler, sessions, tasks)
-        self._restoring = Restoring(
-            tasks, sessions, self._membership, self._returning, recording
-        )
+        self._expected_engines = ExpectedEngines(scheduler, sessions, tasks)
+        self._restoring = Restoring(tasks, sessions, membership, self._returning, recording)
         self._deadlines: tuple[Callable[[], float | None], ...] = (
             self._scheduler.next_deadline_s,
             recording.next_deadline_s,
@@ -232,7 +208,7 @@ class Controller:
         due_s = self._due_s()
         has_breaks = self._router.poll(max(due_s - self._clock(), 0.0))
         self._membership.begin_turn(has_breaks=has_breaks)
-        self._piece_count = 0
+        self._outbox.piece_count = 0
         now_s = begin_s = self._clock()
         for arrival in self._router.receive(ARRIVALS_MAX):
             # Not before it has arrived, because its deadlines would pass too early.
@@ -254,15 +230,15 @@ class Controller:
 
     def _due_s(self) -> float:
         """Return when something is due even if nothing arrives."""
-        if self._dirty:
+        if self._sessions.dirty:
             return self._clock()
         due_s = self._timers_seen_s + TIMERS_PERIOD_S
         for next_deadline_s in self._deadlines:
             deadline_s = next_deadline_s()
             if deadline_s is not None and deadline_s < due_s:
                 due_s = deadline_s
-        if self._membership.untold and self._tell_by_s < due_s:
-            due_s = self._tell_by_s
+        if self._sessions.untold and self._outbox.tell_by_s < due_s:
+            due_s = self._outbox.tell_by_s
         return due_s
 
     def remains(self) -> dict[str, int]:
@@ -412,7 +388,7 @@ class Controller:
             self._returning.received(link, number, now_s)
             return
         self._recording.when_safe(link, number)
-        self._membership.untold[id(link)] = link
+        self._sessions.untold[link] = None
         self._returning.handled(link, number, now_s)
 
     def _catch_up(self, session: Session, now_s: float) -> None:
@@ -448,58 +424,20 @@ class Controller:
             notice = Notice(self._recording.notices.popleft())
             for session in self._sessions.of_role("client"):
                 session.control.put(notice)
-                self._touch(session.control)
-
-    def _touch(self, link: Link) -> None:
-        self._dirty[id(link)] = link
 
     def _flush(self) -> None:
         self._flushed_s = now_s = self._clock()
         self._tasks.place(now_s)
-        if self._dirty:
-            self._send_waiting()
-        if not self._membership.untold:
-            return
-        if not self._tell_by_s:
-            self._tell_by_s = now_s + TELL_PERIOD_S
-        if now_s >= self._tell_check_s or now_s >= self._tell_by_s:
-            self._tell_check_s = now_s + TELL_CHECK_PERIOD_S
-            self._tell(now_s)
-
-    def _send_waiting(self) -> None:
-        dirty, self._dirty = self._dirty, {}
-        for key, link in dirty.items():
-            sender = link.sender
-            if link.routing_id is not None and sender.waiting:
-                count = sender.waiting_piece_count
-                if count and self._piece_count > PIECES_MAX:
-                    self._dirty[key] = link  # small envelopes go first
-                    continue
-                self._piece_count += count
-                self._router.send(link.routing_id, sender.take(link.receiver.tell()))
-
-    def _tell(self, now_s: float) -> None:
-        """Send acknowledgements on their own if there are many, or if they have waited long."""
-        is_due = now_s >= self._tell_by_s
-        for key, link in list(self._membership.untold.items()):
-            count = link.receiver.untold_count
-            if count and (is_due or count >= UNTOLD_COUNT_MAX) and link.routing_id is not None:
-                self._router.send(link.routing_id, [pack(0, link.receiver.tell(), [])])
-            if is_due and not self._recording.is_holding(link):
-                del self._membership.untold[key]
-        if is_due:
-            self._tell_by_s = now_s + TELL_PERIOD_S if self._membership.untold else 0.0
+        self._outbox.flush(now_s)
 
     def _say_goodbye(self) -> None:
         reason = f"the controller has ended: {self._stop_reason}"
         for session in list(self._sessions.by_id.values()):
             if session.role in ("engine", "supervisor"):
                 session.control.put(StopEngine(reason))
-                self._touch(session.control)
             elif session.role == "client":
                 for link in session.links:  # on both links, after everything sent earlier
                     link.put(Goodbye(self._stop_reason))
-                    self._touch(link)
         self._flush()
         self._recording.finish(self.turn)
         self._recording.left.finish()

@@ -6,9 +6,7 @@ another way, such as in a coroutine, cannot. If every engine runs such a task, n
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
-from parallelz.controller.sessions import Link, Session, Sessions
+from parallelz.controller.sessions import Session, Sessions
 from parallelz.core.scheduler import Scheduler
 from parallelz.protocol.messages import Notice
 
@@ -21,20 +19,11 @@ TEXT = (
 
 
 class DeadlockDetector:
-    """Looks for a standstill from time to time.
+    """Looks for a deadlock from time to time."""
 
-    Parameters
-    ----------
-    touch
-        Called with each link that has something to send.
-    """
-
-    def __init__(
-        self, scheduler: Scheduler, sessions: Sessions, touch: Callable[[Link], None]
-    ) -> None:
+    def __init__(self, scheduler: Scheduler, sessions: Sessions) -> None:
         self._roster = scheduler.roster
         self._sessions = sessions
-        self._touch = touch
         self._looked_s = 0.0
         self._ended_count = -1  # at the last look, if nothing seemed to move; otherwise -1
         self._is_told = False
@@ -53,7 +42,6 @@ class DeadlockDetector:
             self._is_told = True
             for session in concerned:
                 session.control.put(Notice(TEXT))
-                self._touch(session.control)
         self._ended_count = ended_count
 
     def _concerned(self) -> list[Session]:

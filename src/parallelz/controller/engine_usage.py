@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
-from parallelz.controller.sessions import Link, Session, Sessions
+from parallelz.controller.sessions import Session, Sessions
 from parallelz.ids import EngineId, SessionId
 from parallelz.protocol.messages import MeasureEngines, Usage
 
@@ -15,9 +15,8 @@ PERIOD_S = 5.0
 class EngineUsage:
     """What was measured last."""
 
-    def __init__(self, sessions: Sessions, touch: Callable[[Link], None]) -> None:
+    def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
-        self._touch = touch
         self._asked_s = -math.inf
         self._by_supervisor: dict[SessionId, Mapping[SessionId, Usage]] = {}
 
@@ -32,7 +31,6 @@ class EngineUsage:
             self._asked_s = now_s
             for supervisor in self._sessions.of_role("supervisor"):
                 supervisor.control.put(MeasureEngines())
-                self._touch(supervisor.control)
         known = {
             key: each for usage in self._by_supervisor.values() for key, each in usage.items()
         }

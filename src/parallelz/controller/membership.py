@@ -65,9 +65,7 @@ class Membership:
         The parts of the controller that it works with.
     judging
         Returns the state of a peer whose connection broke.
-    touch
-        Called with each link that has something to send.
-    complaints
+    throttled_log
         Logs invalid messages of peers.
     limits
         How long to wait for absent peers.
@@ -81,8 +79,6 @@ class Membership:
         because the history may not know all ids that are in use.
     newcomers
         Peers that wait and have never been admitted by any controller.
-    untold
-        Links that may have envelopes to acknowledge.
     broken_lines
         Broken connections that may have unread messages: by routing id, the count of arrivals
         when they last delivered one. While there are any, call `note_arrival`.
@@ -98,7 +94,6 @@ class Membership:
         requests: Requests,
         recording: Recording,
         judging: Callable[[PeerInfo, str], Verdict],
-        touch: Callable[[Link], None],
         throttled_log: ThrottledLog,
         limits: ControllerLimits = USUAL_LIMITS,
     ) -> None:
@@ -106,7 +101,6 @@ class Membership:
         self.is_closed = False
         self.holds_newcomers = False
         self.newcomers: set[SessionId] = set()
-        self.untold: dict[int, Link] = {}
         self.before_forgetting: Callable[[SessionId, float], None] = lambda client, now_s: None
         self._router = router
         self._sessions = sessions
@@ -114,7 +108,6 @@ class Membership:
         self._requests = requests
         self._recording = recording
         self._judge = judging
-        self._touch = touch
         self._throttled_log = throttled_log
         self._host_id = host_id()
         self._look_s = 0.0
@@ -231,14 +224,14 @@ class Membership:
     def _go_on(self, link: Link, hello: Hello, arrival: Arrival, *, is_going_on: bool) -> None:
         if is_going_on:
             link.receiver.retell()
-            self.untold[id(link)] = link
+            self._sessions.untold[link] = None
             again = link.sender.resend(hello.received)
         else:
             link.receiver.restart(_start_of(link.session.controller_id))
             again = link.sender.restart()
         for frames in again:
             self._router.send(arrival.routing_id, frames)
-        self._touch(link)
+        link.mark_dirty()
         if hello.link == "control":  # one line per peer, although it has two links
             logger.info("= %r has connected", link.session)
 

@@ -165,11 +165,6 @@ class Recording:
         self._is_holding_back = True
         # The envelope that completes what was acknowledged too early; -1: none.
         self._caught_up_count = -1
-        self._touch: Callable[[Link], None] = lambda link: None
-
-    def connect(self, touch: Callable[[Link], None]) -> None:
-        """Call `touch` with the recorder's link whenever that has something to send."""
-        self._touch = touch
 
     # -- what is told ----------------------------------------------------------------------
 
@@ -384,7 +379,7 @@ class Recording:
         if self._process is None and not self._is_launch_due:
             self._launch()
         if self.link is not None:
-            self._touch(self.link)
+            self.link.mark_dirty()
 
     def _launch(self) -> None:
         if self._start is None:

@@ -141,10 +141,8 @@ class Rejoining:
 
     Parameters
     ----------
-    scheduler, tasks, recording, attendance, sessions
+    scheduler, tasks, recording, membership, sessions
         The parts of the controller that it works with.
-    touch
-        Called with each link that has something to send.
     catch_up
         Called with a session and the time when the backlog of that session can be handled.
     """
@@ -156,7 +154,6 @@ class Rejoining:
         recording: Recording,
         membership: Membership,
         sessions: Sessions,
-        touch: Callable[[Link], None],
         catch_up: CatchUp,
     ) -> None:
         self._scheduler = scheduler
@@ -164,7 +161,6 @@ class Rejoining:
         self._recording = recording
         self._membership = membership
         self._sessions = sessions
-        self._touch = touch
         self._catch_up = catch_up
         self._resumes: dict[SessionId, _Resume] = {}
         self._strays: dict[SessionId, dict[TaskId, list[_Stray]]] = {}  # by client
@@ -447,7 +443,6 @@ class Rejoining:
             ended, frames = ended_from(record)
             answered[ended.task_id] = None
             session.bulk.put(ended, frames)
-        self._touch(session.bulk)
         numbers = [number_of(task_id) for task_id in answered]
         self._tasks.handle(EndsKnown(session.id, numbers), session.id, now_s)
         looked_up = resume.asked[: ends.looked_up_count]
@@ -478,7 +473,6 @@ class Rejoining:
                 self._recording.ended(ended, (), None, session)
                 self._missing.get(session.id, {}).pop(task_id, None)
         self._give_up_missing(session.id, now_s)
-        self._touch(session.bulk)
 
     # -- time ------------------------------------------------------------------------------
 

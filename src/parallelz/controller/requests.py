@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 
 import msgspec
@@ -11,7 +11,7 @@ from msgspec import structs
 
 from parallelz.controller.engine_usage import EngineUsage
 from parallelz.controller.recording import Recording
-from parallelz.controller.sessions import Link, Session, Sessions
+from parallelz.controller.sessions import Session, Sessions
 from parallelz.controller.stack_requests import StackRequests
 from parallelz.controller.tasks import Tasks
 from parallelz.core.events import EnginesDismissed, EnginesMissed
@@ -93,22 +93,16 @@ class Requests:
     """Answers each request once; some only after other peers have answered."""
 
     def __init__(
-        self,
-        scheduler: Scheduler,
-        sessions: Sessions,
-        tasks: Tasks,
-        recording: Recording,
-        touch: Callable[[Link], None],
+        self, scheduler: Scheduler, sessions: Sessions, tasks: Tasks, recording: Recording
     ) -> None:
         self._scheduler = scheduler
         self._sessions = sessions
         self._tasks = tasks
         self._recording = recording
-        self._touch = touch
         # By key: who asked, the request, and the engines that have yet to answer.
         self._orders: dict[str, tuple[Session, int, set[EngineId]]] = {}
-        self.stacks = StackRequests(sessions, touch, self._reply)
-        self.usage = EngineUsage(sessions, touch)
+        self.stacks = StackRequests(sessions, self._reply)
+        self.usage = EngineUsage(sessions)
         # Tasks whose debuggers have spoken, and their engines, by client.
         self._debugged: dict[SessionId, dict[TaskId, EngineId]] = {}
         self.hub_is_to_stop = False
@@ -309,7 +303,6 @@ class Requests:
                 # A supervisor can send the signal even if the engine is stopped.
                 control = (self._sessions.supervisor_of(engine) or engine).control
                 control.put(SendSignal(key, engine.id, message.signal))
-                self._touch(control)
 
     def show_live(self, engine: Session, message: LiveOutput) -> None:
         """Pass live output of a task on to its client, unless the client is absent or slow."""
@@ -319,7 +312,6 @@ class Requests:
         link = client.control
         if link.routing_id is not None and link.sender.kept_count <= LIVE_KEPT_MAX:
             link.put(structs.replace(message, engine_id=engine.engine.engine_id))
-            self._touch(link)
 
     def show_widgets(self, engine: Session, message: WidgetsChanged) -> None:
         """Pass on how widgets have changed, or tell the engine that the client is gone."""
@@ -380,11 +372,9 @@ class Requests:
             engine = self._sessions.by_engine.get(engine_id)
             if engine is not None:
                 engine.control.put(message)
-                self._touch(engine.control)
 
     def _reply(self, session: Session, reply: Reply, buffers: Sequence[Buffer] = ()) -> None:
         self._say(session, reply, buffers)
 
     def _say(self, session: Session, message: Message, buffers: Sequence[Buffer] = ()) -> None:
         session.control.put(message, buffers)
-        self._touch(session.control)

@@ -64,9 +64,10 @@ class Definition(NamedTuple):
 class Link:
     """The controller's end of one link of a session."""
 
-    __slots__ = ("fd", "name", "receiver", "routing_id", "sender", "session")
+    __slots__ = ("_dirty", "fd", "name", "receiver", "routing_id", "sender", "session")
 
-    def __init__(self, session: Session, name: LinkName) -> None:
+    def __init__(self, session: Session, name: LinkName, dirty: dict[Link, None]) -> None:
+        self._dirty = dirty
         self.session = session
         self.name = name
         self.sender = Sender()
@@ -75,8 +76,13 @@ class Link:
         self.fd = -1
 
     def put(self, message: Message, buffers: Sequence[Buffer] = ()) -> None:
-        """Add to the next envelope."""
+        """Add a message to the next envelope, which the next flush sends."""
         self.sender.put(message, buffers)
+        self._dirty[self] = None
+
+    def mark_dirty(self) -> None:
+        """Include this link in the next flush; needed after using `sender` directly."""
+        self._dirty[self] = None
 
 
 class Session:
@@ -92,15 +98,21 @@ class Session:
     """
 
     def __init__(
-        self, session_id: SessionId, role: Role, peer: PeerInfo, controller_id: str
+        self,
+        session_id: SessionId,
+        role: Role,
+        peer: PeerInfo,
+        controller_id: str,
+        dirty: dict[Link, None] | None = None,
     ) -> None:
+        dirty = {} if dirty is None else dirty  # see `Sessions.dirty`
         self.id = session_id
         self.controller_id = controller_id  # the controller id that this peer was told
         self.role = role
         self.peer = peer
         self.secret: str | None = None  # None: expected to return after a restart
-        self.bulk = Link(self, "bulk")
-        self.control = Link(self, "control")
+        self.bulk = Link(self, "bulk", dirty)
+        self.control = Link(self, "control", dirty)
         self.result_holder = self.bulk
         self.engine: EngineInfo | None = None
         self.has_joined = False  # the core knows this engine
@@ -157,6 +169,8 @@ class Sessions:
         self.by_id: dict[SessionId, Session] = {}
         self.by_engine: dict[EngineId, Session] = {}
         self.routes: dict[bytes, Link] = {}
+        self.dirty: dict[Link, None] = {}  # links that may have messages to send
+        self.untold: dict[Link, None] = {}  # links that may have envelopes to acknowledge
         self._by_fd: dict[int, Link] = {}
         self._departed: OrderedDict[SessionId, str] = OrderedDict()
         # How often a session was given up.
@@ -218,7 +232,7 @@ class Sessions:
         controller_id = (
             self._controller_id if lives is None else f"{self._controller_id}/{lives}"
         )
-        session = Session(session_id, role, peer, controller_id)
+        session = Session(session_id, role, peer, controller_id, self.dirty)
         self.by_id[session_id] = session
         return session
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from parallelz.controller.sessions import Link, Session, Sessions
+from parallelz.controller.sessions import Session, Sessions
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import AskStacks, ErrorInfo, Reply, StacksTaken, TakeStacks
 
@@ -12,14 +12,8 @@ from parallelz.protocol.messages import AskStacks, ErrorInfo, Reply, StacksTaken
 class StackRequests:
     """The questions that no peer has answered yet."""
 
-    def __init__(
-        self,
-        sessions: Sessions,
-        touch: Callable[[Link], None],
-        reply: Callable[[Session, Reply], None],
-    ) -> None:
+    def __init__(self, sessions: Sessions, reply: Callable[[Session, Reply], None]) -> None:
         self._sessions = sessions
-        self._touch = touch
         self._reply = reply
         self._open: dict[str, tuple[Session, int, EngineId]] = {}  # who asked, by request key
 
@@ -40,7 +34,6 @@ class StackRequests:
         key = f"{session.id}/{message.request_id}"
         self._open[key] = (session, message.request_id, message.engine_id)
         told.control.put(TakeStacks(key, engine.id, message.seconds))
-        self._touch(told.control)
 
     def answer(self, message: StacksTaken) -> None:
         """Pass on the answer of an engine or a supervisor."""

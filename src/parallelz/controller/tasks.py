@@ -6,7 +6,7 @@ The core only sees headers. The payloads stay here, unread, until their task has
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import assert_never
 
 import msgspec
@@ -14,7 +14,7 @@ import msgspec
 from parallelz.controller.lookups import LookUps
 from parallelz.controller.recording import Recording
 from parallelz.controller.run_messages import Runs
-from parallelz.controller.sessions import Definition, Link, Session, Sessions
+from parallelz.controller.sessions import Definition, Session, Sessions
 from parallelz.controller.throttled_log import ThrottledLog
 from parallelz.controller.work import KeptResult, Work
 from parallelz.core.batch import Batch
@@ -93,8 +93,6 @@ class Tasks:
         All peers.
     recording
         Records every submission and every end.
-    touch
-        Called with each link that has something to send.
     """
 
     def __init__(
@@ -102,13 +100,11 @@ class Tasks:
         scheduler: Scheduler,
         sessions: Sessions,
         recording: Recording,
-        touch: Callable[[Link], None],
         throttled_log: ThrottledLog,
     ) -> None:
         self._scheduler = scheduler
         self._sessions = sessions
         self._recording = recording
-        self._touch = touch
         self._throttled_log = throttled_log
         self._work: dict[tuple[SessionId, int], Work] = {}  # by client and `Batch.origin`
         self._wanted: dict[TaskId, dict[TaskId, None]] = {}  # by input: the tasks that need it
@@ -311,7 +307,6 @@ class Tasks:
         info = ErrorInfo("UnknownFunction", str(error))
         for task_id in ids:
             session.bulk.put(TaskEnded(task_id, "error", NOWHERE, error=info))
-        self._touch(session.bulk)
 
     def handle(
         self,
@@ -380,7 +375,6 @@ class Tasks:
                 session = self._sessions.by_id.get(action.session_id)
                 if session is not None:
                     session.control.put(Notice(action.text))
-                    self._touch(session.control)
             case _:
                 assert_never(action)
 
@@ -395,7 +389,6 @@ class Tasks:
         session = self._sessions.by_id.get(action.session_id)
         if session is not None and not session.is_returning:
             session.control.put(FetchValues(action.task_ids))
-            self._touch(session.control)
         else:
             self._look_up_values(action.task_ids, action.session_id)
 
@@ -450,7 +443,6 @@ class Tasks:
             self._put_control(engine_id, StopEngine(reason))
             return False
         supervisor.control.put(EndEngine(session.id, reason, grace_s, restart))
-        self._touch(supervisor.control)
         return True
 
     # -- the way to the engine and back ----------------------------------------------------
@@ -459,8 +451,7 @@ class Tasks:
         """Send tasks to an engine, in as few messages as possible."""
         session = self._sessions.by_engine[engine_id]
         sender = session.bulk.sender
-        if not sender.waiting:
-            self._touch(session.bulk)
+        session.bulk.mark_dirty()
         runs = Runs(sender)
         for action in placed:
             client, number, count = action.session_id, action.number, action.count
@@ -550,7 +541,7 @@ class Tasks:
                     )
         client = self._sessions.by_id.get(client_id)
         if client is not None:
-            self._put_answer(client, ended, frames)
+            client.bulk.put(ended, frames)
         engine = self._sessions.by_engine.get(engine_id)
         self._recording.batch_ended(client_id, ended, frames, engine, client)
 
@@ -590,7 +581,7 @@ class Tasks:
             )
         session = self._sessions.by_id.get(action.session_id)
         if session is not None:
-            self._put_answer(session, ended, buffers)
+            session.bulk.put(ended, buffers)
         engine = self._sessions.by_engine.get(action.engine_id)
         self._recording.ended(ended, buffers, engine, session)
 
@@ -602,14 +593,6 @@ class Tasks:
             return 0.0, 0.0
         now_s = self._recording.unix_time_s()
         return now_s - action.ran_s, now_s
-
-    def _put_answer(
-        self, client: Session, ended: TaskEnded | BatchEnded, buffers: Sequence[Buffer] = ()
-    ) -> None:
-        sender = client.bulk.sender
-        sender.put(ended, buffers)
-        if len(sender.waiting) == 1:
-            self._touch(client.bulk)
 
     def _forget(self, action: EndBatch) -> None:
         """Drop the payloads of tasks, and their inputs unless other tasks need them."""
@@ -639,12 +622,10 @@ class Tasks:
     def _put_control(self, engine_id: EngineId, message: Message) -> None:
         session = self._sessions.by_engine[engine_id]
         session.control.put(message)
-        self._touch(session.control)
 
     def _tell_clients(self, message: Message) -> None:
         for session in self._sessions.of_role("client"):
             session.control.put(message)
-            self._touch(session.control)
 
 
 def _is_own(source: SessionId, message: SubmitMessage) -> bool:

@@ -1,0 +1,65 @@
+"""Sends the envelopes that wait on the controller's links, and acknowledgements."""
+
+from __future__ import annotations
+
+from parallelz.controller.recording import Recording
+from parallelz.controller.sessions import Sessions
+from parallelz.protocol.envelope import pack
+from parallelz.transport.link import TELL_PERIOD_S, UNTOLD_COUNT_MAX
+from parallelz.transport.zmq_server import MessageRouter
+
+PIECES_MAX = 256  # of large buffers in one turn; a single envelope may have more
+TELL_CHECK_PERIOD_S = 0.005  # rarely enough to cost nothing per task
+
+
+class Outbox:
+    """Sends at most one envelope per link and flush.
+
+    Attributes
+    ----------
+    piece_count
+        Pieces of large buffers sent in this turn. The controller resets it.
+    tell_by_s
+        When acknowledgements are sent on their own, if `Sessions.untold` has any.
+    """
+
+    def __init__(self, router: MessageRouter, sessions: Sessions, recording: Recording) -> None:
+        self._router = router
+        self._dirty, self._untold = sessions.dirty, sessions.untold
+        self._recording = recording
+        self.piece_count = 0
+        self.tell_by_s = self._tell_check_s = 0.0
+
+    def flush(self, now_s: float) -> None:
+        """Send what waits, and acknowledgements if they are due."""
+        if self._dirty:
+            links = list(self._dirty)
+            self._dirty.clear()
+            for link in links:
+                sender = link.sender
+                if link.routing_id is not None and sender.waiting:
+                    count = sender.waiting_piece_count
+                    if count and self.piece_count > PIECES_MAX:
+                        link.mark_dirty()  # small envelopes go first
+                        continue
+                    self.piece_count += count
+                    self._router.send(link.routing_id, sender.take(link.receiver.tell()))
+        if not self._untold:
+            return
+        if not self.tell_by_s:
+            self.tell_by_s = now_s + TELL_PERIOD_S
+        if now_s >= self._tell_check_s or now_s >= self.tell_by_s:
+            self._tell_check_s = now_s + TELL_CHECK_PERIOD_S
+            self._send_acks(now_s)
+
+    def _send_acks(self, now_s: float) -> None:
+        """Send acknowledgements on their own if there are many, or if they have waited long."""
+        is_due = now_s >= self.tell_by_s
+        for link in list(self._untold):
+            count = link.receiver.untold_count
+            if count and (is_due or count >= UNTOLD_COUNT_MAX) and link.routing_id is not None:
+                self._router.send(link.routing_id, [pack(0, link.receiver.tell(), [])])
+            if is_due and not self._recording.is_holding(link):
+                del self._untold[link]
+        if is_due:
+            self.tell_by_s = now_s + TELL_PERIOD_S if self._untold else 0.0
