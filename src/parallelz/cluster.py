@@ -50,11 +50,8 @@ from parallelz.launch.asynchronous import awaited
 from parallelz.launch.cluster_file import ClusterRunning, NoCluster
 from parallelz.launch.config.files import read_configuration
 from parallelz.launch.config.options import (
-    controller_launcher_options_for,
-    controller_options,
-    engine_options,
+    cluster_config,
     launcher_options_for,
-    with_arguments,
 )
 from parallelz.launch.engine_request import check_request, default_count, with_room_for
 from parallelz.launch.engine_sets import EngineSets
@@ -68,7 +65,6 @@ from parallelz.launch.launcher import (
     launcher_row,
 )
 from parallelz.launch.local.engines import LocalWatcher
-from parallelz.launch.names import ClusterOptions
 from parallelz.launch.pids import has_ended
 from parallelz.launch.registry import controller_launcher, engine_launcher
 from parallelz.options.option import changed
@@ -255,7 +251,7 @@ class Cluster:
         config: Mapping[str, Mapping[str, Any]] | None = None,
         load_profile: bool = True,
     ) -> None:
-        arguments = locals()  # `with_arguments` selects the options
+        arguments = locals()  # `cluster_config` selects the options
         settings.check_system()
         check_threads()
         self.profile_dir = settings.profile_dir(profile, profile_dir)
@@ -265,31 +261,15 @@ class Cluster:
         load_profile = named("load_profile", to_flag, load_profile or False)
         for name in ("config", "launcher_options", "controller_launcher_options"):
             named(name, to_mapping, arguments[name] or {})
-        self._configured = with_arguments(
-            read_configuration(self.profile_dir if load_profile else None, given=config or {}),
-            arguments,
+        configured = read_configuration(
+            self.profile_dir if load_profile else None, given=config or {}
         )
-        options = ClusterOptions(**self._configured.get("Cluster", {}))
-        self.n = options.n
-        self.engine_timeout = options.engine_timeout
-        self._stop_grace_s = options.stop_grace_s
-        self._engines = options.engines
-        self._count_max, self._idle_s = options.n_max, options.idle_timeout
+        self._config = cluster_config(configured, arguments)
+        self.n = self._config.cluster.n
+        self.engine_timeout = self._config.cluster.engine_timeout
+        self._count_max = self._config.cluster.n_max
         self._scaling: Autoscaler | None = None
         self._job_replacer: JobReplacer | None = None
-        self._engine_options = engine_options(self._configured)
-        self._launcher_options = launcher_options_for(
-            self._configured, options.engines, launcher_options
-        )
-        self._controller_launcher = options.controller
-        self._controller_launcher_options = controller_launcher_options_for(
-            self._configured, options.controller, controller_launcher_options
-        )
-        launcher = controller_launcher(options.controller)
-        launcher.check(self._controller_launcher_options)
-        needs_network = launcher.needs_network(self._controller_launcher_options)
-        needs_network |= engine_launcher(options.engines).needs_network(self._launcher_options)
-        self._options = controller_options(self._configured, needs_network=needs_network)
         self._socket_dir = ""  # "": there is nothing to stop
         self._owner_pid = os.getpid()
         self._controller: LaunchedController | None = None
@@ -411,8 +391,10 @@ class Cluster:
     def start_cluster_sync(self, n: int | None = None) -> Self:
         """Start the controller and `n` engines, and wait until the controller is ready."""
         count = self._engine_count(n)
-        options, most = self._engine_options, max(count, self._count_max or 0)
-        check_request(self._place(), most, options, self._engines, self._launcher_options)
+        config, most = self._config, max(count, self._count_max or 0)
+        check_request(
+            self._place(), most, config.engine, config.cluster.engines, config.engine_launcher
+        )
         with self._stopped_on_failure():
             controller = self._launch_controller()
             if controller.makes_files:
@@ -421,7 +403,7 @@ class Cluster:
             self.start_engines_sync(n)
             controller.wait_ready(self.engine_timeout)
             if self._count_max is not None:
-                demand = Demand(count, max(self._count_max, count), self._idle_s)
+                demand = Demand(count, most, config.cluster.idle_timeout)
                 self._scaling = Autoscaler(
                     demand, self._engine_sets, self.connect_client_sync, self.start_engines_sync
                 )
@@ -469,11 +451,14 @@ class Cluster:
         str
             The id of the new set of engines, for `stop_engines`.
         """
-        options, name = changed(self._engine_options, locals()), engines or self._engines
-        if launcher_options is None and engines in (None, self._engines):
-            launcher_options = self._launcher_options
+        options = changed(self._config.engine, locals())
+        name = engines or self._config.cluster.engines
+        if launcher_options is None and name == self._config.cluster.engines:
+            launcher_options = self._config.engine_launcher
         else:
-            launcher_options = launcher_options_for(self._configured, name, launcher_options)
+            launcher_options = launcher_options_for(
+                self._config.sections, name, launcher_options
+            )
         if n is None and engines is not None:
             n = default_count(engines, launcher_options, options)
         options = with_room_for(self._count_max, name, options)
@@ -581,7 +566,7 @@ class Cluster:
         self._stop_job_replacer()
         watcher = self._announce_stop() if self._socket_dir else None
         if self._controller is not None:
-            self._controller.stop(self._stop_grace_s)
+            self._controller.stop(self._config.cluster.stop_grace_s)
             self._controller = None
         if self._socket_dir:
             cluster_file.release(self.profile_dir, self.cluster_id, socket_dir=self._socket_dir)
@@ -794,12 +779,12 @@ class Cluster:
             raise ClusterRunning(f"{self!r} was started already")
         refuse_in_imports()
         fill_standard_streams()
-        launcher = controller_launcher(self._controller_launcher)
+        launcher = controller_launcher(self._config.cluster.controller)
         self.profile_dir = settings.writable_profile_dir(self.profile_dir)
         self.cluster_id, self._socket_dir = cluster_file.establish_one(
             self.profile_dir,
             self.cluster_id,
-            self._options,
+            self._config.controller,
             may_rename=self._may_rename,
             writes_files=not launcher.makes_files,
         )
@@ -812,14 +797,14 @@ class Cluster:
         _started[self._socket_dir] = self
         self._controller = launcher(
             self._place(),
-            self._options,
-            launcher_options=self._controller_launcher_options,
+            self._config.controller,
+            launcher_options=self._config.controller_launcher,
             changing_facts=self._changing_facts,
         )
         with self._changing_facts() as facts:
             self._controller.start()
             facts.controller = self._controller.to_facts()
-            facts.store = self._options.history.store
+            facts.store = self._config.controller.history.store
             if not self.shutdown_atexit:
                 facts.owner = None
         return self._controller
@@ -846,8 +831,10 @@ class Cluster:
         if chosen is None and self._count_max is not None:
             return 1
         if chosen is None:
-            options = options or self._engine_options
-            return default_count(self._engines, self._launcher_options, options)
+            config = self._config
+            return default_count(
+                config.cluster.engines, config.engine_launcher, options or config.engine
+            )
         return named("n", to_count, chosen)
 
     def _facts(self) -> cluster_file.ClusterFacts | None:

@@ -819,7 +819,7 @@ class Client:
         Returns
         -------
         Story
-            A list of strings. For recent tasks, the controller knows every step. For older ones,
+            A list of strings. The controller knows every step of recent tasks. For older ones,
             the history knows when they were submitted, started and ended. Empty for an unknown
             task.
         """

@@ -66,6 +66,7 @@ from parallelz.system.calls import fill_standard_streams
 from parallelz.system.forks import disowned_by_forks
 from parallelz.system.gc_pause import collection_paused
 from parallelz.system.lending import lenders
+from parallelz.transport.endpoint import Endpoint
 from parallelz.transport.peer import PeerLink, endpoint_for, new_client_id
 from parallelz.transport.pool import Sharing
 from parallelz.transport.tunnel import Tunnel
@@ -155,40 +156,7 @@ class Connection:
         self._seen = Seen()
         self.generators = SentGenerators()
         endpoint = endpoint_for(info)
-
-        def connect(link: LinkName) -> PeerLink[ToClient]:
-            return PeerLink(
-                endpoint,
-                link,
-                session_id=self.session_id,
-                role="client",
-                token=info.token,
-                incoming=ToClient,
-                leases=self._sharing.leases,
-            )
-
-        bulk, control = connect("bulk"), connect("control")
-        waiting: deque[Unsent] = deque()
-        self._registration = Registration(
-            weakref.WeakMethod(self._cancel_unreturned),
-            self.ledger,
-            self.definitions,
-            waiting,
-        )
-        inbox = Inbox(self.ledger, self.definitions, self._registration)
-        bulk.introduction = inbox.introduce_bulk
-        control.introduction = inbox.introduce_control
-        control.is_repeated = False  # unanswered requests are repeated instead
-        self.pump = Pump(bulk, control, inbox.handle, self._sharing.tick, waiting)
-        self.pump.awaited = self.ledger.awaited
-        registration = self._registration
-        self.receipts = Receipts(lambda: registration.next_number, self.pump.put)
-        self.pump.is_handed_over = self.receipts.covers_all
-        inbox.pump, inbox.receipts = self.pump, self.receipts
-        inbox.engine_names = self.engine_names
-        inbox.kept_messages = bulk.kept_messages
-        self.debuggers = inbox.debuggers = Debuggers(self.pump.put_control, self._registration)
-        self.pump.start()
+        self._start_pump(self._link(endpoint, "bulk"), self._link(endpoint, "control"))
         # Nothing here refers to this object, so a client that is dropped gets closed.
         self._finalizer = weakref.finalize(
             self, _close, self.pump, self.callbacks, self._sharing, tunnel
@@ -197,6 +165,37 @@ class Connection:
         disowned_by_forks(self)
         ending.wait_for(self.pump)
         self._join(timeout_s, origin, endpoint.urls)
+
+    def _link(self, endpoint: Endpoint, name: LinkName) -> PeerLink[ToClient]:
+        return PeerLink(
+            endpoint,
+            name,
+            session_id=self.session_id,
+            role="client",
+            token=self.info.token,
+            incoming=ToClient,
+            leases=self._sharing.leases,
+        )
+
+    def _start_pump(self, bulk: PeerLink[ToClient], control: PeerLink[ToClient]) -> None:
+        """Connect the parts that send and receive messages, which all refer to each other."""
+        waiting: deque[Unsent] = deque()
+        self._registration = registration = Registration(
+            weakref.WeakMethod(self._cancel_unreturned), self.ledger, self.definitions, waiting
+        )
+        inbox = Inbox(self.ledger, self.definitions, registration)
+        bulk.introduction = inbox.introduce_bulk
+        control.introduction = inbox.introduce_control
+        control.is_repeated = False  # unanswered requests are repeated instead
+        self.pump = Pump(bulk, control, inbox.handle, self._sharing.tick, waiting)
+        self.pump.awaited = self.ledger.awaited
+        self.receipts = Receipts(lambda: registration.next_number, self.pump.put)
+        self.pump.is_handed_over = self.receipts.covers_all
+        inbox.pump, inbox.receipts = self.pump, self.receipts
+        inbox.engine_names = self.engine_names
+        inbox.kept_messages = bulk.kept_messages
+        self.debuggers = inbox.debuggers = Debuggers(self.pump.put_control, registration)
+        self.pump.start()
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(NOT_SENT)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -12,10 +12,43 @@ from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.config.sections import SECTIONS, Configuration
 from parallelz.launch.names import ClusterOptions
-from parallelz.launch.registry import section_of, section_of_controller
+from parallelz.launch.registry import (
+    controller_launcher,
+    engine_launcher,
+    section_of,
+    section_of_controller,
+)
 from parallelz.options.option import converted, options_of
 from parallelz.protocol.connection import Heartbeat
 from parallelz.transport.addresses import ANY_ADDRESS
+
+
+class ClusterConfig(NamedTuple):
+    """The checked options of a cluster, its processes and their launchers."""
+
+    sections: Configuration  # for engines that are added with another launcher
+    cluster: ClusterOptions
+    engine: EngineOptions
+    engine_launcher: dict[str, Any]
+    controller: ControllerOptions
+    controller_launcher: dict[str, Any]
+
+
+def cluster_config(configuration: Configuration, arguments: Mapping[str, Any]) -> ClusterConfig:
+    """Combine a configuration with the arguments of `Cluster`, and check the result."""
+    sections = with_arguments(configuration, arguments)
+    cluster = ClusterOptions(**sections.get("Cluster", {}))
+    engine = engine_options(sections)
+    for_engines = launcher_options_for(sections, cluster.engines, arguments["launcher_options"])
+    for_controller = controller_launcher_options_for(
+        sections, cluster.controller, arguments["controller_launcher_options"]
+    )
+    launcher = controller_launcher(cluster.controller)
+    launcher.check(for_controller)
+    needs_network = launcher.needs_network(for_controller)
+    needs_network |= engine_launcher(cluster.engines).needs_network(for_engines)
+    controller = controller_options(sections, needs_network=needs_network)
+    return ClusterConfig(sections, cluster, engine, for_engines, controller, for_controller)
 
 
 def with_arguments(
