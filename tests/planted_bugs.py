@@ -196,8 +196,8 @@ BUGS = [
     Bug(
         "large arguments outlive their client and the controller",
         "controller/tasks",
-        "self._recording.left.keep(client, self._values)",
-        "self._recording.left.keep(SessionId(''), self._values)",
+        "self._recording.spilled.keep(client, self._values)",
+        "self._recording.spilled.keep(SessionId(''), self._values)",
     ),
     Bug(
         "a result that arrives before its task is kept",
@@ -220,8 +220,8 @@ BUGS = [
     Bug(
         "everything that is acknowledged has been recorded",
         "controller/recording",
-        "        if not self._is_holding_back:\n            self._holding.let_go()",
-        "        if link is not None:\n            self._holding.let_go()",
+        "        if not self._is_holding_back:\n            self._pending_acks.release_all()",
+        "        if link is not None:\n            self._pending_acks.release_all()",
     ),
     Bug(
         "no task starts before all known engines have reported",

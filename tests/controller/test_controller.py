@@ -161,7 +161,7 @@ def test_results_of_a_dead_engine_come_from_its_supervisor(
 
 def test_cause_of_a_death_is_waited_for_also_if_the_supervisor_joins_after_it() -> None:
     with (
-        running_controller(judging=lambda peer, host_id: Verdict.DEAD) as secrets,
+        running_controller(judge_peer=lambda peer, host_id: Verdict.DEAD) as secrets,
         contextlib.closing(RawPeer(secrets, "client")) as client,
         contextlib.closing(RawPeer(secrets, "engine", is_supervised=True)) as engine,
     ):

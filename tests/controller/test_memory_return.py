@@ -14,11 +14,11 @@ def test_memory_is_given_back_twice_after_a_wave() -> None:
     given: list[float] = []
     memory = MemoryReturn(lambda: given.append(now_s))
     for now_s, live_count in [(0.0, 0), (1.0, WAVE_COUNT_MIN), (2.0, 10), (2.5, 0)]:
-        memory.see(live_count, 0, now_s)
+        memory.update(live_count, 0, now_s)
     assert not given
     assert memory.next_deadline_s() == 3.0
     for now_s in (3.0, 4.0, 12.0, 13.0, 50.0):
-        memory.see(0, 0, now_s)
+        memory.update(0, 0, now_s)
     assert given == [3.0, 12.0]
     assert memory.next_deadline_s() is None
 
@@ -26,7 +26,7 @@ def test_memory_is_given_back_twice_after_a_wave() -> None:
 def test_few_tasks_are_no_wave() -> None:
     memory = MemoryReturn()
     for now_s in range(100):
-        memory.see(1000 * (now_s % 2), 0, float(now_s))
+        memory.update(1000 * (now_s % 2), 0, float(now_s))
     assert memory.next_deadline_s() is None
 
 
@@ -35,16 +35,16 @@ def test_memory_is_given_back_after_much_data_has_passed_and_not_while_it_does()
     memory = MemoryReturn(lambda: given.append(now_s))
     for tick in range(50):
         now_s = tick / 10
-        memory.see(1, tick * RECEIVED_BYTES_MIN // 2, now_s)
+        memory.update(1, tick * RECEIVED_BYTES_MIN // 2, now_s)
     assert not given
     now_s = 6.0
-    memory.see(0, tick * RECEIVED_BYTES_MIN // 2, now_s)
+    memory.update(0, tick * RECEIVED_BYTES_MIN // 2, now_s)
     assert given == [6.0]
 
 
 def test_little_data_is_not_worth_a_look() -> None:
     memory = MemoryReturn()
-    memory.see(1, RECEIVED_BYTES_MIN - 1, 0.0)
+    memory.update(1, RECEIVED_BYTES_MIN - 1, 0.0)
     assert memory.next_deadline_s() is None
 
 

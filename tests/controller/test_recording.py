@@ -56,7 +56,7 @@ def test_what_waited_for_the_recorder_to_start_is_acknowledged_once_it_has_all()
     link.sender.acknowledge(1)
     recording.take_acknowledgement(link, 1)
     assert client.bulk.receiver.settled == 2
-    assert recording.holding_count == 0
+    assert recording.held_count == 0
 
 
 def test_envelopes_with_records_in_one_envelope_wait_for_no_others() -> None:
@@ -77,7 +77,7 @@ def test_envelopes_with_records_in_one_envelope_wait_for_no_others() -> None:
     assert engine.bulk.receiver.settled == 2
     recording.end_not_expected(TaskId("t"))
     assert engine.bulk.receiver.settled == 5
-    assert recording.holding_count == 0
+    assert recording.held_count == 0
 
 
 def test_a_recorder_is_not_harmed_by_what_its_predecessor_leaves_behind() -> None:
@@ -235,7 +235,7 @@ def test_what_is_taken_in_while_nothing_can_be_recorded_holds_up_nothing_later()
     assert client.bulk.receiver.accept(2)
     recording.when_safe(client.bulk, 2)
     assert client.bulk.receiver.settled == 2
-    assert recording.holding_count == 0
+    assert recording.held_count == 0
 
 
 def test_engines_keep_small_results_too_while_a_client_is_far_behind(

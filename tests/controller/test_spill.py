@@ -31,7 +31,7 @@ class Controllers:
         self._directory = directory
         self._bytes_max = bytes_max
         self._now_s = 0.0
-        self.left = self._new()
+        self.spilled = self._new()
 
     def _new(self) -> SpilledArguments:
         return SpilledArguments(
@@ -41,8 +41,8 @@ class Controllers:
     def leave(self, results: dict[TaskId, KeptResult] | None = None) -> str:
         """Have the client leave; return what it is told."""
         told: list[str] = []
-        self.left.keep(ME, results or {})
-        self.left.when_stored(ME, told.append)
+        self.spilled.keep(ME, results or {})
+        self.spilled.when_stored(ME, told.append)
         while not told:
             self.look()
         return told[0]
@@ -50,17 +50,17 @@ class Controllers:
     def look(self) -> None:
         """Let some time pass."""
         self._now_s += 1.0
-        self.left.check_timers(self._now_s)
+        self.spilled.check_timers(self._now_s)
 
     def restart(self) -> None:
-        self.left.close()
-        self.left = self._new()
-        self.left.load()
+        self.spilled.close()
+        self.spilled = self._new()
+        self.spilled.load()
 
     def names(self) -> list[str]:
         """Return the files that are there when all are removed that are not needed."""
         self.look()
-        self.left.close()
+        self.spilled.close()
         return sorted(path.name for path in self._directory.iterdir())
 
 
@@ -68,7 +68,7 @@ class Controllers:
 def controllers(tmp_path: Path) -> Iterator[Controllers]:
     controllers = Controllers(tmp_path / "arguments")
     yield controllers
-    controllers.left.finish()
+    controllers.spilled.finish()
 
 
 def task(number: int, digest: bytes = b"f", *inputs: TaskId) -> RestoredTask:
@@ -81,42 +81,42 @@ def task(number: int, digest: bytes = b"f", *inputs: TaskId) -> RestoredTask:
 
 def test_each_task_of_a_map_has_its_own_arguments(controllers: Controllers) -> None:
     work = Work(Digest(b"f"), SMALL, [b"five", b"", b"seven"], 2)
-    controllers.left.add(ME, 5, work)
+    controllers.spilled.add(ME, 5, work)
     assert controllers.leave() == ""
     controllers.restart()
     for number, data in {5: b"five", 7: b"seven"}.items():
-        found = controllers.left.find(task(number), SMALL)
+        found = controllers.spilled.find(task(number), SMALL)
         assert found is not None
         assert found.items == [data]
-    assert controllers.left.find(task(4), SMALL) is None
-    assert controllers.left.find(task(8), SMALL) is None
+    assert controllers.spilled.find(task(4), SMALL) is None
+    assert controllers.spilled.find(task(8), SMALL) is None
 
 
 def test_functions_with_large_data_and_large_results_are_kept(controllers: Controllers) -> None:
     result = KeptResult(b"r", [bytes(PAYLOAD_BYTES_MAX)])
     work = Work(Digest(b"g"), WITH_PART, [b"data"], 1, [b"frame"], [INPUT])
-    controllers.left.add(ME, 2, work)
+    controllers.spilled.add(ME, 2, work)
     assert controllers.leave({INPUT: result}) == ""
     controllers.restart()
-    found = controllers.left.find(task(2, b"g", INPUT), None)
+    found = controllers.spilled.find(task(2, b"g", INPUT), None)
     assert found is not None
     assert found.definition == WITH_PART
     assert (found.items, found.buffers) == ([b"data"], [b"frame"])
-    assert controllers.left.result_of(INPUT) == result
+    assert controllers.spilled.result_of(INPUT) == result
 
 
 def test_a_file_is_removed_with_the_last_task_that_needs_it(controllers: Controllers) -> None:
     works = [Work(Digest(b"f"), SMALL, [b"x"], 1) for _ in range(2)]
     for number, work in enumerate(works):
-        controllers.left.add(ME, number, work)
+        controllers.spilled.add(ME, number, work)
     controllers.leave()
-    controllers.left.ended(ME, 0, works[0])
+    controllers.spilled.ended(ME, 0, works[0])
     controllers.restart()
-    found = controllers.left.find(task(1), SMALL)
+    found = controllers.spilled.find(task(1), SMALL)
     assert found is not None
-    controllers.left.loaded()
-    assert controllers.left.file_count == 1
-    controllers.left.ended(ME, 1, found)
+    controllers.spilled.loaded()
+    assert controllers.spilled.file_count == 1
+    controllers.spilled.ended(ME, 1, found)
     assert controllers.names() == []
 
 
@@ -125,24 +125,24 @@ def test_a_client_is_told_if_its_arguments_cannot_be_written(
 ) -> None:
     (tmp_path / "arguments").touch()  # in the place of the directory
     work = Work(Digest(b"f"), SMALL, [b"x"], 1)
-    controllers.left.add(ME, 0, work)
+    controllers.spilled.add(ME, 0, work)
     assert "they cannot be written: " in controllers.leave()
-    controllers.left.ended(ME, 0, work)
+    controllers.spilled.ended(ME, 0, work)
     controllers.look()
-    assert controllers.left.file_count == 0
+    assert controllers.spilled.file_count == 0
 
 
 def test_what_could_not_be_written_is_written_for_the_next_client(
     controllers: Controllers, tmp_path: Path
 ) -> None:
     (tmp_path / "arguments").touch()
-    controllers.left.add(ME, 0, Work(Digest(b"g"), WITH_PART, [b"x"], 1))
+    controllers.spilled.add(ME, 0, Work(Digest(b"g"), WITH_PART, [b"x"], 1))
     assert "they cannot be written: " in controllers.leave()
     (tmp_path / "arguments").unlink()
-    controllers.left.add(ME, 1, Work(Digest(b"g"), WITH_PART, [b"y"], 1))
+    controllers.spilled.add(ME, 1, Work(Digest(b"g"), WITH_PART, [b"y"], 1))
     assert controllers.leave() == ""
     controllers.restart()
-    assert controllers.left.find(task(1, b"g"), None) is not None
+    assert controllers.spilled.find(task(1, b"g"), None) is not None
 
 
 def test_all_clients_are_told_whose_tasks_need_what_cannot_be_written(
@@ -151,9 +151,9 @@ def test_all_clients_are_told_whose_tasks_need_what_cannot_be_written(
     (tmp_path / "arguments").touch()
     told: dict[str, str] = {}
     for number, client in enumerate([ME, SessionId("d")]):
-        controllers.left.add(client, number, Work(Digest(b"g"), WITH_PART, [], 1))
-        controllers.left.keep(client, {})
-        controllers.left.when_stored(client, partial(told.__setitem__, client))
+        controllers.spilled.add(client, number, Work(Digest(b"g"), WITH_PART, [], 1))
+        controllers.spilled.keep(client, {})
+        controllers.spilled.when_stored(client, partial(told.__setitem__, client))
     while len(told) < 2:
         controllers.look()
     assert all("they cannot be written: " in complaint for complaint in told.values())
@@ -163,9 +163,9 @@ def test_arguments_that_tasks_share_are_stored_once(tmp_path: Path) -> None:
     data, frames = b"d" * 10, [b"f" * 90]
     controllers = Controllers(tmp_path / "arguments", bytes_max=100)
     for number in range(5):
-        controllers.left.add(ME, number, Work(Digest(b"f"), SMALL, [data], 1, frames))
+        controllers.spilled.add(ME, number, Work(Digest(b"f"), SMALL, [data], 1, frames))
     assert controllers.leave() == ""
-    controllers.left.add(ME, 5, Work(Digest(b"f"), SMALL, [b"more"], 1))
+    controllers.spilled.add(ME, 5, Work(Digest(b"f"), SMALL, [b"more"], 1))
     assert "no room for those of 1 task, because the limit is 100 B" in controllers.leave()
-    controllers.left.finish()
+    controllers.spilled.finish()
     assert not (tmp_path / "arguments").exists()

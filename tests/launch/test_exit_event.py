@@ -13,10 +13,10 @@ def test_a_callback_that_fails_keeps_no_other_from_being_called(
     def fail() -> None:
         raise ZeroDivisionError
 
-    ending, called = ExitEvent(), list[str]()
-    ending.add_callback(fail)
-    ending.add_callback(lambda: called.append("the second"))
-    ending.set()  # in the thread that looks after other jobs, too
-    ending.add_callback(fail)
+    exit_event, called = ExitEvent(), list[str]()
+    exit_event.add_callback(fail)
+    exit_event.add_callback(lambda: called.append("the second"))
+    exit_event.set()  # in the thread that looks after other jobs, too
+    exit_event.add_callback(fail)
     assert called == ["the second"]
     assert len(caplog.records) == 2

@@ -73,10 +73,10 @@ def test_new_process_on_the_other_side_gets_what_was_kept_from_number_one() -> N
 def test_received_is_not_yet_settled() -> None:
     receiver = Receiver()
     assert receiver.accept(1)
-    assert receiver.tell() == 0
+    assert receiver.take_ack() == 0
     receiver.settle()
-    assert receiver.untold_count == 1
-    assert receiver.tell() == 1
+    assert receiver.unsent_ack_count == 1
+    assert receiver.take_ack() == 1
 
 
 @given(
@@ -106,7 +106,7 @@ def test_everything_arrives_once_and_in_order(steps: list[str]) -> None:
             case "deliver" if line:
                 deliver()
             case "acknowledge":
-                sender.acknowledge(receiver.tell())
+                sender.acknowledge(receiver.take_ack())
     while line:
         deliver()
     assert arrived == [message(number) for number in range(count)]
@@ -121,6 +121,6 @@ def test_what_was_meant_for_another_process_is_not_taken_in():
     assert not receiver.accept(meant_for_another.number)
     (again,) = sender.restart(start=500)
     assert receiver.accept(decode(again[0]).number)
-    assert receiver.untold_count == 0
+    assert receiver.unsent_ack_count == 0
     receiver.settle()
-    assert receiver.untold_count == 1
+    assert receiver.unsent_ack_count == 1

@@ -84,7 +84,7 @@ class Controllers:
         Where it runs.
     start_recorder
         None: nothing is recorded.
-    judging
+    judge_peer
         Says of a peer whose line broke how it is.
     crash_again
         Probability that one that has just come back is killed again.
@@ -104,7 +104,7 @@ class Controllers:
         network: Network,
         host: str,
         start_recorder: Callable[[], SimRecorder] | None,
-        judging: Callable[[PeerInfo, str], Verdict],
+        judge_peer: Callable[[PeerInfo, str], Verdict],
         crash_again: float,
         is_full: Callable[[], bool],
     ) -> None:
@@ -115,7 +115,7 @@ class Controllers:
         self._timeline = network.timeline
         self._host = host
         self._start_recorder = start_recorder
-        self._judging = judging
+        self._judge_peer = judge_peer
         self._crash_again = crash_again
         self._turn_count = 0
         self._is_spared = False
@@ -155,7 +155,7 @@ class Controllers:
             recording,
             router=self._network.router,
             clock=self._clock,
-            judging=self._judging,
+            judge_peer=self._judge_peer,
             controller_id=f"controller-{life}",
             scheduler=scheduler,
             resume=resume,

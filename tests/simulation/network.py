@@ -304,8 +304,8 @@ class SimLink(LinkEnd[Message]):
         items: list[tuple[Message, Sequence[Buffer]]] = []
         for _ in range(min(len(self._inbox), count_max)):
             first, *buffers = self._inbox.popleft()
-            self._take_in(view_of(first), buffers, items)
-        self._took_all()
+            self._receive_envelope(view_of(first), buffers, items)
+        self._ack_if_many()
         if self._inbox:
             self.owner.notice(self)
         return items
@@ -382,7 +382,7 @@ class SimRouter:
         broken, self._broken = self._broken, []
         return broken
 
-    def let_in(self, line: LineInfo) -> None:
+    def admit(self, line: LineInfo) -> None:
         """There are no strangers."""
 
     def watch(self, waker: Waker) -> None:

@@ -29,13 +29,13 @@ INCOMING = {"client": ToClient, "engine": ToEngine, "supervisor": ToSupervisor}
 @contextlib.contextmanager
 def running_controller(
     ip: str = "",
-    judging: Callable[[PeerInfo, str], Verdict] = judge,
+    judge_peer: Callable[[PeerInfo, str], Verdict] = judge,
     clock: Callable[[], float] = time.monotonic,
 ) -> Iterator[ClusterSecrets]:
     """Serve in a thread; without a recorder."""
     with tempfile.TemporaryDirectory(prefix="parallelz-") as directory:
         secrets = new_secrets("", runtime_dir=Path(directory), network=NetworkOptions(ip=ip))
-        controller = Controller(secrets, Recording(None), judging=judging, clock=clock)
+        controller = Controller(secrets, Recording(None), judge_peer=judge_peer, clock=clock)
         thread = threading.Thread(target=controller.run)
         thread.start()
         try:

@@ -179,7 +179,7 @@ class FakeController:
         self._router.send_multipart([line.routing_id, pack(0, 0, [SayHello()])])
 
     def _send(self, line: Line) -> None:
-        frames = line.sender.take(line.receiver.tell())
+        frames = line.sender.take(line.receiver.take_ack())
         send_frames(self._router, [line.routing_id, *frames])
 
     def heard(self, kind: type[M]) -> M:

@@ -72,7 +72,7 @@ class ScriptedController(threading.Thread):
             for each in said:
                 self._say(self._lines["bulk"], [each])
             for arrival in self._router.receive(1000):
-                self._router.let_in(self._router.line_of(arrival))
+                self._router.admit(self._router.line_of(arrival))
                 self._take_in(arrival.routing_id, arrival.first, arrival.buffers)
         self._router.close(0)
         self._waker.close()

@@ -2,22 +2,22 @@
 
 import math
 
-from parallelz.transport.attempts import FAILURES_COUNT_MAX, FAILURES_S, PATIENCE_S, Attempts
+from parallelz.transport.attempts import FAILURES_COUNT_MAX, FAILURES_S, TIMEOUT_S, Attempts
 
 URLS = ["tcp://10.0.0.1:1", "tcp://10.0.0.2:1", "tcp://127.0.0.1:1"]
 
 
 def test_an_address_that_says_nothing_is_left_after_a_while_and_tried_again_later() -> None:
     attempts = Attempts(URLS, 0.0)
-    assert not attempts.is_over(PATIENCE_S / 2)
+    assert not attempts.is_over(TIMEOUT_S / 2)
     seen, now_s = [attempts.url], 0.0
     for _ in range(3):
         now_s = attempts.over_s
         assert attempts.is_over(now_s)
         seen.append(attempts.next(now_s))
     assert seen == [*URLS, URLS[0]]
-    assert now_s == 3 * PATIENCE_S
-    assert attempts.over_s > now_s + PATIENCE_S, "the network may only be slow"
+    assert now_s == 3 * TIMEOUT_S
+    assert attempts.over_s > now_s + TIMEOUT_S, "the network may only be slow"
 
 
 def test_where_nobody_listens_the_next_is_tried_at_once_but_not_round_and_round() -> None:

@@ -12,7 +12,7 @@ from parallelz.protocol.messages import (
     Welcome,
 )
 from parallelz.protocol.roles import ToClient
-from parallelz.transport.link import GREETING_PERIOD_S, TELL_PERIOD_S, UNTOLD_COUNT_MAX, LinkEnd
+from parallelz.transport.link import ACK_DELAY_S, GREETING_PERIOD_S, UNSENT_ACKS_MAX, LinkEnd
 
 HELLO = Hello(PROTOCOL_VERSION, "s", "client", "bulk", "token", 0, "", PeerInfo("h", "h", 1))
 decode = msgspec.msgpack.Decoder(Envelope[Hello | Goodbye]).decode
@@ -32,7 +32,7 @@ class HeldLink(LinkEnd):
 
     def hear(self, *messages, number=0, acknowledged=0):
         items = []
-        self._take_in(pack(number, acknowledged, messages), [], items)
+        self._receive_envelope(pack(number, acknowledged, messages), [], items)
         return [message for message, _ in items]
 
     def greetings(self):
@@ -118,7 +118,7 @@ def test_acknowledgements_find_something_to_ride_on_or_leave_after_a_while():
     link.hear(Goodbye("x"), number=1)
     count = len(link.sent)
     due_s = link.tick(1.0)
-    assert (due_s, len(link.sent)) == (1.0 + TELL_PERIOD_S, count)
+    assert (due_s, len(link.sent)) == (1.0 + ACK_DELAY_S, count)
     link.tick(due_s)
     assert (link.sent[-1].number, link.sent[-1].acknowledged) == (0, 1)
 
@@ -136,7 +136,7 @@ def test_an_acknowledgement_is_told_again_after_a_break_that_may_have_lost_it():
 
 def test_many_acknowledgements_do_not_wait_for_the_clock():
     link = welcomed()
-    for number in range(1, UNTOLD_COUNT_MAX + 1):
+    for number in range(1, UNSENT_ACKS_MAX + 1):
         link.hear(Goodbye("x"), number=number)
-    link._took_all()
-    assert link.sent[-1].acknowledged == UNTOLD_COUNT_MAX
+    link._ack_if_many()
+    assert link.sent[-1].acknowledged == UNSENT_ACKS_MAX

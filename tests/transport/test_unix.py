@@ -28,7 +28,7 @@ from parallelz.transport.reader import header_of
 from parallelz.transport.security import ClusterSecrets, new_secrets
 from parallelz.transport.sockets import context, term_context
 from parallelz.transport.stream import Stream, new_buffer
-from parallelz.transport.unix import is_supported, plain_path
+from parallelz.transport.unix import is_supported, unix_socket_path
 from parallelz.transport.unix_client import UnixClient
 from parallelz.transport.zmq_server import Arrival, Router
 
@@ -65,7 +65,7 @@ def secrets(tmp_path: Path) -> ClusterSecrets:
 
 @pytest.fixture
 def path(secrets: ClusterSecrets) -> str:
-    return plain_path(secrets.bind_urls[0])
+    return unix_socket_path(secrets.bind_urls[0])
 
 
 @pytest.fixture
@@ -223,7 +223,7 @@ def test_closing_waits_for_what_is_on_its_way(path: str, router: HostRouter) -> 
     line = connected(path)
     line.send([b"hello"])
     (hello,) = receive(router, 1)
-    router.let_in(router.line_of(hello))
+    router.admit(router.line_of(hello))
     line.send([b"large", bytes(5 * MIB)])
     closing = threading.Thread(target=line.close, args=[TIMEOUT_S])
     closing.start()
@@ -402,7 +402,7 @@ def test_systems_without_them_use_zeromq(
 ) -> None:
     monkeypatch.setattr(security, "is_supported", lambda: False)
     secrets = new_secrets("", runtime_dir=tmp_path)
-    assert not endpoint_for(secrets.infos["engine"]).plain_path
+    assert not endpoint_for(secrets.infos["engine"]).unix_socket_path
     router = open_router(secrets)
     router.close(0)
     term_context()
@@ -411,6 +411,6 @@ def test_systems_without_them_use_zeromq(
 
 def test_only_the_owner_of_the_directory_uses_them(secrets: ClusterSecrets) -> None:
     info = secrets.infos["client"]
-    assert endpoint_for(info).plain_path
+    assert endpoint_for(info).unix_socket_path
     elsewhere = msgspec.structs.replace(info, ipc_url="ipc:///nowhere/controller.sock")
-    assert not endpoint_for(elsewhere).plain_path
+    assert not endpoint_for(elsewhere).unix_socket_path

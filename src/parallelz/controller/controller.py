@@ -113,7 +113,7 @@ class Controller:
         Keeps the history, or nothing.
     parent_pid
         The controller ends when this process has ended. None: it ends only when told to.
-    router, clock, judging, controller_id
+    router, clock, judge_peer, controller_id
         Replaced in simulations; by default the real ones.
     scheduler
         Makes the decisions. None: one with the default scheme.
@@ -138,7 +138,7 @@ class Controller:
         *,
         router: MessageRouter | None = None,
         clock: Callable[[], float] = time.monotonic,
-        judging: Callable[[PeerInfo, str], Verdict] = judge,
+        judge_peer: Callable[[PeerInfo, str], Verdict] = judge,
         controller_id: str = "",
         scheduler: Scheduler | None = None,
         resume: bool = False,
@@ -151,7 +151,7 @@ class Controller:
         self._waker = Waker()
         self._router.watch(self._waker)
         self._parent_pid = parent_pid
-        self._flushed_s = self._timers_seen_s = 0.0
+        self._flushed_s = self._timers_checked_s = 0.0
         self._stop_reason = ""
         self._memory = MemoryReturn()
         self._shared = SharedMemory(shared_memory)
@@ -164,18 +164,18 @@ class Controller:
         self._deadlock = DeadlockDetector(scheduler, sessions)
         self._requests = Requests(scheduler, sessions, tasks, recording)
         self._membership = membership = Membership(
-            self._router, sessions, tasks, self._requests, recording, judging, log, limits
+            self._router, sessions, tasks, self._requests, recording, judge_peer, log, limits
         )
-        self._returning = Rejoining(
+        self._rejoining = Rejoining(
             scheduler, tasks, recording, membership, sessions, self._catch_up
         )
         self._expected_engines = ExpectedEngines(scheduler, sessions, tasks)
-        self._restoring = Restoring(tasks, sessions, membership, self._returning, recording)
+        self._restoring = Restoring(tasks, sessions, membership, self._rejoining, recording)
         self._deadlines: tuple[Callable[[], float | None], ...] = (
             self._scheduler.next_deadline_s,
             recording.next_deadline_s,
             self._memory.next_deadline_s,
-            self._returning.next_deadline_s,
+            self._rejoining.next_deadline_s,
             self._expected_engines.next_deadline_s,
             self._restoring.next_deadline_s,
             tasks.lookups.next_deadline_s,
@@ -201,7 +201,7 @@ class Controller:
         self._router.close(0)
         self._waker.close()
         self._shared.close()
-        self._recording.left.close()
+        self._recording.spilled.close()
 
     def turn(self) -> None:
         """Wait until something arrives or is due, and handle it."""
@@ -215,13 +215,13 @@ class Controller:
             now_s = self._clock()
             if self._membership.broken_lines:
                 self._membership.note_arrival(arrival.routing_id)
-            self._take_in(arrival, now_s)
+            self._receive(arrival, now_s)
             if now_s - begin_s > TURN_S:
                 break
-        self._membership.part_with_broken_lines(now_s)
-        if now_s >= due_s or self._returning.is_open or not self._restoring.is_over:
+        self._membership.drop_broken_lines(now_s)
+        if now_s >= due_s or self._rejoining.is_open or not self._restoring.is_over:
             self._check_timers(now_s)
-        self._memory.see(len(self._scheduler.tasks), self._requests.received_bytes, now_s)
+        self._memory.update(len(self._scheduler.tasks), self._requests.received_bytes, now_s)
         if self._recording.notices:
             self._pass_on_notices()
         self._flush()
@@ -232,13 +232,13 @@ class Controller:
         """Return when something is due even if nothing arrives."""
         if self._sessions.dirty:
             return self._clock()
-        due_s = self._timers_seen_s + TIMERS_PERIOD_S
+        due_s = self._timers_checked_s + TIMERS_PERIOD_S
         for next_deadline_s in self._deadlines:
             deadline_s = next_deadline_s()
             if deadline_s is not None and deadline_s < due_s:
                 due_s = deadline_s
-        if self._sessions.untold and self._outbox.tell_by_s < due_s:
-            due_s = self._outbox.tell_by_s
+        if self._sessions.to_ack and self._outbox.ack_by_s < due_s:
+            due_s = self._outbox.ack_by_s
         return due_s
 
     def remains(self) -> dict[str, int]:
@@ -249,12 +249,12 @@ class Controller:
             "payloads": self._tasks.payload_count,
             "messages to send": sum(len(link.sender.waiting) for link in links),
             "envelopes kept": sum(link.sender.kept_count for link in links),
-            "envelopes not acknowledged": self._recording.holding_count,
+            "envelopes not acknowledged": self._recording.held_count,
             "records": self._recording.unrecorded_count,
             "requests": self._requests.open_count,
             "suspects": self._membership.suspect_count,
-            "returns": self._returning.open_count,
-            "files of arguments": self._recording.left.file_count,
+            "returns": self._rejoining.open_count,
+            "files of arguments": self._recording.spilled.file_count,
         }
 
     def validate(self) -> None:
@@ -263,7 +263,7 @@ class Controller:
 
     # -- taking in -------------------------------------------------------------------------
 
-    def _take_in(self, arrival: Arrival, now_s: float) -> None:
+    def _receive(self, arrival: Arrival, now_s: float) -> None:
         link = self._sessions.routes.get(arrival.routing_id)
         if link is None:
             self._membership.greet_stranger(arrival, now_s)
@@ -327,24 +327,24 @@ class Controller:
             return
         match message:
             case TaskFinished() | BatchFinished() | TasksDropped():
-                if self._returning.is_open:
-                    self._returning.take(link, session.id, message, buffers, now_s)
+                if self._rejoining.is_open:
+                    self._rejoining.take(link, session.id, message, buffers, now_s)
                 else:
                     self._tasks.handle(message, session.id, now_s, buffers, places=False)
             case SubmitTask() | SubmitMap() | SubmitDirect():
                 self._tasks.submit(session, message, buffers, now_s)
-                if self._returning.is_open:
-                    self._returning.submitted(session.id, message, now_s)
+                if self._rejoining.is_open:
+                    self._rejoining.submitted(session.id, message, now_s)
             case DefineFunction():
                 self._tasks.define(session, message, buffers)
             case EngineReturned():
-                self._returning.engine_returned(session, message, now_s)
+                self._rejoining.engine_returned(session, message, now_s)
             case ResumeTasks():
-                self._returning.resume(session, message, now_s)
+                self._rejoining.resume(session, message, now_s)
             case Goodbye():
-                self._membership.part(session, message, now_s)
+                self._membership.handle_goodbye(session, message, now_s)
             case EngineDied():
-                self._returning.engine_died(link, message, buffers, now_s)
+                self._rejoining.engine_died(link, message, buffers, now_s)
             case Leaving():
                 self._requests.dismiss(session, message.reason, now_s)
             case EnginesFailed():
@@ -385,11 +385,11 @@ class Controller:
         session = link.session
         if session.is_returning:
             session.backlog.append((link, number, None, ()))
-            self._returning.received(link, number, now_s)
+            self._rejoining.received(link, number, now_s)
             return
         self._recording.when_safe(link, number)
-        self._sessions.untold[link] = None
-        self._returning.handled(link, number, now_s)
+        self._sessions.to_ack[link] = None
+        self._rejoining.handled(link, number, now_s)
 
     def _catch_up(self, session: Session, now_s: float) -> None:
         """Handle the messages that a returning peer sent before they could be handled."""
@@ -403,13 +403,13 @@ class Controller:
     # -- time and sending ------------------------------------------------------------------
 
     def _check_timers(self, now_s: float) -> None:
-        self._timers_seen_s = now_s
+        self._timers_checked_s = now_s
         deadline_s = self._scheduler.next_deadline_s()
         if deadline_s is not None and deadline_s <= now_s:
             self._tasks.handle(Tick(), SessionId(""), now_s)
         self._membership.check_timers(now_s)
         self._requests.check_postponed(now_s)
-        self._returning.check_timers(now_s)
+        self._rejoining.check_timers(now_s)
         self._expected_engines.check_timers(now_s)
         self._restoring.check_timers(now_s)
         self._tasks.lookups.check_timers(now_s)
@@ -440,4 +440,4 @@ class Controller:
                     link.put(Goodbye(self._stop_reason))
         self._flush()
         self._recording.finish(self.turn)
-        self._recording.left.finish()
+        self._recording.spilled.finish()

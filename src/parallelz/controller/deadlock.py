@@ -24,22 +24,22 @@ class DeadlockDetector:
     def __init__(self, scheduler: Scheduler, sessions: Sessions) -> None:
         self._roster = scheduler.roster
         self._sessions = sessions
-        self._looked_s = 0.0
+        self._checked_s = 0.0
         self._ended_count = -1  # at the last look, if nothing seemed to move; otherwise -1
-        self._is_told = False
+        self._has_warned = False
 
     def check_timers(self, now_s: float) -> None:
         """Look if it is time; warn users if two looks in a row find the same standstill."""
-        if now_s < self._looked_s + PERIOD_S:
+        if now_s < self._checked_s + PERIOD_S:
             return
-        self._looked_s = now_s
+        self._checked_s = now_s
         concerned = self._concerned()
         if not concerned:
-            self._ended_count, self._is_told = -1, False
+            self._ended_count, self._has_warned = -1, False
             return
         ended_count = sum(engine.ended_count for engine in self._roster.engines.values())
-        if ended_count == self._ended_count and not self._is_told:
-            self._is_told = True
+        if ended_count == self._ended_count and not self._has_warned:
+            self._has_warned = True
             for session in concerned:
                 session.control.put(Notice(TEXT))
         self._ended_count = ended_count

@@ -19,7 +19,7 @@ class ExpectedEngines:
         self._scheduler = scheduler
         self._sessions = sessions
         self._tasks = tasks
-        self._look_s = 0.0
+        self._check_s = 0.0
         self._is_short = False  # whether tasks lacked engines at the last look
         self._failed_s: float | None = None
 
@@ -29,16 +29,16 @@ class ExpectedEngines:
 
     def next_deadline_s(self) -> float | None:
         """Return when `check_timers` has something to do."""
-        return self._look_s if self._is_short else None
+        return self._check_s if self._is_short else None
 
     def check_timers(self, now_s: float) -> None:
         """Report to the core if it is time and tasks lack engines."""
-        if now_s < self._look_s:
+        if now_s < self._check_s:
             return
-        self._look_s = now_s + LOOK_PERIOD_S
+        self._check_s = now_s + LOOK_PERIOD_S
         if self._scheduler.roster.engines:
             self._failed_s = None
-        self._is_short = self._scheduler.shortage.is_there
+        self._is_short = self._scheduler.shortage.exists
         if self._is_short:
             self._tasks.handle(self._seen(now_s), SessionId(""), now_s)
 

@@ -164,9 +164,9 @@ class Guard:
             if ready in found:
                 watched.remove(ready)
                 if os.read(ready, 64):
-                    self._tell(remote.READY)
+                    self._answer(remote.READY)
             if orders and orders[0] in found:
-                self._obey(process)
+                self._handle_orders(process)
             self._check_time(process)
         if self._is_lost:
             return remote.LOST
@@ -189,14 +189,14 @@ class Guard:
         if order.resume:
             command.append("--resume")
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, pass_fds=[ready_fd, lock])
-        self._tell(msgspec.json.encode(secrets))
+        self._answer(msgspec.json.encode(secrets))
         return process
 
-    def _tell(self, line: bytes) -> None:
+    def _answer(self, line: bytes) -> None:
         with contextlib.suppress(BrokenPipeError):
             os.write(self._answers, remote.MARK + line + b"\n")
 
-    def _obey(self, process: subprocess.Popen[bytes]) -> None:
+    def _handle_orders(self, process: subprocess.Popen[bytes]) -> None:
         assert self._orders is not None
         lines = self._orders.receive()
         if lines is None:
@@ -248,7 +248,7 @@ def _take_descriptors() -> tuple[Lines, int]:
     return Lines(orders), answers
 
 
-def _obey_first(orders: Lines, answers: int) -> int:
+def _run_first_order(orders: Lines, answers: int) -> int:
     """Wait for the first order, run its controller, and return the exit status."""
     while (lines := orders.receive()) is not None:
         if not lines:
@@ -274,7 +274,7 @@ def main() -> int:
     )
     orders, answers = _take_descriptors()
     try:
-        return _obey_first(orders, answers)
+        return _run_first_order(orders, answers)
     except (ParallelzError, msgspec.MsgspecError, OSError) as error:
         logger.error("! %s", error)
         return 1

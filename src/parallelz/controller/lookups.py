@@ -86,14 +86,14 @@ class LookUps:
             else:
                 found = msgspec.msgpack.decode(content_of(reply, buffers), type=list[_Found])
                 ends = {each.msg_id: each.end for each in found if each.status != PENDING}
-            self._tell(self._settled(task_ids, ends, trouble, now_s), now_s)
+            self._report(self._settled(task_ids, ends, trouble, now_s), now_s)
 
         query = {"query": {"msg_id": {"$in": task_ids}}, "keys": KEYS}
         if self._recording.inquire("query", query, take):
             return None
         return self._settled(task_ids, {}, "this cluster keeps no history", now_s)
 
-    def _tell(self, found: EndsFound | None, now_s: float) -> None:
+    def _report(self, found: EndsFound | None, now_s: float) -> None:
         if found is not None:
             self._on_found(found, now_s)
 
@@ -140,4 +140,4 @@ class LookUps:
             if task_id in awaited and task_id not in live
         }
         if self._coming:
-            self._tell(self.ask(list(self._coming), now_s), now_s)
+            self._report(self.ask(list(self._coming), now_s), now_s)

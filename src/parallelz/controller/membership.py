@@ -20,7 +20,7 @@ from parallelz.controller.requests import Requests
 from parallelz.controller.sessions import Link, Session, Sessions
 from parallelz.controller.tasks import Tasks
 from parallelz.controller.throttled_log import ThrottledLog
-from parallelz.core.events import ClientForgotten, EngineArrived, EngineInTouch, EngineLost
+from parallelz.core.events import ClientForgotten, EngineArrived, EngineLost, EngineReachability
 from parallelz.ids import NOWHERE, SessionId, TaskId
 from parallelz.protocol.envelope import DECODE_ERRORS, Envelope, decode_raw, pack
 from parallelz.protocol.messages import (
@@ -47,7 +47,7 @@ tasks placed on the engine count as started.
 
 STOPPED_FACTOR = 4  # times the grace of an absent peer, because someone may continue it
 
-LOOK_PERIOD_S = 0.1  # a process may still exist when its connection breaks
+CHECK_PERIOD_S = 0.1  # a process may still exist when its connection breaks
 ENDED = "its process has ended"
 RETURN_GRACE_S = 2.0  # for the report about an engine that died during a restart
 HELD_COUNT_MAX = 100_000
@@ -63,7 +63,7 @@ class Membership:
     ----------
     router, sessions, tasks, requests, recording
         The parts of the controller that it works with.
-    judging
+    judge_peer
         Returns the state of a peer whose connection broke.
     throttled_log
         Logs invalid messages of peers.
@@ -93,7 +93,7 @@ class Membership:
         tasks: Tasks,
         requests: Requests,
         recording: Recording,
-        judging: Callable[[PeerInfo, str], Verdict],
+        judge_peer: Callable[[PeerInfo, str], Verdict],
         throttled_log: ThrottledLog,
         limits: ControllerLimits = USUAL_LIMITS,
     ) -> None:
@@ -107,10 +107,10 @@ class Membership:
         self._tasks = tasks
         self._requests = requests
         self._recording = recording
-        self._judge = judging
+        self._judge = judge_peer
         self._throttled_log = throttled_log
         self._host_id = host_id()
-        self._look_s = 0.0
+        self._check_s = 0.0
         self._suspects: dict[str, tuple[float, str, Session]] = {}
         self._broken_fds: set[int] = set()  # connections that broke in this turn
         self.broken_lines: dict[bytes, int] = {}
@@ -146,13 +146,13 @@ class Membership:
         """Admit a peer, or tell it why not."""
         self._note_breaks()  # the system reuses file descriptors of broken connections
         line = self._router.line_of(arrival)
-        objection = self._objection_to(hello, line)
+        objection = self._refusal_reason(hello, line)
         if objection:
             who = hello.role, hello.peer.pid, hello.peer.host, objection
             self._throttled_log.log(now_s, "refused a %s (pid %d on %s): %s", *who)
             self._router.send(arrival.routing_id, [pack(0, 0, [Refused(objection)])])
             return
-        self._router.let_in(line)
+        self._router.admit(line)
         if line.fd in self._broken_fds:
             # It broke, or it reuses the descriptor of one that did. A living peer will answer.
             self._router.send(arrival.routing_id, [pack(0, 0, [SayHello()])])
@@ -167,11 +167,11 @@ class Membership:
             link.routing_id == arrival.routing_id
             and link.receiver.received > link.receiver.start
         )
-        is_going_on = is_known or hello.controller_id == session.controller_id
+        is_resumed = is_known or hello.controller_id == session.controller_id
         start = _start_of(session.controller_id)
         welcome = Welcome(
             session.controller_id,
-            link.receiver.received if is_going_on else start,
+            link.receiver.received if is_resumed else start,
             NOWHERE if session.engine is None else session.engine.engine_id,
             self._engines() if hello.role == "client" else [],
             self.limits.peer_bytes_max,
@@ -186,7 +186,7 @@ class Membership:
             self._suspects.pop(session.id, None)
         if hello.role == "recorder":
             self._recording.attach(link)
-        self._go_on(link, hello, arrival, is_going_on=is_going_on)
+        self._resume_link(link, hello, arrival, is_resumed=is_resumed)
         joined = all(other.routing_id is not None for other in session.links)
         if session.engine is not None and joined and not session.is_returning:
             self.join(session, now_s)
@@ -204,8 +204,8 @@ class Membership:
             return self.is_closed or is_new
         return self.is_closed and hello.role != "recorder"
 
-    def _objection_to(self, hello: Hello, line: Line) -> str:
-        objection = self._sessions.objection_to(hello, line)
+    def _refusal_reason(self, hello: Hello, line: Line) -> str:
+        objection = self._sessions.refusal_reason(hello, line)
         is_recorder = objection is None and hello.role == "recorder"
         if is_recorder and not self._recording.is_ours(hello.peer.pid):
             return "it is the recorder of a controller that is gone"
@@ -221,10 +221,12 @@ class Membership:
             and not session.is_dismissed
         ]
 
-    def _go_on(self, link: Link, hello: Hello, arrival: Arrival, *, is_going_on: bool) -> None:
-        if is_going_on:
-            link.receiver.retell()
-            self._sessions.untold[link] = None
+    def _resume_link(
+        self, link: Link, hello: Hello, arrival: Arrival, *, is_resumed: bool
+    ) -> None:
+        if is_resumed:
+            link.receiver.repeat_ack()
+            self._sessions.to_ack[link] = None
             again = link.sender.resend(hello.received)
         else:
             link.receiver.restart(_start_of(link.session.controller_id))
@@ -242,7 +244,9 @@ class Membership:
             session.has_joined = True
             self._tasks.handle(EngineArrived(session.engine), session.id, now_s)
         elif session.engine is not None:
-            self._tasks.handle(EngineInTouch(session.id, is_in_touch=True), session.id, now_s)
+            self._tasks.handle(
+                EngineReachability(session.id, is_reachable=True), session.id, now_s
+            )
 
     # -- going -----------------------------------------------------------------------------
 
@@ -269,7 +273,7 @@ class Membership:
         if routing_id in self.broken_lines:
             self.broken_lines[routing_id] = self._arrival_count
 
-    def part_with_broken_lines(self, now_s: float) -> None:
+    def drop_broken_lines(self, now_s: float) -> None:
         """Drop broken connections whose messages have all been read."""
         if not self.broken_lines:
             return
@@ -298,7 +302,7 @@ class Membership:
                     f"(pid {pid} on {host}) is {verdict.value}: its tasks wait until it goes on"
                     f" (`kill -CONT {pid}`; `kill -9 {pid}` ends it)"
                 )
-            touch = EngineInTouch(session.id, is_in_touch=False, trouble=trouble)
+            touch = EngineReachability(session.id, is_reachable=False, trouble=trouble)
             self._tasks.handle(touch, session.id, now_s)
         is_heard = any(link.routing_id is not None for link in session.links)
         if is_heard and verdict is Verdict.AWAY:
@@ -314,7 +318,7 @@ class Membership:
             cause = f"it has been {verdict.value} for {grace_s:g} s"
         self._suspects.setdefault(session.id, (now_s + grace_s, cause, session))
 
-    def _goes_on(self, session: Session) -> bool:
+    def _is_running_again(self, session: Session) -> bool:
         """Whether a stopped peer runs again or is held by a debugger."""
         return session.is_stopped and (
             self._judge(session.peer, self._host_id) is not Verdict.STOPPED
@@ -343,7 +347,7 @@ class Membership:
         for routing_id in routes:
             self._router.send(routing_id, [pack(0, 0, [SayHello()])])
 
-    def part(self, session: Session, goodbye: Goodbye, now_s: float) -> None:
+    def handle_goodbye(self, session: Session, goodbye: Goodbye, now_s: float) -> None:
         """Handle the goodbye of a peer."""
         supervisor = self._sessions.supervisor_of(session) if session.is_dismissed else None
         if supervisor is not None and supervisor.control.routing_id is not None:
@@ -401,7 +405,7 @@ class Membership:
                 )
 
         self._tasks.keep_arguments(client.id)
-        self._recording.left.when_stored(client.id, tell)
+        self._recording.spilled.when_stored(client.id, tell)
 
     def _stop_waiting_for(self, supervisor: Session, now_s: float) -> None:
         """Stop waiting for the reports of a lost supervisor about its dead engines."""
@@ -424,23 +428,23 @@ class Membership:
         """Return when `check_timers` has something to do."""
         if not self._suspects:
             return None
-        return min(self._look_s, *[give_up_s for give_up_s, _, _ in self._suspects.values()])
+        return min(self._check_s, *[give_up_s for give_up_s, _, _ in self._suspects.values()])
 
     def check_timers(self, now_s: float) -> None:
         """Give up peers whose time is over or whose process has ended."""
-        if self._suspects and now_s >= self._look_s:
-            self._look_s = now_s + LOOK_PERIOD_S
-            self._look_for_dead(now_s)
+        if self._suspects and now_s >= self._check_s:
+            self._check_s = now_s + CHECK_PERIOD_S
+            self._check_suspects(now_s)
         for give_up_s, cause, session in list(self._suspects.values()):
             if give_up_s > now_s or session.id not in self._suspects:
                 continue
-            if self._goes_on(session):
+            if self._is_running_again(session):
                 del self._suspects[session.id]
                 self._suspect(session, now_s)  # restart the clock for its new state
             else:
                 self._give_up(session, cause, now_s)
 
-    def _look_for_dead(self, now_s: float) -> None:
+    def _check_suspects(self, now_s: float) -> None:
         for _, cause, session in list(self._suspects.values()):
             is_known = session.secret is not None or session.role == "engine"
             if session.role not in ("engine", "client") or cause == ENDED or not is_known:

@@ -48,7 +48,7 @@ class MemoryReturn:
         self._seen_bytes = 0
         self._due_s: list[float] = []
 
-    def see(self, live_count: int, received_bytes: int, now_s: float) -> None:
+    def update(self, live_count: int, received_bytes: int, now_s: float) -> None:
         """Update how many tasks are live and how much has arrived; return memory if due."""
         if live_count > self._peak_count:
             self._peak_count = live_count
@@ -63,5 +63,5 @@ class MemoryReturn:
             self._give_back()
 
     def next_deadline_s(self) -> float | None:
-        """Return when `see` has something to do."""
+        """Return when `update` has something to do."""
         return self._due_s[0] if self._due_s else None

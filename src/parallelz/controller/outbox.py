@@ -5,11 +5,11 @@ from __future__ import annotations
 from parallelz.controller.recording import Recording
 from parallelz.controller.sessions import Sessions
 from parallelz.protocol.envelope import pack
-from parallelz.transport.link import TELL_PERIOD_S, UNTOLD_COUNT_MAX
+from parallelz.transport.link import ACK_DELAY_S, UNSENT_ACKS_MAX
 from parallelz.transport.zmq_server import MessageRouter
 
 PIECES_MAX = 256  # of large buffers in one turn; a single envelope may have more
-TELL_CHECK_PERIOD_S = 0.005  # rarely enough to cost nothing per task
+ACK_CHECK_PERIOD_S = 0.005  # rarely enough to cost nothing per task
 
 
 class Outbox:
@@ -19,16 +19,16 @@ class Outbox:
     ----------
     piece_count
         Pieces of large buffers sent in this turn. The controller resets it.
-    tell_by_s
-        When acknowledgements are sent on their own, if `Sessions.untold` has any.
+    ack_by_s
+        When acknowledgements are sent on their own, if `Sessions.to_ack` has any.
     """
 
     def __init__(self, router: MessageRouter, sessions: Sessions, recording: Recording) -> None:
         self._router = router
-        self._dirty, self._untold = sessions.dirty, sessions.untold
+        self._dirty, self._to_ack = sessions.dirty, sessions.to_ack
         self._recording = recording
         self.piece_count = 0
-        self.tell_by_s = self._tell_check_s = 0.0
+        self.ack_by_s = self._ack_check_s = 0.0
 
     def flush(self, now_s: float) -> None:
         """Send what waits, and acknowledgements if they are due."""
@@ -43,23 +43,23 @@ class Outbox:
                         link.mark_dirty()  # small envelopes go first
                         continue
                     self.piece_count += count
-                    self._router.send(link.routing_id, sender.take(link.receiver.tell()))
-        if not self._untold:
+                    self._router.send(link.routing_id, sender.take(link.receiver.take_ack()))
+        if not self._to_ack:
             return
-        if not self.tell_by_s:
-            self.tell_by_s = now_s + TELL_PERIOD_S
-        if now_s >= self._tell_check_s or now_s >= self.tell_by_s:
-            self._tell_check_s = now_s + TELL_CHECK_PERIOD_S
+        if not self.ack_by_s:
+            self.ack_by_s = now_s + ACK_DELAY_S
+        if now_s >= self._ack_check_s or now_s >= self.ack_by_s:
+            self._ack_check_s = now_s + ACK_CHECK_PERIOD_S
             self._send_acks(now_s)
 
     def _send_acks(self, now_s: float) -> None:
         """Send acknowledgements on their own if there are many, or if they have waited long."""
-        is_due = now_s >= self.tell_by_s
-        for link in list(self._untold):
-            count = link.receiver.untold_count
-            if count and (is_due or count >= UNTOLD_COUNT_MAX) and link.routing_id is not None:
-                self._router.send(link.routing_id, [pack(0, link.receiver.tell(), [])])
+        is_due = now_s >= self.ack_by_s
+        for link in list(self._to_ack):
+            count = link.receiver.unsent_ack_count
+            if count and (is_due or count >= UNSENT_ACKS_MAX) and link.routing_id is not None:
+                self._router.send(link.routing_id, [pack(0, link.receiver.take_ack(), [])])
             if is_due and not self._recording.is_holding(link):
-                del self._untold[link]
+                del self._to_ack[link]
         if is_due:
-            self.tell_by_s = now_s + TELL_PERIOD_S if self._untold else 0.0
+            self.ack_by_s = now_s + ACK_DELAY_S if self._to_ack else 0.0

@@ -111,12 +111,12 @@ class PendingAcks:
 
         Then, or when the client is gone, the record of the end of these tasks must be written.
         """
-        hold = self.for_now(engine)
+        hold = self.hold_for_write(engine)
         after_count = client.sender.taken_count + 1
         _, waiting = self._undelivered.setdefault(id(client), (client, deque()))
         waiting.append(_Undelivered(after_count, record, hold, task_ids))
 
-    def for_now(self, link: Link) -> Hold:
+    def hold_for_write(self, link: Link) -> Hold:
         """Hold the envelope that is being handled until `until_written` is called."""
         hold = self._current(link)
         hold.reasons_count += 1
@@ -174,7 +174,7 @@ class PendingAcks:
         """Release envelopes after the recorder has acknowledged `count`; infinity: all."""
         while self._recorded and self._recorded[0][0] <= count:
             _, hold = self._recorded.popleft()
-            self.relieve(hold)
+            self.release_one(hold)
         while self._calls and self._calls[0][0] <= count:
             self._calls.popleft()[1]()
 
@@ -186,7 +186,7 @@ class PendingAcks:
         """
         for hold in self._until_ended.pop(task_id, ()):
             if target is None:
-                self.relieve(hold)
+                self.release_one(hold)
             else:
                 self._recorded.append((target, hold))
 
@@ -219,13 +219,13 @@ class PendingAcks:
             self._until_ended[task_id] = staying
         for hold in holds:
             if hold not in staying:
-                self.relieve(hold)
+                self.release_one(hold)
 
     def until_written(self, hold: Hold, target: int) -> None:
         """Hold an envelope until its last record is stored."""
         self._recorded.append((target, hold))
 
-    def relieve(self, hold: Hold) -> None:
+    def release_one(self, hold: Hold) -> None:
         """Remove one reason to hold an envelope."""
         hold.reasons_count -= 1
         if not hold.reasons_count:
@@ -244,7 +244,7 @@ class PendingAcks:
         if not holds:
             del self._links[id(link)]
 
-    def let_go(self) -> None:
+    def release_all(self) -> None:
         """Acknowledge all held envelopes, whatever the reasons."""
         self._next.clear()
         for link, holds in self._links.values():

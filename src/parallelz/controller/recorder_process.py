@@ -131,7 +131,7 @@ def record(link: PeerLink[Message], recorder: Recorder, parent_pid: int) -> bool
                 link.flush()
                 return True
         link.flush()
-        link.tell()  # clients that end, and engines that keep results, wait for it
+        link.send_ack()  # clients that end, and engines that keep results, wait for it
         if any(isinstance(message, Refused) for message in messages):
             return False
         if os.getppid() != parent_pid:

@@ -128,7 +128,7 @@ class Recording:
         wall_clock: Callable[[], float] = time.time,
     ) -> None:
         self._limits = limits
-        self.left = SpilledArguments(
+        self.spilled = SpilledArguments(
             argument_files, limits.left_arguments_bytes_max, self.when_recorded
         )
         self.link: Link | None = None
@@ -145,13 +145,15 @@ class Recording:
         self._acked = 0
         self._records: list[RecordItem] = []
         self._flush_by_s: float | None = None
-        self._holding = PendingAcks()
-        self._unclaimed = Unclaimed(self._holding, self._add_unclaimed, self._has_room_for_more)
+        self._pending_acks = PendingAcks()
+        self._unclaimed = Unclaimed(
+            self._pending_acks, self._add_unclaimed, self._has_room_for_more
+        )
         self._askers: dict[int, tuple[Session, int]] = {}
         self._own: dict[int, OnAnswer] = {}
         self._next_question = 1
         self._lost_count = 0
-        self._room = RetentionWarning(bytes_max)
+        self._retention_warning = RetentionWarning(bytes_max)
         self._absent: OrderedDict[SessionId, None] = OrderedDict()  # recorded as such
         self._has_omitted = False  # a result, because it was too large
         self._waiting_bytes = 0  # of records that are not in an envelope yet
@@ -218,7 +220,7 @@ class Recording:
     ) -> None:
         """Record the end of a task. The answer for its client must have been added before."""
         item: RecordItem | None = None
-        stays = client is not None and _stays(message, buffers, client)
+        stays = client is not None and _must_stay_on_engine(message, buffers, client)
         if self._start is not None:
             size = len(message.data) + sum(map(size_of, buffers))
             is_large = size > PAYLOAD_BYTES_MAX
@@ -227,10 +229,10 @@ class Recording:
             engine_uuid = "" if engine is None else engine.id
             args = (message, engine_uuid, buffers, self._wall_clock())
             item = Unencoded(record.ended, args)
-            if not _is_there(client):
-                self._leave(session_of(message.task_id), 0 if is_large else size)
+            if not _is_present(client):
+                self._keep_unclaimed(session_of(message.task_id), 0 if is_large else size)
             if is_large and client is None and engine is not None:
-                hold = self._holding.for_now(engine.result_holder)
+                hold = self._pending_acks.hold_for_write(engine.result_holder)
                 self._unclaimed.put(
                     Unencoded(record.ended_unclaimed, args), hold, [message.task_id]
                 )
@@ -253,15 +255,15 @@ class Recording:
             engine_uuid = "" if engine is None else engine.id
             args = (session_id, message, engine_uuid, self._wall_clock())
             item = Unencoded(record.batch_ended, args, frames)
-        if not _is_there(client):
-            self._leave(session_id, sum(map(size_of, [*message.data, *frames])))
+        if not _is_present(client):
+            self._keep_unclaimed(session_id, sum(map(size_of, [*message.data, *frames])))
         is_behind = client is not None and client.bulk.sender.kept_bytes > BACKLOG_BYTES_MAX
         task_ids: list[TaskId] = []
-        if self._holding.awaits_ends:
+        if self._pending_acks.awaits_ends:
             task_ids = [task_id_of(session_id, number) for number in message.each_number]
         self._add_end(item, task_ids, engine, client if is_behind else None)
 
-    def _leave(self, session_id: SessionId, nbytes: int) -> None:
+    def _keep_unclaimed(self, session_id: SessionId, nbytes: int) -> None:
         """Note that only the history has a result, because its client is not there."""
         if self._start is None:
             return
@@ -270,7 +272,7 @@ class Recording:
             if len(self._absent) > CALLS_COUNT_MAX:
                 self._absent.popitem(last=False)
             self._add(record.client_absent(session_id))
-        if warning := self._room.take(nbytes):
+        if warning := self._retention_warning.take(nbytes):
             self.notify(warning)
 
     def _add_end(
@@ -282,10 +284,10 @@ class Recording:
     ) -> None:
         """Record the end of tasks; if a client is given, only when it has the results."""
         if item is not None:
-            self._begin_to_await()
+            self._restart_progress_clock()
         if engine is not None and client is not None:
             holder = engine.result_holder
-            self._holding.until_delivered(holder, client.bulk, item, task_ids)
+            self._pending_acks.until_delivered(holder, client.bulk, item, task_ids)
         else:
             if item is not None:
                 self._add(item)
@@ -293,9 +295,9 @@ class Recording:
 
     def _note_ends(self, task_ids: Sequence[TaskId], *, is_recorded: bool) -> None:
         """Release what was held until the end of tasks, when the latest record is stored."""
-        if self._holding.awaits_ends:
+        if self._pending_acks.awaits_ends:
             for task_id in task_ids:
-                self._holding.ended(task_id, self._target if is_recorded else None)
+                self._pending_acks.ended(task_id, self._target if is_recorded else None)
 
     def _warn_if_omitted(self, message: TaskEnded, size: int, *, is_claimed: bool) -> None:
         """Log the first result that is too large for the history."""
@@ -310,9 +312,9 @@ class Recording:
             size_text(size),
         )
 
-    def _begin_to_await(self) -> None:
+    def _restart_progress_clock(self) -> None:
         """Restart the clock of progress if nothing was waiting to be stored."""
-        if not self._holding.awaits_records:
+        if not self._pending_acks.awaits_records:
             self._progress_s = self._clock()
 
     def unix_time_s(self) -> float:
@@ -374,7 +376,7 @@ class Recording:
         if isinstance(message, StoreRecords):
             self._waiting_bytes += sum(map(len, message.records))
         self._sender.put(message, frames)
-        if self._waiting_bytes > ENVELOPE_BYTES_MAX and not self._is_there:
+        if self._waiting_bytes > ENVELOPE_BYTES_MAX and not self._is_connected:
             self._sender.take(0)  # the sender keeps it for the recorder
         if self._process is None and not self._is_launch_due:
             self._launch()
@@ -387,7 +389,7 @@ class Recording:
         try:
             self._process = self._start()
         except OSError as error:  # such as too many open files, which passes
-            self._begin_to_fail()
+            self._note_failing()
             if not self._is_launch_due:
                 logger.error(
                     "! the recorder cannot be started, which is tried again: %s", error
@@ -424,7 +426,7 @@ class Recording:
                     self._is_holding_back = True
                     self._caught_up_count = self._target
             self._settle()
-        elif self._holding.awaits_delivery and link.session.role == "client":
+        elif self._pending_acks.awaits_delivery and link.session.role == "client":
             self.delivered(link)
 
     @property
@@ -438,12 +440,12 @@ class Recording:
         target = self._target
         is_safe = self._start is None or target <= self._acked_before + self._acked
         if not self._is_holding_back:
-            self._holding.let_go()
+            self._pending_acks.release_all()
             link.receiver.settle(number)
             return
         if not is_safe:
-            self._begin_to_await()
-        self._holding.until_recorded(link, number, None if is_safe else target)
+            self._restart_progress_clock()
+        self._pending_acks.until_recorded(link, number, None if is_safe else target)
 
     def when_recorded(self, act: Callable[[], None]) -> None:
         """Call `act` once all present records are stored, or recording has been given up."""
@@ -453,38 +455,38 @@ class Recording:
             act()
         else:
             self._flush()  # somebody waits
-            self._holding.call_when_recorded(target, act)
+            self._pending_acks.call_when_recorded(target, act)
 
     def hold_until_ended(self, link: Link, task_ids: list[TaskId]) -> None:
         """Make a peer keep the envelope that is being handled until these tasks have ended."""
-        self._holding.until_ended(link, task_ids)
+        self._pending_acks.until_ended(link, task_ids)
 
     def end_not_expected(self, task_id: TaskId) -> None:
         """Let engines and supervisors forget what they had said of a task.
 
         Its end need not be awaited for them, because its client has sent everything again.
         """
-        self._holding.not_expected(task_id)
+        self._pending_acks.not_expected(task_id)
 
     def delivered(self, client: Link) -> None:
         """Record the ends of tasks whose results the client has received."""
-        for item, hold, task_ids in self._holding.delivered(client):
+        for item, hold, task_ids in self._pending_acks.delivered(client):
             if item is None:
-                self._holding.relieve(hold)
+                self._pending_acks.release_one(hold)
             else:
                 self._add(item)
-                self._begin_to_await()
-                self._holding.until_written(hold, self._target)
+                self._restart_progress_clock()
+                self._pending_acks.until_written(hold, self._target)
             self._note_ends(task_ids, is_recorded=item is not None)
 
     def client_is_gone(self, client: Link) -> None:
         """Record the results that a client has not received, whatever their size."""
-        for item, hold, task_ids in self._holding.delivered(client, all_of_them=True):
+        for item, hold, task_ids in self._pending_acks.delivered(client, all_of_them=True):
             if item is None:
-                self._holding.relieve(hold)
+                self._pending_acks.release_one(hold)
                 self._note_ends(task_ids, is_recorded=False)
                 continue
-            self._leave(client.session.id, 0)
+            self._keep_unclaimed(client.session.id, 0)
             if isinstance(item, Unencoded) and item.function is record.ended:
                 item = item._replace(function=record.ended_unclaimed)
             self._unclaimed.put(item, hold, task_ids)
@@ -494,11 +496,11 @@ class Recording:
         if isinstance(item, Unencoded) and not item.frames:
             item = item.encode()
         nbytes = sum(map(size_of, item.frames)) if isinstance(item, Unencoded) else len(item)
-        if warning := self._room.take(nbytes):
+        if warning := self._retention_warning.take(nbytes):
             self.notify(warning)
         self._add(item)
         self._flush()
-        self._begin_to_await()
+        self._restart_progress_clock()
         return self._target
 
     def _has_room_for_more(self) -> bool:
@@ -510,33 +512,33 @@ class Recording:
 
     def is_holding(self, link: Link) -> bool:
         """Whether any envelope of this link is held."""
-        return self._holding.is_holding(link)
+        return self._pending_acks.is_holding(link)
 
     @property
-    def holding_count(self) -> int:
+    def held_count(self) -> int:
         """Number of peers' envelopes that are held."""
-        return self._holding.count
+        return self._pending_acks.count
 
     def _settle(self) -> None:
         is_idle = not (self._sender.kept_count or self._sender.waiting or self._records)
         acked = self._acked_before + self._acked
         # Records that waited for a recorder may have left in fewer envelopes than expected.
-        self._holding.recorded(math.inf if is_idle else acked)
-        self._unclaimed.go_on()
+        self._pending_acks.recorded(math.inf if is_idle else acked)
+        self._unclaimed.record_more()
         if self._caught_up_count >= 0 and (is_idle or acked >= self._caught_up_count):
             self._caught_up_count = -1
             self.notify("everything is recorded again")
 
-    def _begin_to_fail(self) -> None:
+    def _note_failing(self) -> None:
         self._failing_since_s = min(self._failing_since_s, self._clock())
 
     @property
-    def is_at_work(self) -> bool:
+    def is_healthy(self) -> bool:
         """Whether the recorder is connected and has not failed, however slow it is."""
-        return self._is_there and self._failing_since_s == math.inf
+        return self._is_connected and self._failing_since_s == math.inf
 
     @property
-    def _is_there(self) -> bool:
+    def _is_connected(self) -> bool:
         return self.link is not None and self.link.routing_id is not None
 
     @property
@@ -546,12 +548,12 @@ class Recording:
         failed_s = max(self._failing_since_s, self._progress_s) + unrecorded_s
         return min(failed_s, self._progress_s + max(unrecorded_s, STUCK_S))
 
-    def _let_go(self) -> None:
+    def _ack_unrecorded(self) -> None:
         """Acknowledge everything unrecorded, because nothing was stored for too long."""
         self._is_holding_back = False
         self._caught_up_count = -1
-        self._unclaimed.go_on()
-        self._holding.let_go()
+        self._unclaimed.record_more()
+        self._pending_acks.release_all()
         why = self._trouble or "the recorder does not answer"
         after_s = self._clock() - self._progress_s
         self.notify(
@@ -568,7 +570,7 @@ class Recording:
         """Handle the recorder's report that the database fails or works again."""
         if message.text:
             self._trouble = message.text
-            self._begin_to_fail()
+            self._note_failing()
             self.notify(f"nothing is recorded, and everything is kept to be: {message.text}")
         elif self._trouble:
             self._trouble = ""
@@ -604,7 +606,7 @@ class Recording:
         """
         if self._start is None:
             return False
-        self._unclaimed.call_behind(partial(self._inquire, question, what, on_answer))
+        self._unclaimed.call_when_recorded(partial(self._inquire, question, what, on_answer))
         return True
 
     def _inquire(self, question: Question, what: object, on_answer: OnAnswer) -> None:
@@ -660,7 +662,7 @@ class Recording:
             "pid": None if self._process is None else self._process.pid,
             "unacknowledged_envelopes": self._sender.kept_count,
             "unacknowledged_bytes": self._sender.kept_bytes,
-            "held_envelopes": self._holding.count,
+            "held_envelopes": self._pending_acks.count,
             "lost_records": self._lost_count,
             "trouble": self._trouble,
         }
@@ -671,17 +673,17 @@ class Recording:
         """Return when `check_timers` has something to do."""
         if self._flush_by_s is not None:
             return self._flush_by_s  # soon, and the rest is looked at then
-        if (due_s := self.left.next_deadline_s()) is not None:
+        if (due_s := self.spilled.next_deadline_s()) is not None:
             return due_s  # likewise
-        return self._given_up_s if self._holding.awaits_records else None
+        return self._given_up_s if self._pending_acks.awaits_records else None
 
     def check_timers(self, now_s: float) -> None:
         """Send collected records, and restart a dead recorder."""
-        self.left.check_timers(now_s)
+        self.spilled.check_timers(now_s)
         if self._flush_by_s is not None and now_s >= self._flush_by_s:
             self._flush()
-        if self._holding.awaits_records and now_s >= self._given_up_s:
-            self._let_go()
+        if self._pending_acks.awaits_records and now_s >= self._given_up_s:
+            self._ack_unrecorded()
         if self._is_finishing or now_s < self._check_s:
             return
         self._check_s = now_s + PROCESS_CHECK_PERIOD_S
@@ -691,7 +693,7 @@ class Recording:
         code = None if self._process is None else self._process.poll()
         if code is not None:
             logger.error("! the recorder ended with code %d; starting it again", code)
-            self._begin_to_fail()
+            self._note_failing()
             self._launch()
 
     def is_ours(self, pid: int) -> bool:
@@ -714,7 +716,7 @@ class Recording:
         if self._process is None:
             return
         self._is_finishing = True
-        self._unclaimed.go_on(is_last=True)
+        self._unclaimed.record_more(is_last=True)
         self._flush()
         self._put(Goodbye("the controller ends"))
         give_up_s = self._clock() + FINISH_TIMEOUT_S
@@ -728,11 +730,13 @@ class Recording:
             logger.error("! %d records were lost", self._lost_count)
 
 
-def _is_there(client: Session | None) -> bool:
+def _is_present(client: Session | None) -> bool:
     return client is not None and client.bulk.routing_id is not None
 
 
-def _stays(message: TaskEnded, buffers: Sequence[Buffer], client: Session) -> bool:
+def _must_stay_on_engine(
+    message: TaskEnded, buffers: Sequence[Buffer], client: Session
+) -> bool:
     """Whether the engine must keep a result until the client has it.
 
     This is so if the result is too large for the database, or if the client is slow and its

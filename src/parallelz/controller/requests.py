@@ -101,7 +101,7 @@ class Requests:
         self._recording = recording
         # By key: who asked, the request, and the engines that have yet to answer.
         self._orders: dict[str, tuple[Session, int, set[EngineId]]] = {}
-        self.stacks = StackRequests(sessions, self._reply)
+        self.stacks = StackRequests(sessions)
         self.usage = EngineUsage(sessions)
         # Tasks whose debuggers have spoken, and their engines, by client.
         self._debugged: dict[SessionId, dict[TaskId, EngineId]] = {}
@@ -123,7 +123,7 @@ class Requests:
         match message:
             case AbortTasks() | CancelTasks() | DrainEngines():
                 self._tasks.handle(message, session.id, now_s)
-                self._reply(session, Reply(message.request_id))
+                session.control.put(Reply(message.request_id))
             case AbandonTasks():
                 expected_engines = f"no job is left to start others: {message.cause}\n"
                 missed = EnginesMissed(
@@ -133,12 +133,12 @@ class Requests:
                     expected=(*message.expected,),
                 )
                 self._tasks.handle(missed, session.id, now_s)
-                self._reply(session, Reply(message.request_id))
+                session.control.put(Reply(message.request_id))
             case RunMeanwhile():
                 self._tasks.handle(message, session.id, now_s)
             case InterruptEngines():
-                self._tell(message.engine_ids, InterruptTask())
-                self._reply(session, Reply(message.request_id))
+                self._send_to_engines(message.engine_ids, InterruptTask())
+                session.control.put(Reply(message.request_id))
             case ClearEngines() | SignalEngines():
                 self._order(session, message)
             case ShutdownEngines():
@@ -148,41 +148,41 @@ class Requests:
                     self._scheduler, message.engine_ids, verbose=message.verbose
                 )
                 data = msgspec.msgpack.encode(status)
-                self._reply(session, Reply(message.request_id, data))
+                session.control.put(Reply(message.request_id, data))
             case AskState():
                 data = msgspec.msgpack.encode(self._state(session, message, now_s))
-                self._reply(session, Reply(message.request_id, data))
+                session.control.put(Reply(message.request_id, data))
             case AskStacks():
                 self.stacks.ask(session, message)
             case AskHistory():
                 if not self._recording.ask(session, message):
                     text = "this cluster keeps no history: it was started with --store none"
-                    self._reply(
-                        session, Reply(message.request_id, error=ErrorInfo("NoStore", text))
+                    session.control.put(
+                        Reply(message.request_id, error=ErrorInfo("NoStore", text))
                     )
             case TellDebugger():
-                self._tell([message.engine_id], message)
+                self._send_to_engines([message.engine_id], message)
             case ConfirmTasks():
                 self._confirm(session, message)
             case WidgetsUsed():
                 used = structs.replace(message, session_id=session.id)
-                self._tell([message.engine_id], used)
+                self._send_to_engines([message.engine_id], used)
 
     def _confirm(self, session: Session, message: ConfirmTasks) -> None:
         """Confirm tasks when they are safe. If their client leaves, store large arguments."""
         confirmed = TasksConfirmed(message.number_end, message.is_leaving)
-        say = partial(self._say, session, confirmed)
+        say = partial(session.control.put, confirmed)
         if not message.is_leaving:
             self._recording.when_recorded(say)
             return
 
         def tell(complaint: str) -> None:
             if complaint:
-                self._say(session, Notice(LEFT_BEHIND.format(complaint)))
+                session.control.put(Notice(LEFT_BEHIND.format(complaint)))
             self._recording.when_recorded(say)
 
         self._tasks.keep_arguments(session.id)
-        self._recording.left.when_stored(session.id, tell)
+        self._recording.spilled.when_stored(session.id, tell)
 
     def check_postponed(self, now_s: float) -> None:
         """Retry requests that waited for supervisors to join."""
@@ -202,7 +202,7 @@ class Requests:
         ]
         if message.hub or not message.restart:
             self.hub_is_to_stop = self.hub_is_to_stop or message.hub
-            self._tell(engine_ids, StopEngine(reason))
+            self._send_to_engines(engine_ids, StopEngine(reason))
             alone = []
         supervised = [e for e in alone if self._sessions.by_engine[e].is_supervised]
         if supervised and now_s < until_s:
@@ -211,7 +211,7 @@ class Requests:
         if alone:
             text = f"engines {alone} have no supervisor that could start others in their place"
             error = ErrorInfo("EngineError", text)
-            self._reply(session, Reply(message.request_id, error=error))
+            session.control.put(Reply(message.request_id, error=error))
             return
         for engine_id in engine_ids:
             self._sessions.by_engine[engine_id].is_dismissed = True
@@ -283,7 +283,7 @@ class Requests:
         asked = self._recording.asker(reply.request_id)
         if asked is not None:
             session, request_id = asked
-            self._reply(session, msgspec.structs.replace(reply, request_id=request_id), buffers)
+            session.control.put(msgspec.structs.replace(reply, request_id=request_id), buffers)
 
     def _order(self, session: Session, message: ClearEngines | SignalEngines) -> None:
         """Pass a request on to engines; reply when each has confirmed it or is gone."""
@@ -293,7 +293,7 @@ class Requests:
         if isinstance(message, SignalEngines):
             self._signal(key, message)
         else:
-            self._tell(message.engine_ids, ClearNamespace(key))
+            self._send_to_engines(message.engine_ids, ClearNamespace(key))
         self._settle(key)
 
     def _signal(self, key: str, message: SignalEngines) -> None:
@@ -321,9 +321,9 @@ class Requests:
         client = self._sessions.by_id.get(message.session_id)
         if client is None or client.role != "client":
             gone = WidgetsUsed(engine_id, is_shown=False, session_id=message.session_id)
-            self._say(engine, gone)
+            engine.control.put(gone)
         else:
-            self._say(client, structs.replace(message, engine_id=engine_id))
+            client.control.put(structs.replace(message, engine_id=engine_id))
 
     def pass_on_debugger(self, engine: Session, message: DebuggerSaid) -> None:
         """Pass on what the debugger of a task says; if its client is gone, answer for it."""
@@ -332,19 +332,19 @@ class Requests:
         task_id, engine_id = message.task_id, engine.engine.engine_id
         client = self._sessions.by_id.get(session_of(task_id))
         if client is None or client.role != "client":
-            self._tell([engine_id], TellDebugger(task_id, engine_id, "nobody"))
+            self._send_to_engines([engine_id], TellDebugger(task_id, engine_id, "nobody"))
             return
         debugged = self._debugged.setdefault(client.id, {})
         if message.what == "closed":
             debugged.pop(task_id, None)
         else:
             debugged[task_id] = engine_id
-        self._say(client, structs.replace(message, engine_id=engine_id))
+        client.control.put(structs.replace(message, engine_id=engine_id))
 
     def client_is_gone(self, client: Session) -> None:
         """Let the tasks go on whose debuggers wait for this client."""
         for task_id, engine_id in self._debugged.pop(client.id, {}).items():
-            self._tell([engine_id], TellDebugger(task_id, engine_id, "nobody"))
+            self._send_to_engines([engine_id], TellDebugger(task_id, engine_id, "nobody"))
 
     def done_by(self, engine_id: EngineId, key: str) -> None:
         """Record that an engine has carried out a request; reply after the last one."""
@@ -365,16 +365,10 @@ class Requests:
         session, request_id, waiting = self._orders[key]
         if not waiting:
             del self._orders[key]
-            self._reply(session, Reply(request_id))
+            session.control.put(Reply(request_id))
 
-    def _tell(self, engine_ids: list[EngineId], message: Message) -> None:
+    def _send_to_engines(self, engine_ids: list[EngineId], message: Message) -> None:
         for engine_id in engine_ids:
             engine = self._sessions.by_engine.get(engine_id)
             if engine is not None:
                 engine.control.put(message)
-
-    def _reply(self, session: Session, reply: Reply, buffers: Sequence[Buffer] = ()) -> None:
-        self._say(session, reply, buffers)
-
-    def _say(self, session: Session, message: Message, buffers: Sequence[Buffer] = ()) -> None:
-        session.control.put(message, buffers)

@@ -48,14 +48,14 @@ class Restoring:
         tasks: Tasks,
         sessions: Sessions,
         membership: Membership,
-        returning: Rejoining,
+        rejoining: Rejoining,
         recording: Recording,
     ) -> None:
         self.is_over = True
         self._tasks = tasks
         self._sessions = sessions
         self._membership = membership
-        self._returning = returning
+        self._rejoining = rejoining
         self._recording = recording
         self._functions: dict[Digest, Definition] = {}
         self._after = 0
@@ -65,14 +65,14 @@ class Restoring:
         self._knows_engines = False
         self._ask_again_s = float("inf")
         self._give_up_s = float("inf")
-        self._patient_until_s: float | None = None
+        self._wait_until_s: float | None = None
 
     def begin(self, now_s: float) -> None:
         """Start to ask. Call this once, before the first turn."""
         self.is_over = False
         self._membership.is_closed = self._membership.holds_newcomers = True
-        self._returning.begin()
-        self._recording.left.load()
+        self._rejoining.begin()
+        self._recording.spilled.load()
         self._give_up_s = now_s + GIVE_UP_S
         self._ask(now_s)
 
@@ -112,12 +112,12 @@ class Restoring:
             self._end(now_s)
 
     def _restore(self, task: RestoredTask, definition: Definition | None, now_s: float) -> None:
-        if self._returning.keeps_behind(task, definition):
+        if self._rejoining.keeps_behind(task, definition):
             return
         if self._tasks.restore(task, definition, now_s):
             self._count += 1
         else:  # the client has the missing parts, and sends them again if it is there
-            self._returning.await_task(task)
+            self._rejoining.await_task(task)
 
     def _begin_with(self, page: Restored, now_s: float) -> None:
         self._has_begun = True
@@ -131,32 +131,32 @@ class Restoring:
     def _end(self, now_s: float) -> None:
         self.is_over = True
         self._functions.clear()
-        self._recording.left.loaded()
+        self._recording.spilled.loaded()
         logger.info("= restored %d tasks that have not ended", self._count)
         if not self._has_begun:
             self._begin_with(Restored([], [], 0), now_s)
         for session in self._sessions.by_id.values():
             if session.is_returning:  # no peer could return until now
                 self._membership.expect(session, now_s)
-        self._returning.expect(now_s)
+        self._rejoining.expect(now_s)
         self._tasks.handle(RecoveryLoaded(), SessionId(""), now_s)
         self._is_holding = True
-        self._patient_until_s = now_s + PATIENCE_S
+        self._wait_until_s = now_s + PATIENCE_S
         self._membership.open(now_s)
 
     def next_deadline_s(self) -> float | None:
         """Return when `check_timers` has something to do."""
         if self.is_over:
-            return self._patient_until_s
+            return self._wait_until_s
         return min(self._ask_again_s, self._give_up_s)
 
     def check_timers(self, now_s: float) -> None:
         """Ask again, or continue without the history; end the wait for clients."""
-        if self._patient_until_s is not None:
-            self._be_patient(now_s, self._patient_until_s)
+        if self._wait_until_s is not None:
+            self._wait_for_peers(now_s, self._wait_until_s)
         if self.is_over:
             return
-        if self._recording.is_at_work:
+        if self._recording.is_healthy:
             self._give_up_s = now_s + GIVE_UP_S
         if now_s >= self._give_up_s:
             logger.error("! goes on without the time before: it cannot be read")
@@ -164,7 +164,7 @@ class Restoring:
         elif now_s >= self._ask_again_s:
             self._ask(now_s)
 
-    def _be_patient(self, now_s: float, until_s: float) -> None:
+    def _wait_for_peers(self, now_s: float, until_s: float) -> None:
         is_due = now_s >= until_s
         # One that is back has a grace period of its own, and may have any task.
         is_over = is_due and not self._sessions.has_unexpected_returns()
@@ -172,7 +172,7 @@ class Restoring:
             self._is_holding = False
             self._tasks.handle(RecoveryMayEnd(), SessionId(""), now_s)
         if is_due:
-            self._patient_until_s = now_s + LOOK_PERIOD_S if self._is_holding else None
+            self._wait_until_s = now_s + LOOK_PERIOD_S if self._is_holding else None
             self._membership.holds_newcomers = False
             self._membership.open(now_s)
 

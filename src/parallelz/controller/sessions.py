@@ -170,14 +170,14 @@ class Sessions:
         self.by_engine: dict[EngineId, Session] = {}
         self.routes: dict[bytes, Link] = {}
         self.dirty: dict[Link, None] = {}  # links that may have messages to send
-        self.untold: dict[Link, None] = {}  # links that may have envelopes to acknowledge
+        self.to_ack: dict[Link, None] = {}  # links that may have envelopes to acknowledge
         self._by_fd: dict[int, Link] = {}
         self._departed: OrderedDict[SessionId, str] = OrderedDict()
         # How often a session was given up.
         self._lives: OrderedDict[SessionId, int] = OrderedDict()
         self._next_engine_id = 0
 
-    def objection_to(self, hello: Hello, line: Line) -> str | None:
+    def refusal_reason(self, hello: Hello, line: Line) -> str | None:
         """Return why this peer must be refused; None if it may join."""
         if hello.version != PROTOCOL_VERSION:
             return (

@@ -115,7 +115,7 @@ class _File:
     users_count: int = 0  # submissions that need it
 
 
-class _LeftWork(NamedTuple):
+class _SpilledWork(NamedTuple):
     """Arguments that an earlier controller has stored."""
 
     file: int
@@ -155,12 +155,12 @@ class SpilledArguments:
         # To be called when so many files are written.
         self._calls: deque[tuple[int, SessionId, Callable[[str], None]]] = deque()
         self._throttled_log: dict[SessionId, str] = {}
-        self._look_s = 0.0
+        self._check_s = 0.0
         # What an earlier controller has stored, until all tasks are restored.
-        self._left_files: list[int] = []
-        self._left_works: dict[SessionId, dict[int, _LeftWork]] = {}
-        self._left_firsts: dict[SessionId, list[int]] = {}  # their numbers, sorted
-        self._left_values: dict[Digest, tuple[StoredValue, list[memoryview]]] = {}
+        self._earlier_files: list[int] = []
+        self._earlier_works: dict[SessionId, dict[int, _SpilledWork]] = {}
+        self._earlier_firsts: dict[SessionId, list[int]] = {}  # their numbers, sorted
+        self._earlier_values: dict[Digest, tuple[StoredValue, list[memoryview]]] = {}
         self._found: dict[Digest, Definition] = {}
 
     @property
@@ -288,13 +288,13 @@ class SpilledArguments:
 
     def next_deadline_s(self) -> float | None:
         """Return when `check_timers` has something to do."""
-        return self._look_s if self._written_count < self._put_count else None
+        return self._check_s if self._written_count < self._put_count else None
 
     def check_timers(self, now_s: float) -> None:
         """Note what was written, and remove what no task needs any more."""
-        if self._store is None or now_s < self._look_s:
+        if self._store is None or now_s < self._check_s:
             return
-        self._look_s = now_s + LOOK_PERIOD_S
+        self._check_s = now_s + LOOK_PERIOD_S
         while self._store.written:
             number, error = self._store.written.popleft()
             self._written_count += 1
@@ -342,14 +342,14 @@ class SpilledArguments:
             blobs = [body[start:end] for start, end in pairwise(ends)]
             # One user more, because further tasks may need it until all are restored.
             self._files[number] = _File(nbytes=body.nbytes, users_count=1)
-            self._left_files.append(number)
+            self._earlier_files.append(number)
             self._next_number = number + 1
             for work in head.works:
-                places = self._left_works.setdefault(work.client, {})
-                places[work.first_number] = _LeftWork(number, work, blobs)
+                places = self._earlier_works.setdefault(work.client, {})
+                places[work.first_number] = _SpilledWork(number, work, blobs)
             for value in head.values:
                 self._places[value.key] = number
-                self._left_values[value.key] = (value, blobs)
+                self._earlier_values[value.key] = (value, blobs)
 
     def find(self, task: RestoredTask, definition: Definition | None) -> Work | None:
         """Return what engines need to run a task from the history.
@@ -376,7 +376,7 @@ class SpilledArguments:
         data: Frame = task.data
         buffers: Sequence[Buffer] = task.frames
         if not task.is_whole:
-            left = self._left_work(task)
+            left = self._earlier_work(task)
             if left is None:
                 return None
             files.add(left.file)
@@ -384,7 +384,7 @@ class SpilledArguments:
             data = left.blobs[left.work.items[place]]
             buffers = [left.blobs[each] for each in left.work.buffers]
         keys = map(_key_of, inputs)
-        files.update(self._places[key] for key in keys if key in self._left_values)
+        files.update(self._places[key] for key in keys if key in self._earlier_values)
         work = Work(task.digest, definition, [bytes(data)], 1, buffers, inputs)
         if files:
             self._use(task.client, work, files)
@@ -395,12 +395,12 @@ class SpilledArguments:
         value = self._value(_key_of(task_id))
         return None if value is None else KeptResult(value.data, value.buffers)
 
-    def _left_work(self, task: RestoredTask) -> _LeftWork | None:
-        works = self._left_works.get(task.client, {})
+    def _earlier_work(self, task: RestoredTask) -> _SpilledWork | None:
+        works = self._earlier_works.get(task.client, {})
         number = number_of(task.task_id)
-        firsts = self._left_firsts.get(task.client)
+        firsts = self._earlier_firsts.get(task.client)
         if firsts is None:
-            firsts = self._left_firsts[task.client] = sorted(works)
+            firsts = self._earlier_firsts[task.client] = sorted(works)
         place = bisect_right(firsts, number) - 1
         if place < 0:
             return None
@@ -409,8 +409,8 @@ class SpilledArguments:
 
     def _value(self, key: Digest) -> Definition | None:
         known = self._found.get(key)
-        if known is None and key in self._left_values:
-            stored, blobs = self._left_values[key]
+        if known is None and key in self._earlier_values:
+            stored, blobs = self._earlier_values[key]
             parts = {part: self._value(part) for part in stored.parts}
             whole = {part: each for part, each in parts.items() if each is not None}
             if len(whole) < len(parts):
@@ -422,9 +422,9 @@ class SpilledArguments:
 
     def loaded(self) -> None:
         """Note that all tasks are restored, and remove what none of them needs."""
-        self._left_works.clear()
-        self._left_firsts.clear()
-        self._left_values.clear()
+        self._earlier_works.clear()
+        self._earlier_firsts.clear()
+        self._earlier_values.clear()
         self._found.clear()
-        self._release(self._left_files)
-        self._left_files.clear()
+        self._release(self._earlier_files)
+        self._earlier_files.clear()

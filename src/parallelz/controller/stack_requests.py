@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from parallelz.controller.sessions import Session, Sessions
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import AskStacks, ErrorInfo, Reply, StacksTaken, TakeStacks
@@ -12,9 +10,8 @@ from parallelz.protocol.messages import AskStacks, ErrorInfo, Reply, StacksTaken
 class StackRequests:
     """The questions that no peer has answered yet."""
 
-    def __init__(self, sessions: Sessions, reply: Callable[[Session, Reply], None]) -> None:
+    def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
-        self._reply = reply
         self._open: dict[str, tuple[Session, int, EngineId]] = {}  # who asked, by request key
 
     def __len__(self) -> int:
@@ -39,7 +36,7 @@ class StackRequests:
         """Pass on the answer of an engine or a supervisor."""
         if message.request_key in self._open:
             session, request_id, _ = self._open.pop(message.request_key)
-            self._reply(session, Reply(request_id, message.data))
+            session.control.put(Reply(request_id, message.data))
 
     def engine_is_gone(self, engine_id: EngineId) -> None:
         """Answer the questions about an engine that is gone."""
@@ -49,4 +46,4 @@ class StackRequests:
                 self._refuse(session, request_id, "it has just ended")
 
     def _refuse(self, session: Session, request_id: int, why: str) -> None:
-        self._reply(session, Reply(request_id, error=ErrorInfo("EngineError", why)))
+        session.control.put(Reply(request_id, error=ErrorInfo("EngineError", why)))

@@ -193,7 +193,7 @@ class Tasks:
         if not is_safe:
             for number in map(number_of, ids):
                 if (work := self._work.get((session.id, number))) is not None:
-                    self._recording.left.add(session.id, number, work)
+                    self._recording.spilled.add(session.id, number, work)
 
     def keep_arguments(self, client: SessionId) -> None:
         """Store what the history lacks of the tasks of a client that leaves."""
@@ -203,8 +203,8 @@ class Tasks:
             for task_id in self._wanted.get(input_id, ()):
                 if session_of(task_id) == client:
                     number = number_of(task_id)
-                    self._recording.left.add(client, number, self._work[client, number])
-        self._recording.left.keep(client, self._values)
+                    self._recording.spilled.add(client, number, self._work[client, number])
+        self._recording.spilled.keep(client, self._values)
 
     def restore(self, task: RestoredTask, definition: Definition | None, now_s: float) -> bool:
         """Accept an unfinished task from the history, after a restart.
@@ -220,14 +220,14 @@ class Tasks:
             False if only the client of the task can have its arguments or its function.
         """
         options, number = task.options, number_of(task.task_id)
-        work = self._recording.left.find(task, definition)
+        work = self._recording.spilled.find(task, definition)
         if work is None:
             return False
         self._work[task.client, number] = work
         work.tally = self._tallies.add(work.definition.name, task.client, number, 1)
         for task_id in work.inputs:
             self._wanted.setdefault(task_id, {})[task.task_id] = None
-            if (result := self._recording.left.result_of(task_id)) is not None:
+            if (result := self._recording.spilled.result_of(task_id)) is not None:
                 self._values.setdefault(task_id, result)
         event: Event
         if task.engine_id is None:
@@ -367,10 +367,10 @@ class Tasks:
             case LookUpTasks() | AskValues():
                 self._inquire(action)
             case AnnounceEngine():
-                self._tell_clients(EngineJoined(action.engine))
+                self._send_to_clients(EngineJoined(action.engine))
                 self._recording.engine_changed(action.engine, "")
             case AnnounceLoss():
-                self._tell_clients(EngineLeft(action.engine_id, action.cause))
+                self._send_to_clients(EngineLeft(action.engine_id, action.cause))
             case Warn():
                 session = self._sessions.by_id.get(action.session_id)
                 if session is not None:
@@ -609,7 +609,7 @@ class Tasks:
             return
         del self._work[key]
         if work.is_large:
-            self._recording.left.ended(*key, work)
+            self._recording.spilled.ended(*key, work)
         if not self._work:
             self._work.clear()  # a dict never shrinks by itself
         for input_id in work.inputs:
@@ -623,7 +623,7 @@ class Tasks:
         session = self._sessions.by_engine[engine_id]
         session.control.put(message)
 
-    def _tell_clients(self, message: Message) -> None:
+    def _send_to_clients(self, message: Message) -> None:
         for session in self._sessions.of_role("client"):
             session.control.put(message)
 

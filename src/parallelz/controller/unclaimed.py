@@ -31,11 +31,11 @@ class Unclaimed:
 
     def __init__(
         self,
-        holding: PendingAcks,
+        pending_acks: PendingAcks,
         add: Callable[[RecordItem], int],
         has_room: Callable[[], bool],
     ) -> None:
-        self._holding = holding
+        self._pending_acks = pending_acks
         self._add = add
         self._has_room = has_room
         self._waiting: deque[Callable[[], object]] = deque()
@@ -51,22 +51,22 @@ class Unclaimed:
             The tasks that have ended. Other envelopes may be held until that is recorded.
         """
         self._waiting.append(partial(self._record, item, hold, task_ids))
-        self.go_on()
+        self.record_more()
 
-    def call_behind(self, act: Callable[[], object]) -> None:
+    def call_when_recorded(self, act: Callable[[], object]) -> None:
         """Call `act` when everything is recorded that waits now."""
         if self._waiting:
             self._waiting.append(act)
         else:
             act()
 
-    def go_on(self, *, is_last: bool = False) -> None:
+    def record_more(self, *, is_last: bool = False) -> None:
         """Record the next results while there is room; if `is_last`, all of them."""
         while self._waiting and (is_last or self._has_room()):
             self._waiting.popleft()()
 
     def _record(self, item: RecordItem, hold: Hold, task_ids: Sequence[TaskId]) -> None:
         target = self._add(item)
-        self._holding.until_written(hold, target)
+        self._pending_acks.until_written(hold, target)
         for task_id in task_ids:
-            self._holding.ended(task_id, target)
+            self._pending_acks.ended(task_id, target)

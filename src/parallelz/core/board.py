@@ -120,7 +120,7 @@ class Board:
         self._moves: deque[_Move] = deque(maxlen=STORY_LENGTH_MAX)
         self._news: deque[News] = deque()  # of ended tasks, for the tasks that wait for them
         # Engines with direct tasks, or about to end.
-        self._to_look_at: dict[EngineId, Engine] = {}
+        self._to_check: dict[EngineId, Engine] = {}
 
     # -- states ----------------------------------------------------------------------------
 
@@ -163,7 +163,7 @@ class Board:
             engine = self.roster.engines[batch.engine_ids[0]]
             self.move(batch, READY, cause)
             engine.direct.push(batch, first=first)
-            self.look_at(engine)
+            self.check_direct_tasks(engine)
             return
         lane = self.roster.open
         if options is not None or batch.refused:
@@ -197,9 +197,9 @@ class Board:
                 error = ErrorInfo("ImpossibleDependency", self._why_impossible(batch))
                 self.end(batch, "impossible", error=error)
 
-    def look_at(self, engine: Engine) -> None:
+    def check_direct_tasks(self, engine: Engine) -> None:
         """Make the next `fill` consider the direct tasks of this engine."""
-        self._to_look_at[engine.id] = engine
+        self._to_check[engine.id] = engine
 
     def _why_impossible(self, batch: Batch) -> str:
         if batch.engine_ids is not None:
@@ -225,15 +225,15 @@ class Board:
 
     # -- engines ---------------------------------------------------------------------------
 
-    def tell(self) -> None:
+    def notify_dependents(self) -> None:
         """Tell dependent tasks which tasks have ended."""
         while self._news:
             self.settle(self.waits.settle(self._news.popleft()))
 
     def fill(self) -> None:
         """Place ready tasks until no task is left or no engine has room."""
-        if self._to_look_at:
-            engines, self._to_look_at = self._to_look_at, {}
+        if self._to_check:
+            engines, self._to_check = self._to_check, {}
             for engine in engines.values():
                 if self.roster.engines.get(engine.id) is engine:  # else it was lost meanwhile
                     self._fill_direct(engine)
@@ -382,7 +382,7 @@ class Board:
             if engine.has_limits:
                 self._limit(engine)
         if engine.direct.count or engine.is_draining:
-            self.look_at(engine)
+            self.check_direct_tasks(engine)
 
     def _limit(self, engine: Engine) -> None:
         """See to it that the task which runs now does not do so for too long."""
@@ -440,7 +440,7 @@ class Board:
         raised: ErrorInfo | None = None,
         ran_s: float | None = None,
     ) -> None:
-        """Answer the client and forget a batch; `tell` informs dependent tasks.
+        """Answer the client and forget a batch; `notify_dependents` informs dependent tasks.
 
         Parameters
         ----------

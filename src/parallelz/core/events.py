@@ -38,11 +38,11 @@ class EngineArrived(Item, frozen=True):
     engine: EngineInfo
 
 
-class EngineInTouch(Item, frozen=True):
+class EngineReachability(Item, frozen=True):
     """The connections to an engine broke or are back. The engine may continue its tasks."""
 
     session_id: SessionId
-    is_in_touch: bool
+    is_reachable: bool
     trouble: str = ""  # what to tell clients whose tasks wait for this engine
 
 
@@ -164,7 +164,7 @@ Event = (
     | EndsFound
     | ValueProvided
     | EngineArrived
-    | EngineInTouch
+    | EngineReachability
     | EngineLost
     | EnginesDismissed
     | EnginesMissed

@@ -118,13 +118,13 @@ class Intake:
     def _admit(self, batch: Batch) -> None:
         """Make tasks wait for their dependencies, or queue them for an engine."""
         if batch.options is not None:
-            self._admit_picky(batch, batch.options)
+            self._admit_with_options(batch, batch.options)
         elif batch.engine_ids is None:
             self._board.make_ready(batch, "submitted")
         else:
             self._admit_direct(batch, batch.engine_ids[0])
 
-    def _admit_picky(self, batch: Batch, options: TaskOptions) -> None:
+    def _admit_with_options(self, batch: Batch, options: TaskOptions) -> None:
         board = self._board
         if options.engine_ids is not None:
             batch.engine_ids = tuple(options.engine_ids)

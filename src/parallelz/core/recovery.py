@@ -108,7 +108,7 @@ class Recovery:
         self._roster = board.roster
         self._admit = admit
         self._is_loading = False
-        self._is_patient = False  # clients may still report which results they await
+        self._waits_for_clients = False  # clients may still report which results they await
         self._absent: dict[SessionId, EngineInfo] = {}
         # Of all engines from before the restart.
         self._engine_ids: dict[SessionId, EngineId] = {}
@@ -121,7 +121,7 @@ class Recovery:
     @property
     def is_holding(self) -> bool:
         """Whether tasks must wait until it is known what has started."""
-        return self._is_loading or self._is_patient or bool(self._absent)
+        return self._is_loading or self._waits_for_clients or bool(self._absent)
 
     def why(self, task_id: TaskId) -> str:
         """Return why a task is held, or ""."""
@@ -248,13 +248,13 @@ class Recovery:
                     self._admit(batch)
         for session_id in [s for s in self._awaited if s not in self._returning]:
             del self._awaited[session_id]
-        self._see_if_needed()
+        self._update_is_needed()
 
     # -- engines ---------------------------------------------------------------------------
 
     def begin(self, engines: Sequence[EngineInfo]) -> None:
         """Start to hold all tasks. These engines existed before the restart."""
-        self._is_loading = self._is_patient = self.is_needed = True
+        self._is_loading = self._waits_for_clients = self.is_needed = True
         self._absent = {engine.session_id: engine for engine in engines}
         self._engine_ids = {engine.session_id: engine.engine_id for engine in engines}
 
@@ -262,9 +262,9 @@ class Recovery:
         """Note that all tasks from the history have arrived."""
         self._is_loading = False
 
-    def be_impatient(self) -> None:
+    def stop_waiting_for_clients(self) -> None:
         """Stop waiting for clients."""
-        self._is_patient = False
+        self._waits_for_clients = False
         if not self.is_holding:
             self._release()
 
@@ -401,7 +401,7 @@ class Recovery:
         self._claims.pop(session_id, None)
         if not self.is_holding:
             self._awaited.pop(session_id, None)
-        self._see_if_needed()
+        self._update_is_needed()
 
-    def _see_if_needed(self) -> None:
+    def _update_is_needed(self) -> None:
         self.is_needed = bool(self.is_holding or self._returning or self._claims)

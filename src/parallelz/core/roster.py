@@ -513,7 +513,7 @@ def _listed(words: tuple[str, ...]) -> str:
     return " and ".join(map(repr, words))
 
 
-def obituary(engine: Engine, cause: str) -> str:
+def loss_message(engine: Engine, cause: str) -> str:
     """Return the sentence that says why an engine is gone."""
     peer = engine.info.peer
     return f"engine {engine.id} (pid {peer.pid} on {peer.host}) is gone: {cause}"

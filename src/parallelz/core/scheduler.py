@@ -29,8 +29,8 @@ from parallelz.core.events import (
     EndsFound,
     EndsKnown,
     EngineArrived,
-    EngineInTouch,
     EngineLost,
+    EngineReachability,
     EnginesDismissed,
     EnginesMissed,
     Event,
@@ -46,7 +46,7 @@ from parallelz.core.events import (
 )
 from parallelz.core.intake import Intake
 from parallelz.core.placement import Draw, LeastLoad, Room
-from parallelz.core.roster import PREFETCH_S, Engine, Lane, Roster, needs_of, obituary
+from parallelz.core.roster import PREFETCH_S, Engine, Lane, Roster, loss_message, needs_of
 from parallelz.core.shortage import Shortage
 from parallelz.core.task import ENDED, READY, WAITING, Stop, Transition
 from parallelz.errors import InitializerFailed
@@ -156,14 +156,14 @@ class Scheduler:
                 self._lend(event, source)
             case EngineArrived():
                 self._join(event)
-            case EngineInTouch():
-                self._note_touch(event)
+            case EngineReachability():
+                self._note_reachability(event)
             case EngineLost():
                 self._lose(event)
             case EnginesDismissed():
                 self._dismiss(event)
             case EnginesMissed():
-                self.shortage.look(event)
+                self.shortage.check(event)
             case EndsFound():
                 self._intake.take_ends(event)
             case ValueProvided():
@@ -175,7 +175,7 @@ class Scheduler:
                 self._tick()
             case _:
                 self._recover(event, source)
-        board.tell()
+        board.notify_dependents()
         if places:
             board.fill()
         return actions
@@ -219,7 +219,7 @@ class Scheduler:
             case RecoveryLoaded():
                 recovery.loaded()
             case RecoveryMayEnd():
-                recovery.be_impatient()
+                recovery.stop_waiting_for_clients()
             case EngineReturned():
                 recovery.take_back(event, source)
             case ClientReturns():
@@ -377,7 +377,7 @@ class Scheduler:
         if event.kept:
             engine.kept_id = event.kept[-1]
         self.roster.sort(engine)
-        self.board.look_at(engine)
+        self.board.check_direct_tasks(engine)
 
     # -- control ---------------------------------------------------------------------------
 
@@ -473,7 +473,7 @@ class Scheduler:
                 continue
             engine.is_draining = True
             self._take_back_balanced(engine)
-            self.board.look_at(engine)
+            self.board.check_direct_tasks(engine)
 
     def _dismiss(self, event: EnginesDismissed) -> None:
         """Stop relying on engines that were told to end, even if they still run something."""
@@ -483,7 +483,7 @@ class Scheduler:
                 continue
             engine.is_dismissed = True
             engine.takes_direct = event.takes_direct
-            self.roster.note_gone(engine_id, obituary(engine, event.cause))
+            self.roster.note_gone(engine_id, loss_message(engine, event.cause))
             self._take_back_balanced(engine)
             self.board.actions.append(AnnounceLoss(engine_id, event.cause))
 
@@ -497,13 +497,13 @@ class Scheduler:
         self._intake.engine_joined()
         self.board.actions.append(AnnounceEngine(event.engine))
 
-    def _note_touch(self, event: EngineInTouch) -> None:
+    def _note_reachability(self, event: EngineReachability) -> None:
         """Place nothing on an engine that is out of reach."""
         engine = self.roster.by_session.get(event.session_id)
         if engine is not None:
-            engine.is_away = not event.is_in_touch
+            engine.is_away = not event.is_reachable
             self.roster.sort(engine)
-            self.board.look_at(engine)
+            self.board.check_direct_tasks(engine)
             if event.trouble:
                 text = f"engine {engine.id} {event.trouble}"
                 self.board.actions += [Warn(each, text) for each in _waiting_for(engine)]
@@ -515,7 +515,7 @@ class Scheduler:
             return
         if not engine.is_dismissed:
             self.board.actions.append(AnnounceLoss(engine.id, event.cause))
-        text = obituary(engine, event.cause)
+        text = loss_message(engine, event.cause)
         lanes = list(engine.lanes)
         self.roster.remove(engine, text)
         error = ErrorInfo("EngineError", text)
@@ -534,7 +534,7 @@ class Scheduler:
         for lane in lanes:
             if not lane.engines:
                 self._give_up_on(lane, error)
-                self.shortage.desert(lane)
+                self.shortage.note_no_engines(lane)
 
     def _give_up_on(self, lane: Lane, error: ErrorInfo) -> None:
         """End the tasks of a lane without engines if no future engine can run them."""
@@ -612,7 +612,7 @@ class Scheduler:
         while (due := board.alarms.pop_due(board.now_s)) is not None:
             task = self.tasks.find(due[0])
             assert task is not None
-            self._ring(task, due[1])
+            self._handle_alarm(task, due[1])
         if board.now_s < self._stuck_check_s + STUCK_PERIOD_S:
             return
         self._stuck_check_s = board.now_s
@@ -623,7 +623,7 @@ class Scheduler:
             else:  # nobody could run the tasks sooner
                 self.roster.sort(engine)
 
-    def _ring(self, task: Batch, alarm: Alarm) -> None:
+    def _handle_alarm(self, task: Batch, alarm: Alarm) -> None:
         board = self.board
         match alarm:
             case Alarm.UNPLACED:

@@ -22,21 +22,21 @@ class Shortage:
         self._board = board
         self._roster = board.roster
         self._seen: dict[Needs, None] = {}  # lanes without engines at the last look
-        self._told: dict[Needs, None] = {}
+        self._warned: dict[Needs, None] = {}
         # Lanes that had engines when their tasks arrived.
-        self._deserted: dict[Needs, None] = {}
+        self._without_engines: dict[Needs, None] = {}
 
     @property
-    def is_there(self) -> bool:
+    def exists(self) -> bool:
         """Whether any lane lacks engines."""
         return bool(self._seen) or any(map(_is_short, self._roster.lanes.values()))
 
-    def desert(self, lane: Lane) -> None:
+    def note_no_engines(self, lane: Lane) -> None:
         """Record that a lane has lost its last engine."""
         if lane.queue.count:
-            self._deserted[lane.needs] = None
+            self._without_engines[lane.needs] = None
 
-    def look(self, event: EnginesMissed) -> None:
+    def check(self, event: EnginesMissed) -> None:
         """Warn the clients whose tasks no engine can run, or end these tasks."""
         short = [lane for lane in self._roster.lanes.values() if _is_short(lane)]
         for lane in short:
@@ -44,12 +44,14 @@ class Shortage:
                 continue
             if self._is_hopeless(lane.needs, event):
                 self._end(lane, event)
-            elif event.lost is None and lane.needs not in self._told and self._is_news(lane):
-                self._told[lane.needs] = None
-                self._tell(lane, event)
+            elif event.lost is None and lane.needs not in self._warned and self._is_news(lane):
+                self._warned[lane.needs] = None
+                self._warn(lane, event)
         self._seen = {lane.needs: None for lane in short}
-        self._told = {needs: None for needs in self._told if needs in self._seen}
-        self._deserted = {needs: None for needs in self._deserted if needs in self._seen}
+        self._warned = {needs: None for needs in self._warned if needs in self._seen}
+        self._without_engines = {
+            needs: None for needs in self._without_engines if needs in self._seen
+        }
 
     def _is_hopeless(self, needs: Needs, event: EnginesMissed) -> bool:
         if event.lost is None:
@@ -60,14 +62,14 @@ class Shortage:
 
     def _is_news(self, lane: Lane) -> bool:
         has_none = bool(self._roster.last_loss) and not self._roster.engines
-        return has_none or lane.needs in self._deserted
+        return has_none or lane.needs in self._without_engines
 
     def _end(self, lane: Lane, event: EnginesMissed) -> None:
         text = f"{self._cause(lane)}, and {event.expected_engines} ({HOW_TO_START})"
         for batch in lane.queue.batches():
             self._board.end(batch, "engine-lost", error=ErrorInfo("EngineError", text))
 
-    def _tell(self, lane: Lane, event: EnginesMissed) -> None:
+    def _warn(self, lane: Lane, event: EnginesMissed) -> None:
         text = f"tasks wait: {self._cause(lane)}; {event.expected_engines}"
         for session_id in lane.queue.clients():
             self._board.actions.append(Warn(session_id, text))

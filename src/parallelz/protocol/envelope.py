@@ -322,7 +322,7 @@ class Receiver:
         self.start = 0  # the first envelope has this number plus 1
         self.received = 0  # number of the last accepted envelope
         self.settled = 0  # the other side need not keep envelopes up to this number
-        self.told = 0  # the last number that it was told so
+        self.acked = 0  # the last number that it was told so
 
     def accept(self, number: int) -> bool:
         """Return whether an envelope is the next one. Number 0 is always accepted."""
@@ -340,19 +340,19 @@ class Receiver:
         if number > self.settled:
             self.settled = number
 
-    def tell(self) -> int:
+    def take_ack(self) -> int:
         """Return the value for `Envelope.acknowledged`."""
-        self.told = self.settled
-        return self.told
+        self.acked = self.settled
+        return self.acked
 
-    def retell(self) -> None:
+    def repeat_ack(self) -> None:
         """Repeat the last acknowledgement, which may have been lost with a connection."""
-        self.told = 0
+        self.acked = 0
 
     @property
-    def untold_count(self) -> int:
+    def unsent_ack_count(self) -> int:
         """How many settled envelopes the other side still keeps."""
-        return self.settled - self.told
+        return self.settled - self.acked
 
     def restart(self, start: int = 0) -> None:
         """Expect a new process on the other side, whose first envelope is `start` + 1.
@@ -360,4 +360,4 @@ class Receiver:
         Each process starts at a different number. So a late envelope from the previous process
         is not accepted.
         """
-        self.start = self.received = self.settled = self.told = start
+        self.start = self.received = self.settled = self.acked = start

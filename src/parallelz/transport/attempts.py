@@ -10,8 +10,8 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-PATIENCE_S = 2.0  # to wait for an answer from one address
-PATIENCE_MAX_S = 10.0
+TIMEOUT_S = 2.0  # to wait for an answer from one address
+TIMEOUT_MAX_S = 10.0
 FAILURES_COUNT_MAX = 6
 FAILURES_S = 5.0  # shorter than a client's time-out, so that it can say why
 
@@ -35,11 +35,11 @@ class Attempts:
     def __init__(self, urls: Sequence[str], now_s: float) -> None:
         self._urls = list(urls)
         self._index = 0
-        self._patience_s = PATIENCE_S
+        self._timeout_s = TIMEOUT_S
         # By address: when the exchange of keys failed first, and how often since.
         self._failures: dict[str, tuple[float, int]] = {}
         self._is_hopeless = False
-        self.over_s = now_s + PATIENCE_S if len(self._urls) > 1 else math.inf
+        self.over_s = now_s + TIMEOUT_S if len(self._urls) > 1 else math.inf
 
     @property
     def url(self) -> str:
@@ -72,8 +72,8 @@ class Attempts:
         self._index += 1
         if self._index == len(self._urls):
             self._index = 0
-            self._patience_s = min(2 * self._patience_s, PATIENCE_MAX_S)
-        self.over_s = now_s + self._patience_s
+            self._timeout_s = min(2 * self._timeout_s, TIMEOUT_MAX_S)
+        self.over_s = now_s + self._timeout_s
         return self.url
 
     def failed_handshake(self, now_s: float, *, is_denied: bool) -> str:

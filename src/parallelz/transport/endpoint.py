@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from parallelz.protocol.connection import ConnectionInfo, Heartbeat
 from parallelz.transport.sockets import is_this_host
-from parallelz.transport.unix import is_ours, plain_path
+from parallelz.transport.unix import is_ours, unix_socket_path
 
 
 class Endpoint(NamedTuple):
@@ -19,7 +19,7 @@ class Endpoint(NamedTuple):
     server_key: bytes | None = None
     public_key: bytes | None = None
     secret_key: bytes | None = None
-    plain_path: str = ""  # of the plain socket to use instead of ZeroMQ; "": none
+    unix_socket_path: str = ""  # of the plain socket to use instead of ZeroMQ; "": none
 
     @property
     def runtime_dir(self) -> Path | None:
@@ -37,9 +37,11 @@ def endpoint_for(info: ConnectionInfo) -> Endpoint:
         If the controller listens only on its own host, and this is another one.
     """
     if info.ipc_url and (not info.host_id or is_this_host(info.host_id)):
-        path = plain_path(info.ipc_url)
-        is_plain = info.has_plain_socket and is_ours(path)
-        return Endpoint([info.ipc_url], info.heartbeat, plain_path=path if is_plain else "")
+        path = unix_socket_path(info.ipc_url)
+        is_plain = info.has_unix_socket and is_ours(path)
+        return Endpoint(
+            [info.ipc_url], info.heartbeat, unix_socket_path=path if is_plain else ""
+        )
     if not info.tcp_urls:
         raise ValueError(
             f"the controller on {info.host} accepts connections from that host only;"

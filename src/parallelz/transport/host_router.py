@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from parallelz.protocol.envelope import WireFrame, piece_count_of
 from parallelz.transport.security import ClusterSecrets
 from parallelz.transport.sockets import Waker
-from parallelz.transport.unix import LOOKS_COUNT, plain_path
+from parallelz.transport.unix import LOOKS_COUNT, unix_socket_path
 from parallelz.transport.unix_server import IN, UnixServer
 from parallelz.transport.zmq_server import Arrival, Line, MessageRouter, Router
 
@@ -25,7 +25,7 @@ def open_router(secrets: ClusterSecrets) -> MessageRouter:
     ClusterError
         An address cannot be bound.
     """
-    return HostRouter(secrets) if secrets.has_plain_socket else Router(secrets)
+    return HostRouter(secrets) if secrets.has_unix_socket else Router(secrets)
 
 
 class HostRouter:
@@ -44,34 +44,34 @@ class HostRouter:
 
     def __init__(self, secrets: ClusterSecrets) -> None:
         self._epoll = select.epoll()
-        self._look_period_s = secrets.heartbeat.timeout_s / LOOKS_COUNT
-        self._look_s = 0.0
+        self._check_period_s = secrets.heartbeat.timeout_s / LOOKS_COUNT
+        self._check_s = 0.0
         self._waker: Waker | None = None
-        self._far = Router(secrets)
-        self._is_far_used = self._far.has_news()
-        self._is_far_first = False
+        self._zmq = Router(secrets)
+        self._is_zmq_used = self._zmq.has_news()
+        self._is_zmq_first = False
         self._is_busy = False  # the last poll found more than one event
-        for fd in self._far.fds():
+        for fd in self._zmq.fds():
             self._epoll.register(fd, IN)
         try:
-            self._plain = UnixServer(plain_path(secrets.bind_urls[0]), self._epoll)
+            self._unix = UnixServer(unix_socket_path(secrets.bind_urls[0]), self._epoll)
         except BaseException:
-            self._far.close(0)
+            self._zmq.close(0)
             self._epoll.close()
             raise
 
     def receive(self, count_max: int) -> Iterable[Arrival]:
         """Yield what has arrived, at most `count_max`, without waiting."""
-        if not self._is_far_used:
-            return self._plain.read_lone() or self._receive_plain(count_max)
+        if not self._is_zmq_used:
+            return self._unix.read_lone() or self._receive_unix(count_max)
         # Each kind has half of the turn and is first every other time, so that none starves.
-        self._is_far_first = not self._is_far_first
+        self._is_zmq_first = not self._is_zmq_first
         half = (count_max + 1) // 2
-        both = (self._receive_plain(half), self._far.receive(half))
-        return itertools.chain(*(reversed(both) if self._is_far_first else both))
+        both = (self._receive_unix(half), self._zmq.receive(half))
+        return itertools.chain(*(reversed(both) if self._is_zmq_first else both))
 
-    def _receive_plain(self, count_max: int) -> Iterator[Arrival]:
-        plain = self._plain
+    def _receive_unix(self, count_max: int) -> Iterator[Arrival]:
+        plain = self._unix
         arrived = plain.arrived
         while count_max > 0:
             if arrived:
@@ -86,16 +86,16 @@ class HostRouter:
     def line_of(self, arrival: Arrival) -> Line:
         """Return where a message came from."""
         if arrival.frame is not None:
-            return self._far.line_of(arrival)
-        line = self._plain.by_id.get(arrival.routing_id)
+            return self._zmq.line_of(arrival)
+        line = self._unix.by_id.get(arrival.routing_id)
         return Line(-1 if line is None else line.number, "")
 
     def send(self, routing_id: bytes, frames: Sequence[WireFrame]) -> bool:
         """Send without waiting; return whether the line still exists."""
-        line = self._plain.by_id.get(routing_id)
+        line = self._unix.by_id.get(routing_id)
         if line is not None:
-            return self._plain.send(line, frames)
-        return self._is_far_used and self._far.send(routing_id, frames)
+            return self._unix.send(line, frames)
+        return self._is_zmq_used and self._zmq.send(routing_id, frames)
 
     def has_arrivals(self) -> bool:
         """Whether more could be received at once.
@@ -103,28 +103,28 @@ class HostRouter:
         While single messages come, this does not ask the system, which takes as long as the
         start of the next turn.
         """
-        plain = self._plain
+        plain = self._unix
         if plain.arrived or plain.ready:
             return True
         if self._is_busy:
             plain.take_events(self._epoll.poll(0, EVENTS_MAX))  # `poll` sees the others again
             if plain.ready:
                 return True
-        return self._is_far_used and self._far.has_arrivals()
+        return self._is_zmq_used and self._zmq.has_arrivals()
 
     def broken_fds(self) -> list[int]:
         """Return the lines that broke since the last call, in order."""
         broken: list[int] = []
-        if self._plain.broken and not self._plain.arrived:  # first their last messages
-            broken, self._plain.broken = self._plain.broken, []
-        return broken + self._far.broken_fds() if self._is_far_used else broken
+        if self._unix.broken and not self._unix.arrived:  # first their last messages
+            broken, self._unix.broken = self._unix.broken, []
+        return broken + self._zmq.broken_fds() if self._is_zmq_used else broken
 
-    def let_in(self, line: Line) -> None:
+    def admit(self, line: Line) -> None:
         """Note that the peer on this line has proved who it is."""
         if line.fd < 0:
-            self._plain.let_in(line.fd)
+            self._unix.admit(line.fd)
         else:
-            self._far.let_in(line)
+            self._zmq.admit(line)
 
     def watch(self, waker: Waker) -> None:
         """Make `poll` return when `waker` is woken, too."""
@@ -133,16 +133,16 @@ class HostRouter:
 
     def poll(self, timeout_s: float) -> bool:
         """Wait for a message, a broken line or a wake-up; see `MessageRouter`."""
-        plain = self._plain
+        plain = self._unix
         now_s = time.monotonic()
-        if now_s >= self._look_s:
-            self._look_s = now_s + self._look_period_s
-            plain.look()
-        if now_s + timeout_s > self._look_s:
-            timeout_s = self._look_s - now_s
-        if self._is_far_used:
-            timeout_s = self._far.limit_strangers(timeout_s)
-            if self._far.has_news():
+        if now_s >= self._check_s:
+            self._check_s = now_s + self._check_period_s
+            plain.check_stopped()
+        if now_s + timeout_s > self._check_s:
+            timeout_s = self._check_s - now_s
+        if self._is_zmq_used:
+            timeout_s = self._zmq.limit_strangers(timeout_s)
+            if self._zmq.has_news():
                 timeout_s = 0.0
         if plain.ready or plain.arrived or plain.broken:
             timeout_s = 0.0
@@ -150,16 +150,16 @@ class HostRouter:
         self._is_busy = len(events) > 1
         for fd in plain.take_events(events):
             self._take_other(fd)
-        return self._is_far_used or bool(plain.broken)
+        return self._is_zmq_used or bool(plain.broken)
 
     def _take_other(self, fd: int) -> None:
         if self._waker is not None and fd == self._waker.fileno():
             self._waker.drain()
         else:
-            self._is_far_used = True
+            self._is_zmq_used = True
 
     def close(self, linger_s: float) -> None:
         """Close all sockets, after at most `linger_s` for messages that are still leaving."""
-        self._plain.close(linger_s)
-        self._far.close(linger_s)
+        self._unix.close(linger_s)
+        self._zmq.close(linger_s)
         self._epoll.close()

@@ -37,8 +37,8 @@ logger = logging.getLogger(__name__)
 M = TypeVar("M", bound=Message)
 
 GREETING_PERIOD_S = 2.0  # after which a hello without an answer is repeated
-TELL_PERIOD_S = 0.1  # after which acknowledgements get an envelope of their own
-UNTOLD_COUNT_MAX = 32
+ACK_DELAY_S = 0.1  # after which acknowledgements get an envelope of their own
+UNSENT_ACKS_MAX = 32
 
 
 class LinkEnd(ABC, Generic[M]):
@@ -103,7 +103,7 @@ class LinkEnd(ABC, Generic[M]):
         self._connections_count = 0
         self._is_greeting = True  # hello has not been answered yet
         self._greeted_s = 0.0
-        self._tell_by_s = 0.0
+        self._ack_by_s = 0.0
 
     @abstractmethod
     def _send(self, frames: Sequence[WireFrame]) -> None:
@@ -118,7 +118,7 @@ class LinkEnd(ABC, Generic[M]):
     def flush(self) -> None:
         """Send all added messages as one envelope, unless the controller has yet to answer."""
         if self.welcome is not None and self._sender.waiting:
-            self._send(self._sender.take(self._receiver.tell()))
+            self._send(self._sender.take(self._receiver.take_ack()))
 
     @property
     def kept_bytes(self) -> int:
@@ -166,7 +166,7 @@ class LinkEnd(ABC, Generic[M]):
 
     # -- receiving -------------------------------------------------------------------------
 
-    def _take_in(
+    def _receive_envelope(
         self,
         first: Frame,
         frames: Sequence[WireFrame],
@@ -186,7 +186,7 @@ class LinkEnd(ABC, Generic[M]):
         self._sender.acknowledge(envelope.acknowledged)
         if shared:
             self.took_shared()
-            self._tell_by_s = -math.inf  # the owner of that memory waits to use it again
+            self._ack_by_s = -math.inf  # the owner of that memory waits to use it again
         if not buffers:
             for message in envelope.messages:
                 items.append((message, ()))
@@ -228,7 +228,7 @@ class LinkEnd(ABC, Generic[M]):
         self._engine_id = welcome.engine_id
         self._bytes_max = welcome.bytes_max
         if welcome.controller_id == self.controller_id:
-            self._receiver.retell()
+            self._receiver.repeat_ack()
             again = self._sender.resend(welcome.received)
         else:
             is_first = not self.controller_id
@@ -243,20 +243,20 @@ class LinkEnd(ABC, Generic[M]):
         for frames in again:
             self._send(frames)
 
-    def _took_all(self) -> None:
+    def _ack_if_many(self) -> None:
         """Acknowledge at once if many envelopes are unacknowledged."""
         receiver = self._receiver
-        if receiver.settled - receiver.told >= UNTOLD_COUNT_MAX:  # without a property's call
-            self._tell()
+        if receiver.settled - receiver.acked >= UNSENT_ACKS_MAX:  # without a property's call
+            self._send_ack()
 
     def settle(self, number: int | None = None) -> None:
         """Acknowledge received envelopes, up to a number or all of them."""
         self._receiver.settle(number)
 
-    def tell(self) -> None:
+    def send_ack(self) -> None:
         """Say at once what is acknowledged, and not with the next message or a little later."""
-        if self._receiver.untold_count:
-            self._tell()
+        if self._receiver.unsent_ack_count:
+            self._send_ack()
 
     # -- time and the connection -----------------------------------------------------------
 
@@ -266,20 +266,20 @@ class LinkEnd(ABC, Generic[M]):
             if now_s - self._greeted_s >= GREETING_PERIOD_S:
                 self._greet()
             return self._greeted_s + GREETING_PERIOD_S
-        if not self._receiver.untold_count:
-            self._tell_by_s = 0.0
+        if not self._receiver.unsent_ack_count:
+            self._ack_by_s = 0.0
             return now_s + 3600.0
-        if not self._tell_by_s:
-            self._tell_by_s = now_s + TELL_PERIOD_S
-        elif now_s >= self._tell_by_s:
-            self._tell()
+        if not self._ack_by_s:
+            self._ack_by_s = now_s + ACK_DELAY_S
+        elif now_s >= self._ack_by_s:
+            self._send_ack()
             return now_s + 3600.0
-        return self._tell_by_s
+        return self._ack_by_s
 
-    def _tell(self) -> None:
-        self._tell_by_s = 0.0
+    def _send_ack(self) -> None:
+        self._ack_by_s = 0.0
         if self.welcome is not None:
-            self._send([pack(0, self._receiver.tell(), [])])
+            self._send([pack(0, self._receiver.take_ack(), [])])
 
     def _connected(self) -> None:
         """Handle a new connection. For the first one, hello was queued before it existed."""

@@ -120,10 +120,10 @@ class PeerLink(LinkEnd[M]):
         )
         super().__init__(hello, incoming, settle=settle)
         if leases is not None:
-            self.take_shared, self.took_shared = leases.take, leases.let_go
+            self.take_shared, self.took_shared = leases.take, leases.close_latest
         self.line: PeerLine = (
-            UnixClient(endpoint.plain_path, link, endpoint.heartbeat)
-            if endpoint.plain_path
+            UnixClient(endpoint.unix_socket_path, link, endpoint.heartbeat)
+            if endpoint.unix_socket_path
             else ZmqClient(endpoint)
         )
         self._refusals: list[Refused] = []
@@ -142,11 +142,11 @@ class PeerLink(LinkEnd[M]):
         """
         items: list[tuple[M, Sequence[Buffer]]] = []
         for first, buffers in self.line.receive(count_max, self):
-            self._take_in(first, buffers, items)
+            self._receive_envelope(first, buffers, items)
         if self._refusals:
             items += [(cast(M, refused), ()) for refused in self._refusals]
             self._refusals.clear()
-        self._took_all()
+        self._ack_if_many()
         return items
 
     def tick(self, now_s: float) -> float:

@@ -331,15 +331,15 @@ class Pool:
             self._trim(math.inf)
             with contextlib.suppress(OSError):  # not empty, or never created
                 self._path.rmdir()
-            self._let_go()
+            self._close_segments()
 
     def disown(self) -> None:
         """Close the files in a forked child, whose parent goes on using the pool."""
         self._is_closed = True
         self._packing = None
-        self._let_go()
+        self._close_segments()
 
-    def _let_go(self) -> None:
+    def _close_segments(self) -> None:
         for fd in [*self._fds, *(segment.fd for segment in self._segments.values())]:
             os.close(fd)
         self._fds.clear()

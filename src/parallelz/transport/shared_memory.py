@@ -166,7 +166,7 @@ class Leases:
             weakref.WeakValueDictionary()
         )
 
-    def let_go(self) -> None:
+    def close_latest(self) -> None:
         """Close the segment of the latest packed buffers, which `take` has kept open."""
         self._latest = None
 

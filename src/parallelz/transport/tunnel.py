@@ -234,7 +234,7 @@ class Tunnel:
             self._end()
             raise
         self._thread = threading.Thread(
-            target=self._keep_up, name="keeps up a tunnel", daemon=True
+            target=self._keep_alive, name="keeps up a tunnel", daemon=True
         )
         self._thread.start()
 
@@ -277,18 +277,18 @@ class Tunnel:
         while not self._path.exists():
             if self._process.poll() is not None or time.monotonic() >= give_up_s:
                 raise ClusterError(
-                    f"no tunnel by ssh to {self._server.host}: {self._last_words()}"
+                    f"no tunnel by ssh to {self._server.host}: {self._last_log_line()}"
                 )
             time.sleep(READY_CHECK_PERIOD_S)
 
-    def _last_words(self) -> str:
+    def _last_log_line(self) -> str:
         try:
             lines = self._log.read_text(errors="replace").strip().splitlines()
         except OSError:  # somebody has tidied up the directory for temporary files
             lines = []
         return lines[-1] if lines else "it does not answer"
 
-    def _keep_up(self) -> None:
+    def _keep_alive(self) -> None:
         """Restart ssh whenever it ends. Runs in a thread of its own."""
         pause_s = PAUSE_FIRST_S
         while True:
@@ -301,7 +301,7 @@ class Tunnel:
             logger.warning(
                 "! the tunnel to %s broke and is built again: %s",
                 self._server.host,
-                self._last_words(),
+                self._last_log_line(),
             )
             if self._is_closing.wait(pause_s):
                 return

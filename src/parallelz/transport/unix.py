@@ -42,7 +42,7 @@ def _has_proc() -> bool:
     return Path(f"/proc/{os.getpid()}/stat").exists()
 
 
-def plain_path(ipc_url: str) -> str:
+def unix_socket_path(ipc_url: str) -> str:
     """Return the path of the plain socket beside ZeroMQ's, ``controller.sock``.
 
     It is shorter, because the system limits the length.

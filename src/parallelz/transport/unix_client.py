@@ -54,7 +54,7 @@ class UnixClient:
     def __init__(self, path: str, link: LinkName, heartbeat: Heartbeat) -> None:
         self._path = path
         self._link = link
-        self._look_period_s = heartbeat.timeout_s / LOOKS_COUNT
+        self._check_period_s = heartbeat.timeout_s / LOOKS_COUNT
         self.pollables: tuple[int, ...] = ()
         self.left: deque[WireMessage] = deque()
         self.due_s = -math.inf  # or when to look at the controller
@@ -80,7 +80,7 @@ class UnixClient:
         if self._stream is None:
             self._connect(now_s, owner)
         else:
-            self._look(now_s, owner)
+            self._check_stopped(now_s, owner)
         stream = self._stream
         if stream is not None and stream.unsent and self._rest_thread is None:
             self._leave_rest(stream)
@@ -104,15 +104,15 @@ class UnixClient:
         self.pollables = (self._stream.fd,)
         self._controller_pid, _ = self._stream.peer()
         self._stopped_count = 0
-        self.due_s = now_s + self._look_period_s
+        self.due_s = now_s + self._check_period_s
         self.send([self._link.encode()])
         first, self._first = self._first, None
         if first is not None:
             self.send(first)
         owner.line_connected()
 
-    def _look(self, now_s: float, owner: LineOwner) -> None:
-        self.due_s = now_s + self._look_period_s
+    def _check_stopped(self, now_s: float, owner: LineOwner) -> None:
+        self.due_s = now_s + self._check_period_s
         is_frozen = is_stopped(self._controller_pid)
         self._stopped_count = self._stopped_count + 1 if is_frozen else 0
         if self._stopped_count >= LOOKS_COUNT:
@@ -156,7 +156,7 @@ class UnixClient:
             self._lose(owner)
             return ()
         except BaseException:
-            self._break_off()
+            self._reconnect_after_error()
             raise
         self._retry_period_s = RETRY_PERIOD_S  # the controller has let us in
         if len(messages) > count_max:
@@ -164,7 +164,7 @@ class UnixClient:
             return messages[:count_max]
         return messages
 
-    def _break_off(self) -> None:
+    def _reconnect_after_error(self) -> None:
         """Connect again after an exception, which may have cost a part of a message."""
         self._is_lost = True
         self._close_stream()
@@ -193,7 +193,7 @@ class UnixClient:
         except OSError:
             return  # the next poll reports the end of the connection
         except BaseException:
-            self._break_off()
+            self._reconnect_after_error()
             raise
 
     def _leave_rest(self, stream: Stream) -> None:

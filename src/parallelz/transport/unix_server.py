@@ -163,7 +163,7 @@ class UnixServer:
                 others.append(fd)
         return others
 
-    def look(self) -> None:
+    def check_stopped(self) -> None:
         """End the connections of processes that are stopped, and accept others again."""
         self._epoll.modify(self._listener, IN)
         for peer in list(self._peers.values()):
@@ -301,7 +301,7 @@ class UnixServer:
             self._forget(line.peer)
         self.broken.append(line.number)
 
-    def let_in(self, number: int) -> None:
+    def admit(self, number: int) -> None:
         """Accept messages of any size on a connection."""
         line = self._strangers.pop(number, None)
         if line is not None:

@@ -70,7 +70,7 @@ class MessageRouter(Protocol):
     def broken_fds(self) -> list[int]:
         """Return the lines that broke since the last call, in order."""
 
-    def let_in(self, line: Line) -> None:
+    def admit(self, line: Line) -> None:
         """Note that the peer on this line has proved who it is."""
 
     def watch(self, waker: Waker) -> None:
@@ -202,7 +202,7 @@ class Router:
         self._strangers.limit_count()
         return broken
 
-    def let_in(self, line: Line) -> None:
+    def admit(self, line: Line) -> None:
         """Note that the peer on this line has proved who it is."""
         self._strangers.remove(line.fd)
 

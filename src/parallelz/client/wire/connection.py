@@ -19,7 +19,7 @@ from typing import NamedTuple, NoReturn
 
 from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.debugger import Debuggers
-from parallelz.client.wire.exit_signals import ending
+from parallelz.client.wire.exit_signals import exit_handler
 from parallelz.client.wire.inbox import Inbox
 from parallelz.client.wire.lending import wait_in_task
 from parallelz.client.wire.limits import OUTSTANDING_MAX, WhenFull
@@ -163,7 +163,7 @@ class Connection:
         )
         self._tunnel = tunnel
         disowned_by_forks(self)
-        ending.wait_for(self.pump)
+        exit_handler.wait_for(self.pump)
         self._join(timeout_s, origin, endpoint.urls)
 
     def _link(self, endpoint: Endpoint, name: LinkName) -> PeerLink[ToClient]:
@@ -301,7 +301,7 @@ class Connection:
         if found is not None:
             submission.inputs = tuple(found.submissions)
         if buffers or not self._registration.add(submission, definition.digest, data):
-            submission.watch_sending(buffers, self.pump.nudge)
+            submission.track_buffers(buffers, self.pump.nudge)
             with self._registration:
                 submission.first_number = self._registration.next_number
                 self._registration.next_number += 1
@@ -349,7 +349,7 @@ class Connection:
                 )
                 if found is not None:
                     submission.inputs = tuple(found.submissions)
-                submission.watch_sending(payload.buffers, self.pump.nudge)
+                submission.track_buffers(payload.buffers, self.pump.nudge)
                 submissions.append(submission)
                 outgoing.append(unsent_of(submission, definition, payload))
             # Nothing was changed so far, and nothing below can fail.
@@ -482,7 +482,7 @@ class Connection:
                 if definition is not defined:
                     self._define(defined := definition, submission)
                 if isinstance(part, Payload):
-                    submission.watch_sending(part.buffers, self.pump.nudge)
+                    submission.track_buffers(part.buffers, self.pump.nudge)
                 messages.append(message)
         self.pump.wake()
 
@@ -509,7 +509,7 @@ class Connection:
         with self._registration:
             count = len(engine_ids)
             submission = self._start(count, now_s, engine_ids, options, definition)
-            submission.watch_sending(payload.buffers, self.pump.nudge)
+            submission.track_buffers(payload.buffers, self.pump.nudge)
             first = submission.first_number
             message = direct_message(first, engine_ids, definition, now_s, payload, options)
             self.pump.waiting.append(message)
@@ -536,7 +536,7 @@ class Connection:
                     definition = called
                     self._define(definition, submission)
                 number, engine_id = submission.first_number + index, engine_ids[index]
-                submission.watch_sending(payload.buffers, self.pump.nudge)
+                submission.track_buffers(payload.buffers, self.pump.nudge)
                 self.pump.waiting.append(
                     direct_message(number, [engine_id], definition, now_s, payload, options)
                 )
@@ -650,7 +650,7 @@ class Connection:
                     self.ledger.unread_replies.add(request_id)
                 self.ledger.wanted_replies[request_id] = message
                 if isinstance(message, FOLLOWING):
-                    self.pump.put_passing((message, ()))
+                    self.pump.put_urgent((message, ()))
                 else:
                     self.pump.control_waiting.append((message, ()))
                 self.pump.wake()
@@ -706,7 +706,7 @@ class Connection:
                 return wait_in_task(self.pump, self.ledger, is_done, timeout_s, lenders[0])
             return self.pump.wait(is_done, timeout_s)
         except ClusterError:
-            ending.stay()
+            exit_handler.stay()
             self.check_open()  # if another thread has closed the client, say so
             raise
 

@@ -26,7 +26,7 @@ SIGNALS = tuple(
 PATIENCE_S = 20.0  # total; batch systems kill a program after 30 s
 
 
-class _Ending:
+class _ExitHandler:
     """Handles these signals for all clients of the process."""
 
     def __init__(self) -> None:
@@ -79,4 +79,4 @@ class _Ending:
             time.sleep(1.0)
 
 
-ending = _Ending()
+exit_handler = _ExitHandler()

@@ -133,14 +133,14 @@ class Inbox:
 
     def _put_value(self, task_id: TaskId, answer: Answer | None) -> None:
         if answer is None or answer.status != "ok":
-            self.pump.put_passing((ProvideValue(task_id, is_held=False), ()))
+            self.pump.put_urgent((ProvideValue(task_id, is_held=False), ()))
             return
         # A client cannot refer to the shared memory of an engine, so send the bytes.
         buffers = [
             each.view() if isinstance(each, SharedBuffer) else each for each in answer.buffers
         ]
         message = ProvideValue(task_id, data=answer.data, frame_count=len(buffers))
-        self.pump.put_passing((message, buffers))
+        self.pump.put_urgent((message, buffers))
 
     def _take_welcome(self, welcome: Welcome, *, is_control: bool) -> None:
         self._ledger.welcome(welcome, is_control=is_control)
@@ -166,7 +166,7 @@ class Inbox:
             awaited = ranges(n for n in self._ledger.awaited if n < first_unsent)
             # Their answers may have been lost with the previous controller.
             for question in self._questions(is_following=True):
-                self.pump.put_passing((question, ()))
+                self.pump.put_urgent((question, ()))
             self.receipts.ask_again()
         resume: Item = (ResumeTasks(awaited, envelope_count), ())
         return [*definitions, resume]
@@ -191,7 +191,7 @@ class Inbox:
         """Note that the controller is gone; if `is_last`, end all tasks as lost."""
         self.pump.is_abandoned = True
         self._loss = self.pump.obstacle or reason
-        self.pump.hinder(self._loss)
+        self.pump.set_obstacle(self._loss)
         if is_last:
             self._ledger.end_all(self._loss)
 

@@ -25,7 +25,7 @@ class OutageNotice:
         self._was_there = False
         self._since_s = math.inf  # inf: it is there, or the user knows
 
-    def look(self, now_s: float, *, is_there: bool) -> None:
+    def update(self, now_s: float, *, is_there: bool) -> None:
         """Record whether the controller is there now."""
         if is_there:
             self._was_there = True

@@ -135,8 +135,8 @@ class Pump:
         self._waker = Waker()
         self._poller = PeerPoller(bulk, control, self._waker)
         self.backpressure = Backpressure(bulk, self.waiting, self.notices)
-        self._absence = OutageNotice(self.notices)
-        self._has_passing = False  # whether a waiting message may need no room
+        self._outage_notice = OutageNotice(self.notices)
+        self._has_urgent = False  # whether a waiting message may need no room
         self._noticed_s = 0.0
         self._is_polling = False
         self._has_sent = False  # in the last step
@@ -170,10 +170,10 @@ class Pump:
         self.control_waiting.append((message, ()))
         self.wake()
 
-    def put_passing(self, outgoing: Item) -> None:
+    def put_urgent(self, outgoing: Item) -> None:
         """Append a question or a value, which overtakes messages that wait for room."""
         self.waiting.append(outgoing)
-        self._has_passing = True  # last, so that a thread that looks too early looks again
+        self._has_urgent = True  # last, so that a thread that looks too early looks again
 
     def wake(self) -> None:
         """Send appended messages soon."""
@@ -226,7 +226,7 @@ class Pump:
     def close(self) -> None:
         """Deliver waiting messages, say goodbye and close the links. May be repeated."""
         self.leave()
-        self.hinder(self.obstacle or CLOSED)
+        self.set_obstacle(self.obstacle or CLOSED)
         if threading.current_thread() is not self._background:
             self.join()
 
@@ -242,7 +242,7 @@ class Pump:
         """Wait until the pump is closed."""
         self._background.join(timeout_s)
 
-    def hinder(self, reason: str) -> None:
+    def set_obstacle(self, reason: str) -> None:
         """Note that nothing can arrive any more, and inform everybody who waits."""
         self.obstacle = reason
         for watcher in list(self.end_watchers):
@@ -251,7 +251,7 @@ class Pump:
     def abandon(self, reason: str) -> None:
         """Give up a controller that is lost, and can no longer say so."""
         self.is_abandoned = True
-        self.hinder(self.obstacle or reason)
+        self.set_obstacle(self.obstacle or reason)
         self.nudge()
 
     # -- taking turns ----------------------------------------------------------------------
@@ -308,13 +308,13 @@ class Pump:
             self._step(min(max(left_s, 0.0), POLL_MAX_S))
             if is_done():
                 return True
-            if left_s <= 0 or self.notices or self._is_hindered():
+            if left_s <= 0 or self.notices or self._is_obstructed():
                 return False
             if self._waiter_count > 1:
                 with self._lock:
                     self._turn.notify_all()
 
-    def _is_hindered(self) -> bool:
+    def _is_obstructed(self) -> bool:
         return bool(self.obstacle or self._is_closing or signal_delay.is_due)
 
     def _stop_driving(self) -> None:
@@ -348,14 +348,14 @@ class Pump:
                     self._stop_driving()
         except BaseException:  # a bug; even then, nobody must wait for ever
             self._is_closing = True  # so that no other thread drives
-            self.hinder(self.obstacle or "the client's own thread has failed")
+            self.set_obstacle(self.obstacle or "the client's own thread has failed")
             self._close_links(0.0)
             raise
         finally:
             self.obstacle = self.obstacle or CLOSED
             with self._lock:
                 self._turn.notify_all()
-        self._part()
+        self._say_goodbye()
 
     def _log_notices(self) -> None:
         """Log notices, unless a thread starts to wait, which turns them into warnings."""
@@ -382,7 +382,7 @@ class Pump:
                     return True
         return False
 
-    def _part(self) -> None:
+    def _say_goodbye(self) -> None:
         self._hand_over()
         while self.notices:  # such as that some tasks are not safe
             logger.warning("%s", self.notices.popleft())
@@ -474,7 +474,7 @@ class Pump:
             self.backpressure.tick(now_s),
         )
         is_there = self._bulk.welcome is not None and self._control.welcome is not None
-        self._absence.look(now_s, is_there=is_there or self.is_abandoned)
+        self._outage_notice.update(now_s, is_there=is_there or self.is_abandoned)
 
     def _has_waiting(self) -> bool:
         """Return whether any waiting message could be sent now."""
@@ -482,7 +482,7 @@ class Pump:
             (
                 self.waiting
                 and self._bulk.welcome is not None
-                and (self._bulk.has_room or self._has_passing)
+                and (self._bulk.has_room or self._has_urgent)
             )
             or (self.control_waiting and self._control.welcome is not None)
         )
@@ -499,17 +499,17 @@ class Pump:
                 continue
             if self._is_full(link):
                 if link is self._bulk:
-                    self._put_passing()
+                    self._put_urgent()
             elif len(waiting) > 1:
                 self._put_many(link, waiting)
             else:
                 link.put(*as_message(waiting.popleft()))
             link.flush()
 
-    def _put_passing(self) -> None:
+    def _put_urgent(self) -> None:
         """Send those waiting messages that need no room."""
-        if self._has_passing:
-            self._has_passing = False
+        if self._has_urgent:
+            self._has_urgent = False
             for message, buffers in pop_urgent(self.waiting):
                 self._bulk.put(message, buffers)
 

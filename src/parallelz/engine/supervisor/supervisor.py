@@ -134,7 +134,7 @@ class Supervisor:
         self._exit_code = 0
         self._alive_fd, self._kept_fd = os.pipe()
         self._stop_reason = ""
-        self._tell_by_s = 0.0  # how long to wait for a controller, to report a death
+        self._ack_by_s = 0.0  # how long to wait for a controller, to report a death
         self._waker: Waker | None = None
 
     def run(self, n: int) -> int:
@@ -224,7 +224,7 @@ class Supervisor:
         """Return whether no engine is left and the controller, if there is one, knows why."""
         if self._children or self._successors:
             return False
-        return link.welcome is not None or now_s >= self._tell_by_s
+        return link.welcome is not None or now_s >= self._ack_by_s
 
     def _take_orders(self) -> None:
         assert self._orders is not None
@@ -376,7 +376,7 @@ class Supervisor:
         logger.info("= engine with pid %d ended: %s", child.pid, cause)
         self._report(child, cause, link)
         if code not in FINAL_CODES:
-            self._tell_by_s = time.monotonic() + TELL_TIMEOUT_S
+            self._ack_by_s = time.monotonic() + TELL_TIMEOUT_S
         if self._stop_reason or self._is_draining:
             self._gone.add(child.session_id)
         elif child.session_id in self._to_replace:

@@ -84,8 +84,8 @@ class Definitions:
         self._place = place
         self._with_classes: dict[tuple[Digest, ...], Definition] = {}
         self._sent = SentDefinitions(on_drop=self._drop)
-        self._sent_anew: dict[Digest, tuple[Definition]] = {}
-        self._looks_s: dict[Digest, float] = {}
+        self._resent: dict[Digest, tuple[Definition]] = {}
+        self._check_times_s: dict[Digest, float] = {}
         self.kept: dict[Digest, tuple[Definition]] = {}
         self.latest: tuple[Definition] | None = None
 
@@ -112,7 +112,7 @@ class Definitions:
             definition = self._cache.definition_of(function)
             duration_s = time.monotonic() - started_s
         if duration_s > LOOK_S_MAX and definition.digest in self._seen():
-            self._tell_of_looks(definition, duration_s)
+            self._warn_of_slow_checks(definition, duration_s)
         return definition
 
     def ids_reached_by(self, function: Function) -> Set[int]:
@@ -130,10 +130,10 @@ class Definitions:
         """Return the digests of the plain definitions that were sent before."""
         return self.initializers.wrapped if self.initializers.entries else self.kept
 
-    def _tell_of_looks(self, definition: Definition, duration_s: float) -> None:
+    def _warn_of_slow_checks(self, definition: Definition, duration_s: float) -> None:
         """Warn if it has taken long to find out again and again that nothing has changed."""
-        before_s = self._looks_s.get(definition.digest, 0.0)
-        total_s = self._looks_s[definition.digest] = before_s + duration_s
+        before_s = self._check_times_s.get(definition.digest, 0.0)
+        total_s = self._check_times_s[definition.digest] = before_s + duration_s
         if before_s <= LOOKS_S_MAX < total_s:
             warn_user(
                 f"each call of {definition.name} takes {duration_s:.2g} s to submit, because it"
@@ -178,21 +178,21 @@ class Definitions:
 
     def _drop(self, digest: Digest) -> None:
         """Forget a definition that the controller has forgotten."""
-        self._looks_s.pop(digest, None)
-        if digest not in self._sent_anew:
+        self._check_times_s.pop(digest, None)
+        if digest not in self._resent:
             self.kept.pop(digest, None)
 
     def keep(self, definition: Definition) -> Definition:
         """Return a definition as it is sent, which the user cannot change."""
         kept = self.kept.get(definition.digest)
         if kept is None:
-            data = self._as_it_is_now(definition.payload)
+            data = self._with_copied_buffers(definition.payload)
             parts = tuple(map(self.keep, definition.parts))
             kept = (msgspec.structs.replace(definition, payload=data, parts=parts),)
             self.kept[definition.digest] = kept
         return kept[0]
 
-    def _as_it_is_now(self, pickled: Payload) -> Payload:
+    def _with_copied_buffers(self, pickled: Payload) -> Payload:
         """Copy buffers that the user may change before they are sent."""
         if not pickled.buffers:
             return pickled
@@ -217,10 +217,10 @@ class Definitions:
         for definition in definitions:
             found |= {each.digest: each for each in (*definition.parts, definition)}
         # The next controller may need them, too, for the same tasks.
-        self._sent_anew = {
+        self._resent = {
             digest: self.kept.get(digest, (definition,)) for digest, definition in found.items()
         }
-        self.kept = dict(self._sent_anew)
+        self.kept = dict(self._resent)
         return [_defining(each) for each in found.values()]
 
 

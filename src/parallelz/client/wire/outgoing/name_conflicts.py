@@ -70,8 +70,8 @@ class NameConflicts:
         self._ledger = ledger
         self._settings: dict[str, _Setting] = {}
         self._readers: dict[str, str] = {}  # by name: a shipped function that reads it
-        self._told_rebound: set[str] = set()
-        self._told_lacking: set[str] = set()
+        self._warned_rebound: set[str] = set()
+        self._warned_lacking: set[str] = set()
         self._harmless: object = None  # the latest code that sets no names
         self.checked: object = None
         shipped_globals.observers.add(self)
@@ -132,7 +132,7 @@ class NameConflicts:
                 pushed,
                 _fingerprint(_program().get(name, _MISSING)),
             )
-            self._told_lacking.discard(name)
+            self._warned_lacking.discard(name)
 
     def forget(self) -> None:
         """Forget all names, because all engines were cleared or the client is closed."""
@@ -161,14 +161,14 @@ class NameConflicts:
         texts: list[str] = []
         for name in names:
             setting, value = self._settings.get(name), _program().get(name, _MISSING)
-            if setting is None or not setting.is_bound or name in self._told_rebound:
+            if setting is None or not setting.is_bound or name in self._warned_rebound:
                 continue
             is_same = _fingerprint(value) in (setting.local, setting.pushed)
             has_holder = (
                 setting.is_persistent or setting.known_ids & self._ledger.engines.keys()
             )
             if value is not _MISSING and not is_same and has_holder:
-                self._told_rebound.add(name)
+                self._warned_rebound.add(name)
                 texts.append(
                     f"{self._readers[name]} reads {name!r}, which you set on the engines and"
                     " later assigned in this program. Tasks use the value of the engines. To"
@@ -180,14 +180,18 @@ class NameConflicts:
         texts: list[str] = []
         for name in names:
             setting, reader = self._settings.get(name), self._readers.get(name)
-            if not (setting and reader) or setting.is_persistent or name in self._told_lacking:
+            if (
+                not (setting and reader)
+                or setting.is_persistent
+                or name in self._warned_lacking
+            ):
                 continue
             new_ids = sorted(self._ledger.engines.keys() - setting.known_ids)
             value = _program().get(name, _MISSING)
             # Without any value, the task raises a NameError that explains itself.
             has_other = value is not _MISSING and _fingerprint(value) != setting.pushed
             if new_ids and (has_other or setting.is_outdated or "." in name):
-                self._told_lacking.add(name)
+                self._warned_lacking.add(name)
                 texts.append(
                     f"engine {new_ids[0]} joined after you set {name!r} on the other engines,"
                     f" so {reader} uses a different value there, and results may be wrong. To"

@@ -122,7 +122,7 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         """How many tasks it has."""
         return 1 if self.several is None else len(self.several)
 
-    def watch_sending(self, buffers: Sequence[Buffer], on_free: Callable[[], object]) -> None:
+    def track_buffers(self, buffers: Sequence[Buffer], on_free: Callable[[], object]) -> None:
         """Add buffers to `sending`; see `BufferTracker`."""
         watch = BufferTracker(buffers, on_free) if buffers else None
         if watch:
@@ -169,9 +169,9 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         if not self.pending_count:
             self.definitions = ()
             if self.inputs:
-                self._let_go_of_inputs(answer)
+                self._release_inputs(answer)
         if self.watchers or self.live_watchers:
-            self._tell_watchers(index)
+            self._notify_watchers(index)
 
     def take_slice(self, answer: SliceAnswer) -> None:
         """Store the answers of pending tasks of a map."""
@@ -185,16 +185,16 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         if not self.pending_count:
             self.definitions = ()
         if self.watchers or self.live_watchers:
-            self._tell_watchers(*indices)
+            self._notify_watchers(*indices)
 
-    def _tell_watchers(self, *indices: int) -> None:
+    def _notify_watchers(self, *indices: int) -> None:
         for watcher in (*self.live_watchers, *(self.watchers or ())):
             for index in indices:
                 watcher(index)
         if not self.pending_count:
             self.watchers = None  # they may refer to this object
 
-    def _let_go_of_inputs(self, last: Answer) -> None:
+    def _release_inputs(self, last: Answer) -> None:
         """Keep only the failed inputs of an impossible task, because it raises their errors."""
         is_impossible = last.status == "impossible"
         self.inputs = tuple(i for i in self.inputs if is_impossible and i.has_failed)
