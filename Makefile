@@ -1,7 +1,7 @@
-.PHONY: check fast lint test process docs options sim bugs bench
+.PHONY: check fast lint test process extended docs options sim bugs bench
 START ?= 0
 SEEDS ?= 200
-FAST = "not slow and not process and not service"
+FAST = "not slow and not process and not service and not extended"
 check:  ## before each commit: format, lint, layers, types, fast tests
 	$(MAKE) --jobs=2 lint fast
 fast:
@@ -13,7 +13,9 @@ lint:  ## format, lint, layers, types
 test:  ## the fast tests only, while you work
 	pytest -q -x -n 2 -m $(FAST)
 process:  ## tests with real processes
-	pytest -q -m "slow or process"
+	pytest -q -m "(slow or process) and not extended"
+extended:  ## the long variants of tests, and more examples for each property
+	pytest -q --hypothesis-profile=extended -m "(extended or hypothesis) and not service"
 docs:  ## the documentation, in docs/_build/index.html; a warning is an error
 	python -m sphinx -W --keep-going -n -q docs docs/_build
 options:  ## copy the declarations of options to docs/configuration.md and `Cluster`

@@ -32,10 +32,16 @@ SETTLE_TIMEOUT_S = 5.0
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
+# Otherwise the threads of OpenBLAS spin for 0.1 s in each process that imports numpy.
+os.environ.setdefault("OPENBLAS_THREAD_TIMEOUT", "4")
+
 # No example has a time limit: a slow disk or a busy machine is not what is tested.
-hypothesis_settings.register_profile("default", deadline=None)
+hypothesis_settings.register_profile("default", max_examples=25, deadline=None)
+hypothesis_settings.register_profile("extended", max_examples=150, deadline=None)
 hypothesis_settings.register_profile(
-    "no-shrinking", phases=[Phase.explicit, Phase.generate], deadline=None
+    "no-shrinking",
+    hypothesis_settings.get_profile("extended"),
+    phases=[Phase.explicit, Phase.generate],
 )
 hypothesis_settings.load_profile("default")
 
@@ -115,6 +121,14 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.enable()
         gc.freeze()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def small_heap() -> Iterator[None]:
+    """Spare later collections what a module has imported: each would take 0.2 s otherwise."""
+    yield
+    gc.collect()
+    gc.freeze()
 
 
 def _left() -> set[object]:

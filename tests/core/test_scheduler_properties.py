@@ -437,7 +437,5 @@ class _Draw:
         return (self._count * 7919) % count
 
 
-SchedulerMachine.TestCase.settings = settings(
-    max_examples=150, stateful_step_count=50, deadline=None
-)
+SchedulerMachine.TestCase.settings = settings(stateful_step_count=50)
 TestScheduler = SchedulerMachine.TestCase

@@ -63,7 +63,7 @@ def shape_of(value: Any, depth: int = 0) -> Any:
     return type(value), repr(value)
 
 
-@settings(max_examples=150, deadline=None, derandomize=True)
+@settings(derandomize=True)
 @given(st.lists(values, min_size=1, max_size=4), st.lists(st.integers(0, 3), max_size=8))
 def test_results_load_like_single_ones(different: list[Any], repeats: list[int]) -> None:
     results = [*different, *(different[place % len(different)] for place in repeats)]

@@ -18,7 +18,7 @@ from helpers_stale import Engine, Program
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-PROGRAMS_COUNT = int(os.environ.get("PARALLELZ_PROGRAMS", "50"))
+PROGRAMS_COUNT = int(os.environ.get("PARALLELZ_PROGRAMS", settings().max_examples))
 
 START = """
 import abc, enum, functools, types
@@ -143,7 +143,7 @@ def _main() -> Iterator[None]:
     sys.modules["__main__"] = before
 
 
-@settings(max_examples=PROGRAMS_COUNT, deadline=None)
+@settings(max_examples=PROGRAMS_COUNT)
 @given(turns=TURNS)
 def test_an_engine_computes_with_the_present_state(
     engines: tuple[Engine, Engine], turns: list[tuple[int, str, str]]

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from helpers_queries import batches, holds, queries
 from helpers_store import E0, ME, RUN, tid
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from parallelz.ids import SessionId, TaskId, task_id_of
@@ -285,7 +285,6 @@ STEPS = st.one_of(
 
 
 @pytest.mark.slow
-@settings(max_examples=60, deadline=None)
 @given(steps=st.lists(STEPS, max_size=12))
 def test_a_store_does_what_a_list_of_dictionaries_would(
     begin: Callable[[], Callable[[], Store]],

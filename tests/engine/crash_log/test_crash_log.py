@@ -8,7 +8,7 @@ import signal
 from collections.abc import Iterator
 
 import pytest
-from hypothesis import example, given, settings
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from parallelz.engine.crash_log.chunks import CHUNK_BYTES, CHUNKS_COUNT
@@ -193,7 +193,6 @@ def test_a_task_that_waits_for_others_ends_after_them(started: CrashLog) -> None
     assert kept(started) == ["a-0", "a-1"]
 
 
-@settings(max_examples=30)
 @given(
     st.lists(
         st.tuples(

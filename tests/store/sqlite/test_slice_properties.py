@@ -207,7 +207,7 @@ ALL_PENDING = [
 ]
 
 
-@settings(max_examples=100, deadline=None, derandomize=True)
+@settings(derandomize=True)
 @given(
     before=st.lists(st.sampled_from(ALL_PENDING), unique=True),
     steps=st.lists(STEPS, min_size=2, max_size=10),
@@ -231,7 +231,7 @@ def test_slices_show_the_same_as_rows(
             twins.sqlite.close()
 
 
-@settings(max_examples=30, deadline=None, derandomize=True)
+@settings(derandomize=True)
 @given(batches=st.lists(st.lists(RECORDS, min_size=1, max_size=6), min_size=2, max_size=6))
 def test_a_reader_sees_each_end_once(
     tmp_path_factory: pytest.TempPathFactory, batches: list[Any]
