@@ -70,3 +70,18 @@ def parse_task_id(text: str) -> tuple[SessionId, int] | None:
     if not (digits.isascii() and digits.isdecimal()):
         return None
     return SessionId(session_id), int(digits)
+
+
+def ranges(numbers: Iterable[int]) -> list[tuple[int, int]]:
+    """Combine numbers into ranges, each as first and last.
+
+    >>> ranges([7, 1, 2, 3])
+    [(1, 3), (7, 7)]
+    """
+    found: list[tuple[int, int]] = []
+    for number in sorted(numbers):
+        if found and found[-1][1] + 1 == number:
+            found[-1] = (found[-1][0], number)
+        else:
+            found.append((number, number))
+    return found

@@ -21,7 +21,6 @@ from helpers_core import (
 from hypothesis import given
 from hypothesis import strategies as st
 
-from parallelz.client.wire.inbox import ranges
 from parallelz.core.events import (
     Action,
     AnnounceLoss,
@@ -41,7 +40,7 @@ from parallelz.core.events import (
 )
 from parallelz.core.scheduler import Scheduler
 from parallelz.core.story import why
-from parallelz.ids import SessionId
+from parallelz.ids import SessionId, ranges
 from parallelz.protocol.messages import (
     AbortTasks,
     EngineReturned,

@@ -6,8 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from parallelz.client.wire.inbox import ranges
-from parallelz.ids import Digest, EngineId, TaskId, task_id_of
+from parallelz.ids import Digest, EngineId, TaskId, ranges, task_id_of
 from parallelz.protocol.envelope import Buffer, Item
 from parallelz.protocol.known_definitions import SentDefinitions
 from parallelz.protocol.messages import (

@@ -222,8 +222,8 @@ def status(args: argparse.Namespace) -> int:
             more = f"{_identity(launched)} {launched.log}" if launched else ""
             common.say(f"  {name:<12} {states[name]:<8} {more}")
         if asks:
-            builtin_task = "answers" if len(answering) == 1 else "answer"
-            common.say(f"  {counted(len(answering), 'engine')} {builtin_task}: {answering}")
+            verb = "answers" if len(answering) == 1 else "answer"
+            common.say(f"  {counted(len(answering), 'engine')} {verb}: {answering}")
             if away_ids:
                 common.say(f"  {len(away_ids)} out of reach: {away_ids}")
             common.say(f"  {'history':<12} {history_line(recorder, facts)}")

@@ -7,9 +7,10 @@ million tasks, this amounts to more than 100 MB, possibly on a login node that o
 
 from __future__ import annotations
 
-import ctypes
 import gc
 from collections.abc import Callable
+
+from parallelz.system.calls import find_malloc_trim
 
 WAVE_COUNT_MIN = 50_000  # live tasks; fewer leave too little behind
 RECEIVED_BYTES_MIN = 16 * 1024 * 1024
@@ -17,20 +18,10 @@ EBB = 8  # a wave is over when an eighth of it is left
 DELAYS_S = (1.0, 10.0)  # twice, because the recorder may still need some of it
 
 
-def _find_trim() -> Callable[[int], int] | None:
-    try:
-        trim: Callable[[int], int] = ctypes.CDLL(None).malloc_trim  # glibc has it
-    except (AttributeError, OSError, TypeError):
-        return None
-    return trim
-
-
 def give_back_memory() -> None:
     """Return free memory to the system. Takes milliseconds if few objects are alive."""
     gc.collect()
-    trim = _find_trim()
-    if trim is not None:
-        trim(0)
+    find_malloc_trim()(0)
 
 
 class MemoryReturn:

@@ -32,6 +32,7 @@ from parallelz.controller.sessions import Link, Session
 from parallelz.controller.spill import SpilledArguments
 from parallelz.controller.unclaimed import Unclaimed
 from parallelz.ids import Digest, SessionId, TaskId, session_of, task_id_of
+from parallelz.lru import LRU
 from parallelz.options.values import size_text
 from parallelz.protocol.buffers import size_of
 from parallelz.protocol.envelope import Buffer, Sender
@@ -154,7 +155,7 @@ class Recording:
         self._next_question = 1
         self._lost_count = 0
         self._retention_warning = RetentionWarning(bytes_max)
-        self._absent: OrderedDict[SessionId, None] = OrderedDict()  # recorded as such
+        self._absent: LRU[SessionId, None] = LRU(CALLS_COUNT_MAX)  # recorded as such
         self._has_omitted = False  # a result, because it was too large
         self._waiting_bytes = 0  # of records that are not in an envelope yet
         self._defined: OrderedDict[Digest, int] = OrderedDict()  # with their sizes
@@ -268,9 +269,7 @@ class Recording:
         if self._start is None:
             return
         if session_id not in self._absent:
-            self._absent[session_id] = None
-            if len(self._absent) > CALLS_COUNT_MAX:
-                self._absent.popitem(last=False)
+            self._absent.put(session_id, None)
             self._add(record.client_absent(session_id))
         if warning := self._retention_warning.take(nbytes):
             self.notify(warning)

@@ -119,13 +119,13 @@ class Wait:
     @property
     def error(self) -> ErrorInfo:
         """The error of a task whose dependency is impossible."""
-        builtin_task = "follows" if self.is_place else "depends on"
+        verb = "follows" if self.is_place else "depends on"
         if self.unmet is None:
             text = f"it is to follow {self.some_ids}, which ran on several engines"
         elif self.dependency.all or len(self.dependency.task_ids) == 1:
-            text = f"it {builtin_task} {self.unmet.name}, which {self.unmet.how}"
+            text = f"it {verb} {self.unmet.name}, which {self.unmet.how}"
         else:
-            text = f"it {builtin_task} any of {self.some_ids}, none of which ended as it should"
+            text = f"it {verb} any of {self.some_ids}, none of which ended as it should"
         return ErrorInfo("ImpossibleDependency", text)
 
 

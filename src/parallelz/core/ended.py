@@ -7,7 +7,6 @@ number: a million ended tasks of a client take a few hundred bytes.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from typing import NamedTuple
 
 from parallelz.ids import (
@@ -18,6 +17,7 @@ from parallelz.ids import (
     parse_task_id,
     session_of,
 )
+from parallelz.lru import LRU
 
 GONE = EngineId(-2)  # it ran on an engine that is gone
 BLOCK_BITS = 1024
@@ -52,7 +52,7 @@ class EndedTasks:
         # Twice the engine, plus ok: of the latest tasks, and of those before them.
         self._details: dict[int, int] = {}
         self._earlier_details: dict[int, int] = {}
-        self._blames: OrderedDict[int, Blame] = OrderedDict()
+        self._blames: LRU[int, Blame] = LRU(DETAILS_COUNT_MAX)
 
     def arrive(self, end: int) -> None:
         """Record that a task has arrived, whose number is one less than `end`."""
@@ -114,9 +114,7 @@ class EndedTasks:
 
     def add_blame(self, number: int, blame: Blame) -> None:
         """Record why a task failed, for the latest `DETAILS_COUNT_MAX` failures."""
-        self._blames[number] = blame
-        if len(self._blames) > DETAILS_COUNT_MAX:
-            self._blames.popitem(last=False)
+        self._blames.put(number, blame)
 
     def blame(self, number: int) -> Blame | None:
         """Return why a task failed, if that is still known."""

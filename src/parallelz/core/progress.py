@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from itertools import islice
 
 from parallelz.ids import SessionId, task_id_of
+from parallelz.lru import LRU
 from parallelz.protocol.answers import Progress
 from parallelz.protocol.messages import SubmitMap, SubmitMessage, SubmitTask
 from parallelz.protocol.states import ABORTED, DONE, FAILED, by_state
@@ -75,7 +76,8 @@ class Tallies:
         self._unfinished_maps: dict[Tally, None] = {}
         self._finished_functions: dict[Tally, None] = {}  # the latest last
         self._finished_maps: deque[Tally] = deque(maxlen=SHOWN_COUNT_MAX)
-        self._latest_maps: dict[SessionId, tuple[float, Tally]] = {}  # with `submitted_s`
+        # The latest map of each client, with its `submitted_s`.
+        self._latest_maps: LRU[SessionId, tuple[float, Tally]] = LRU(FUNCTIONS_KEPT_MAX)
 
     def add(
         self,
@@ -125,10 +127,7 @@ class Tallies:
         tally = Tally(parent.function, parent)
         tally.first_id = task_id_of(client, number)
         tally.label = "" if message.options is None else message.options.label
-        self._latest_maps.pop(client, None)
-        self._latest_maps[client] = (message.submitted_s, tally)
-        if len(self._latest_maps) > FUNCTIONS_KEPT_MAX:
-            del self._latest_maps[next(iter(self._latest_maps))]
+        self._latest_maps.put(client, (message.submitted_s, tally))
         return tally
 
     def finish(self, tally: Tally, status: str, count: int, now_s: float) -> None:

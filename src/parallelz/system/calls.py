@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import functools
 import os
 import sys
 import tempfile
+from collections.abc import Callable
 from typing import Any
 
 # Its number on all processors. Older versions of libc have no function for it.
@@ -80,3 +82,14 @@ def _checked(descriptor: int) -> int:
         error = ctypes.get_errno()
         raise OSError(error, os.strerror(error))
     return descriptor
+
+
+@functools.cache
+def find_malloc_trim() -> Callable[[int], object]:
+    """Return glibc's `malloc_trim`, or a no-op: other C libraries free memory by themselves."""
+    import ctypes  # slow to import
+
+    try:
+        return ctypes.CDLL(None).malloc_trim
+    except (AttributeError, OSError, TypeError):
+        return lambda _: None

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from parallelz.ids import ranges
+
 HOLD_S = 0.2
 """How long the output of an engine waits for the same output of the others."""
 
@@ -67,10 +69,4 @@ def grouped(texts: Iterable[str]) -> list[tuple[list[int], str]]:
 
 def ranges_text(engine_ids: Iterable[int]) -> str:
     """Return ids as a short text, such as ``0-3,6``."""
-    ranges: list[list[int]] = []
-    for engine_id in sorted(engine_ids):
-        if ranges and engine_id == ranges[-1][-1] + 1:
-            ranges[-1][1:] = [engine_id]
-        else:
-            ranges.append([engine_id])
-    return ",".join("-".join(map(str, ends)) for ends in ranges)
+    return ",".join(str(a) if a == b else f"{a}-{b}" for a, b in ranges(engine_ids))

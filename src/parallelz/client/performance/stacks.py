@@ -10,6 +10,7 @@ import msgspec
 from parallelz.client.engines import Targets, resolve_to_list
 from parallelz.client.performance.stack_requests import look_at
 from parallelz.client.wire.connection import Connection
+from parallelz.ids import ranges
 from parallelz.protocol.answers import EngineLoad, Overview, Stack, Stacks, content_of
 from parallelz.protocol.messages import AskState
 from parallelz.protocol.safe_strings import printable, span_text
@@ -85,14 +86,14 @@ def _heading(loads: Sequence[EngineLoad]) -> str:
     spans = dict.fromkeys(span_text(load.for_s) for load in sorted(loads, key=_span_s))
     span = " to ".join([*spans][:: max(len(spans) - 1, 1)])
     if len(loads) == 1:
-        who, builtin_task = f"engine {first.engine_id} ({first.host}, pid {first.pid})", "is"
+        who, verb = f"engine {first.engine_id} ({first.host}, pid {first.pid})", "is"
         what = f"{first.function}, task {first.task},"
     else:
-        who, builtin_task = f"engines {ranges_text(load.engine_id for load in loads)}", "are"
+        who, verb = f"engines {ranges_text(load.engine_id for load in loads)}", "are"
         what = first.function
     if not first.task:
-        return f"{who} {builtin_task} {STATES.get(first.state, first.state)}"
-    return f"{who} {builtin_task} running {what} for {span}:"
+        return f"{who} {verb} {STATES.get(first.state, first.state)}"
+    return f"{who} {verb} running {what} for {span}:"
 
 
 def _span_s(load: EngineLoad) -> float:
@@ -100,17 +101,12 @@ def _span_s(load: EngineLoad) -> float:
 
 
 def ranges_text(numbers: Iterable[int]) -> str:
-    """Return numbers with runs of them cut short.
+    """Return numbers as a string, with long ranges abbreviated.
 
     >>> ranges_text([0, 1, 2, 3, 5, 8, 9])
     '0-3, 5, 8, 9'
     """
-    runs: list[list[int]] = []
-    for number in sorted(numbers):
-        if runs and number == runs[-1][-1] + 1:
-            runs[-1].append(number)
-        else:
-            runs.append([number])
     return ", ".join(
-        f"{run[0]}-{run[-1]}" if len(run) > 2 else ", ".join(map(str, run)) for run in runs
+        f"{a}-{b}" if b - a > 1 else ", ".join(map(str, range(a, b + 1)))
+        for a, b in ranges(numbers)
     )

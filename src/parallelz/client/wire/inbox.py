@@ -18,7 +18,7 @@ from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pump import Pump
 from parallelz.client.wire.receipts import Receipts
 from parallelz.client.wire.widgets.views import WidgetViews
-from parallelz.ids import Digest, TaskId, number_of
+from parallelz.ids import Digest, TaskId, number_of, ranges
 from parallelz.protocol.buffers import SharedBuffer
 from parallelz.protocol.envelope import Buffer, Item
 from parallelz.protocol.messages import (
@@ -220,18 +220,3 @@ def _sent_tasks(kept: Iterable[msgspec.Raw]) -> tuple[float, dict[Digest, None]]
             first = min(first, _first_number([(message, ())]))
             digests[message.digest] = None
     return first, digests
-
-
-def ranges(numbers: Iterable[int]) -> list[tuple[int, int]]:
-    """Combine numbers into ranges, each as first and last.
-
-    >>> ranges([7, 1, 2, 3])
-    [(1, 3), (7, 7)]
-    """
-    found: list[tuple[int, int]] = []
-    for number in sorted(numbers):
-        if found and found[-1][1] + 1 == number:
-            found[-1] = (found[-1][0], number)
-        else:
-            found.append((number, number))
-    return found

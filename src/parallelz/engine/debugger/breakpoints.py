@@ -20,6 +20,7 @@ from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.user_frames import users_part
 from parallelz.ids import SessionId, TaskId, number_of, session_of
+from parallelz.lru import LRU
 from parallelz.protocol.messages import DebuggerSaid, TellDebugger
 from parallelz.protocol.safe_strings import span_text, text_of
 from parallelz.system.after_import import call_after_import
@@ -40,7 +41,7 @@ class Debugging:
         self._talk: RemoteIO | None = None  # of the running task, since it stopped first
         self._debuggers: dict[int, Any] = {}  # by thread, for the same time
         # By client: tasks below this number pass their breakpoints, as nobody was there.
-        self._unattended: dict[SessionId, int] = {}
+        self._unattended: LRU[SessionId, int] = LRU(CLIENTS_COUNT_MAX)
 
     def install(self, main: Main, say: Say, *, wait_s: float, kept_nbytes: int) -> None:
         """Handle breakpoints and failures from now on.
@@ -189,9 +190,7 @@ class Debugging:
         if talk.wait_for_user(where, self._wait_s):
             return True
         # Otherwise each of a thousand tasks would wait.
-        self._unattended[session_of(talk.task_id)] = talk.submitted_count or sys.maxsize
-        if len(self._unattended) > CLIENTS_COUNT_MAX:
-            self._unattended.pop(next(iter(self._unattended)))
+        self._unattended.put(session_of(talk.task_id), talk.submitted_count or sys.maxsize)
         waited = span_text(time.monotonic() - began_s)
         sys.stderr.write(
             f"This task stopped in {where}, and went on after {waited}, because nobody called"

@@ -17,6 +17,7 @@ from typing import NamedTuple
 from parallelz.engine.debugger.frame_sizes import held_by
 from parallelz.engine.runtime.user_frames import users_part
 from parallelz.ids import TaskId
+from parallelz.lru import LRU
 from parallelz.options.values import size_text
 from parallelz.protocol.safe_strings import text_of
 
@@ -49,7 +50,7 @@ class KeptErrors:
         self._nbytes_max = nbytes_max
         self._names = names
         self._kept: OrderedDict[TaskId, Kept] = OrderedDict()
-        self._reasons: OrderedDict[TaskId, str] = OrderedDict()  # why others are not kept
+        self._reasons: LRU[TaskId, str] = LRU(REASONS_COUNT_MAX)  # why others are not kept
         self._callers: list[FrameType] = []  # frames of the engine that still run
 
     def add(self, task_id: TaskId, error: BaseException) -> None:
@@ -136,9 +137,7 @@ class KeptErrors:
         return kept.nbytes
 
     def _refuse(self, task_id: TaskId, reason: str) -> None:
-        self._reasons[task_id] = reason
-        if len(self._reasons) > REASONS_COUNT_MAX:
-            self._reasons.popitem(last=False)
+        self._reasons.put(task_id, reason)
 
 
 def _chain_of(error: BaseException) -> list[BaseException]:

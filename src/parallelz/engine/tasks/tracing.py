@@ -7,6 +7,7 @@ from typing import TypeVar
 
 from parallelz.engine.tasks.workqueue import QueuedTask
 from parallelz.ids import TaskId, task_id_of
+from parallelz.lru import LRU
 from parallelz.protocol.messages import TRACE_TAG, TraceTasks
 
 FLUSH_TIMEOUT_MS = 1000
@@ -25,16 +26,14 @@ class Tracing:
     """
 
     def __init__(self) -> None:
-        self.expected: dict[TaskId, TraceTasks] = {}
+        self.expected: LRU[TaskId, TraceTasks] = LRU(EXPECTED_COUNT_MAX)
         self._is_used = False
 
     def expect(self, message: TraceTasks) -> None:
         """Note the span of a caller."""
         end = message.first_number + message.count
         for number in range(message.first_number, end):
-            self.expected[task_id_of(message.session_id, number)] = message
-        while len(self.expected) > EXPECTED_COUNT_MAX:
-            del self.expected[next(iter(self.expected))]
+            self.expected.put(task_id_of(message.session_id, number), message)
 
     def call(self, task: QueuedTask, function: Callable[[QueuedTask], T]) -> T:
         """Run a task in a span of its own, if its caller has one and this engine can."""

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import io
 import pickle
-from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 from weakref import WeakSet, WeakValueDictionary
 
 from parallelz.ids import Digest, digest_of
+from parallelz.lru import LRU
 from parallelz.serialize.by_value import class_states
 from parallelz.serialize.by_value.pickler import is_sent_by_value
 from parallelz.serialize.by_value.snapshot import Snapshot
@@ -65,7 +65,7 @@ class ClassCache:
 
     def __init__(self, dump: Callable[[type], bytes | None]) -> None:
         self._dump = dump
-        self._kept: OrderedDict[int, _Kept] = OrderedDict()  # by the id of the class
+        self._kept: LRU[int, _Kept] = LRU(KEPT_COUNT_MAX)  # by the id of the class
         self._others: WeakSet[type] = WeakSet()  # those that cannot be kept; they may be large
 
     def find(self, kind: type) -> PickledClass | None:
@@ -82,9 +82,7 @@ class ClassCache:
                 self._kept.pop(id(kind), None)
                 self._others.add(kind)
                 return None
-            self._kept[id(kind)] = kept
-            while len(self._kept) > KEPT_COUNT_MAX:
-                self._kept.popitem(last=False)
+            self._kept.put(id(kind), kept)
         return kept.pickled
 
     def members_of(self, class_ids: Iterable[int]) -> set[int]:
@@ -117,7 +115,7 @@ class _Arrived(NamedTuple):
     globals: Globals  # that came with its methods
 
 
-_arrived: OrderedDict[str, _Arrived] = OrderedDict()  # by the ids of the classes
+_arrived: LRU[str, _Arrived] = LRU(KEPT_COUNT_MAX)  # by the ids of the classes
 
 
 class BroughtClass:
@@ -183,9 +181,7 @@ def arrived_class(
         with injected_globals.collecting() as sent:
             kind = load(_brought[digest].data if data is None else data)
         known = _Arrived(*place, sent)
-    _arrived[class_id] = known
-    if len(_arrived) > KEPT_COUNT_MAX:
-        _arrived.popitem(last=False)
+    _arrived.put(class_id, known)
     # Another function may have supplied other values since.
     injected_globals.take(known.globals)
     return kind

@@ -42,6 +42,7 @@ import msgspec
 
 from parallelz.errors import SerializationError, UnknownFunction
 from parallelz.ids import Digest, digest_of
+from parallelz.lru import LRU
 from parallelz.protocol.buffers import for_many_readers, own_views_of, view_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX, KnownDefinitions
@@ -226,7 +227,7 @@ class DefinitionCache:
         # By the id of the code, or of the function itself if it is pickled by name.
         self._kept: OrderedDict[int, _ByValue | _ByName] = OrderedDict()
         self._kept_bytes = 0
-        self._objects: OrderedDict[tuple[int, ...], _Held] = OrderedDict()
+        self._objects: LRU[tuple[int, ...], _Held] = LRU(_OBJECTS_MAX)
         self._user_modules = user_modules.current()
         self._latest_ids: tuple[object, Set[int]] = (None, set())  # see `ids_reached_by`
         self._run_there: set[FunctionName] = set()
@@ -311,9 +312,7 @@ class DefinitionCache:
         wrapped = copyable(function) if watch.is_complete else None
         definition, variables = self._pickled(function, wrapped)
         if watch.is_complete and definition.payload.nbytes <= _CACHED_BYTES_MAX:
-            self._objects[_key_of(function)] = _Held(function, watch, variables, definition)
-            if len(self._objects) > _OBJECTS_MAX:
-                self._objects.popitem(last=False)
+            self._objects.put(_key_of(function), _Held(function, watch, variables, definition))
         return definition
 
     def _pickled(

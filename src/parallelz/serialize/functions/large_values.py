@@ -7,11 +7,11 @@ sent takes a tenth of the time of a digest.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable
 
 from parallelz.errors import SerializationError
 from parallelz.ids import Digest
+from parallelz.lru import LRU
 from parallelz.serialize.functions.definitions import Definition, define
 from parallelz.serialize.payload import Payload
 
@@ -33,7 +33,7 @@ class LargeValues:
     def __init__(self, copy_of: Callable[[Digest], Payload | None]) -> None:
         self._copy_of = copy_of
         # By kind and id. The id may belong to another object now, so the bytes are compared.
-        self._sent: OrderedDict[tuple[str, int], Digest] = OrderedDict()
+        self._sent: LRU[tuple[str, int], Digest] = LRU(REMEMBERED_COUNT_MAX)
 
     def of_global(self, value: object, pickled: Payload) -> Definition:
         """Return the definition of a global value in its current state."""
@@ -82,7 +82,4 @@ class LargeValues:
 
     def _remember(self, key: tuple[str, int], digest: Digest) -> None:
         """Note what was sent last. Another thread may have forgotten the value meanwhile."""
-        self._sent.pop(key, None)  # so that it becomes the latest
-        self._sent[key] = digest
-        if len(self._sent) > REMEMBERED_COUNT_MAX:
-            self._sent.popitem(last=False)
+        self._sent.put(key, digest)

@@ -21,6 +21,7 @@ from importlib.abc import MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
 
+from parallelz.lru import LRU
 from parallelz.serialize.modules.autoreload import renew_variables
 from parallelz.serialize.modules.bundles import NO_MODULES, Bundle, Imported, Modules
 from parallelz.serialize.modules.program_settings import EngineSettings
@@ -53,7 +54,7 @@ class Importable:
         self.started_s: float | None = None
         # What the engine has imported by itself under the names of bundles.
         self._own: dict[str, Imported] = {}
-        self._brought: dict[str, Mapping[str, Bundle]] = {}  # by program
+        self._brought: LRU[str, Mapping[str, Bundle]] = LRU(PROGRAMS_COUNT_MAX)  # by program
         self._latest: dict[str, Bundle] = {}  # to which the engine's variables refer
         self._kept: dict[str, list[Bundle]] = {}
         self._settings = EngineSettings()
@@ -94,9 +95,7 @@ class Importable:
         if not modules.program:
             return modules.bundles
         bundles = {**self._brought.pop(modules.program, {}), **modules.bundles}
-        self._brought[modules.program] = bundles
-        if len(self._brought) > PROGRAMS_COUNT_MAX:
-            del self._brought[next(iter(self._brought))]
+        self._brought.put(modules.program, bundles)
         return bundles
 
     def _take_out(self, name: str) -> None:

@@ -12,11 +12,11 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from parallelz.lru import LRU
 from parallelz.serialize.mutable_members import Members, overlap
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.decorated import CACHED
@@ -95,7 +95,7 @@ class SentVariables:
     def __init__(self, owner: str) -> None:
         self._owner = owner
         self._counter = itertools.count()
-        self._sent: OrderedDict[int, Sent] = OrderedDict()  # by the id of the value
+        self._sent: LRU[int, Sent] = LRU(REMEMBERED_COUNT_MAX)  # by the id of the value
 
     def mark(self, sent: Sent, writers: Mapping[str, object]) -> str:
         """Return the mark of a value that is being sent with functions that may change it."""
@@ -109,9 +109,7 @@ class SentVariables:
         ):
             sent.mark, sent.writers = known.mark, known.writers
         sent.writers.update(writers)
-        self._sent[id(sent.value)] = sent
-        if len(self._sent) > REMEMBERED_COUNT_MAX:
-            self._sent.popitem(last=False)
+        self._sent.put(id(sent.value), sent)
         return sent.mark
 
     def overlapping(self, values: Mapping[int, Members]) -> dict[int, Sent]:
