@@ -326,7 +326,7 @@ def test_tab_completes_the_names_of_engines_after_an_index(
             "matches"
         ]
 
-    notebook.run("parallelz.client.magics.asking.ANSWER_TIMEOUT_S = 60")
+    notebook.run("parallelz.client.views.direct.ANSWER_TIMEOUT_S = 60")
     rc[:]["long_name"] = 1
     rc[1]["long_other"] = 1
     assert matches('rc[:]["long_') == matches("x = rc[::2]['long_n") == ["long_name"]
