@@ -15,7 +15,8 @@ from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.protocol.slices import ITEM_BYTES_MAX, payload_of
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.class_cache import load_head
-from parallelz.serialize.item_pickler import ItemPickler, are_plain, load_items
+from parallelz.serialize.item_loader import are_plain, load_calls, load_items
+from parallelz.serialize.item_pickler import ItemPickler
 
 np = pytest.importorskip("numpy")
 
@@ -120,3 +121,18 @@ def test_a_class_that_the_receiver_lacks_fails_only_its_own_items(
     for item in (items[0], items[4]):
         with pytest.raises(AttributeError, match="Fraction"):
             payload.load(item)
+
+
+@settings(max_examples=100, deadline=None, derandomize=True)
+@given(st.lists(values, min_size=1, max_size=4), st.lists(st.integers(0, 3), max_size=8))
+def test_calls_load_like_single_ones(different: list[Any], repeats: list[int]) -> None:
+    arguments = [*different, *(different[place % len(different)] for place in repeats)]
+    pickler = ItemPickler()
+    items = [pickler.dump((payload.PLAIN, (each,), {})) for each in arguments]
+    calls = [*load_calls(items, 1)]
+    assert [call is None for call in calls] == [
+        any(type(item) is not bytes for item in items[1:])
+    ] * (len(items) - 1)
+    for call, item in zip(calls, items[1:], strict=True):
+        if call is not None:
+            assert shape_of(call[1]) == shape_of(payload.load(item)[1])

@@ -5,8 +5,8 @@ up its classes. The items of a map are alike, so both happen once here:
 
 * The classes and functions of earlier items become a *prefix*, which puts them into pickle's
   memo. Later items begin with a copy of it, and refer to the memo.
-* Small items use protocol 3, which numbers the entries of the memo explicitly. So `load_items`
-  can join many of them behind one prefix, and they still share nothing but code.
+* Small items use protocol 3, which numbers the entries of the memo explicitly. So `item_loader`
+  can load many of them behind one prefix, and they still share nothing but code.
 
 Whatever is large or contains code that cannot be imported is left to `payload.dump`.
 """
@@ -17,23 +17,22 @@ import io
 import mmap
 import pickle
 from collections.abc import Callable, Sequence, Set
-from operator import itemgetter
-from types import FunctionType
-from typing import Any, NoReturn, cast
+from struct import Struct
+from types import FunctionType, SimpleNamespace
+from typing import Any, NoReturn
 
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.protocol.slices import ITEM_BYTES_MAX
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.class_cache import Classes, head_of
 from parallelz.serialize.by_value.pickler import is_importable
-from parallelz.serialize.memo_prefix import prefix_in, prefix_of
-from parallelz.serialize.payload import NUMPY_MARK, PLAIN_PROTOCOL, SIMPLE_TYPES
+from parallelz.serialize.memo_prefix import prefix_of
+from parallelz.serialize.payload import PLAIN_PROTOCOL, SIMPLE_TYPES
 from parallelz.serialize.reducers.arrays import (
     array_type,
     reduce_bare_array,
     reduce_inner_array,
     reducers_of_scalars,
-    with_fixed_arrays,
 )
 from parallelz.serialize.reducers.memmap import reducers_of_mapped_files
 from parallelz.serialize.reducers.table import reducers
@@ -41,8 +40,12 @@ from parallelz.system.signal_errors import pass_on_signal_error
 
 NUMBER_TYPES = frozenset([type(None), bool, int, float])
 _CODE_COUNT_MAX = 64  # in a prefix
-_JOINED_BYTES_MAX = 2048  # copying a larger item takes longer than loading it alone
-_PLAIN_START = bytes([0x80, PLAIN_PROTOCOL])
+SMALL_BYTES_MAX = 2048  # copying a larger item takes longer than loading it alone
+PLAIN_START = bytes([0x80, PLAIN_PROTOCOL])
+
+# ``pack(start, number, pickle.STOP)`` pickles a number three times as fast as pickle does.
+FLOAT_START, pack_float = PLAIN_START + pickle.BINFLOAT, Struct(">3sdc").pack
+INT_START, pack_int32 = PLAIN_START + pickle.BININT, Struct("<3sic").pack
 
 
 class ItemPickler:
@@ -70,47 +73,63 @@ class ItemPickler:
         self._has_head = has_head
         self._watched = watched
         self.has_watched = False
-        # A file that refuses to grow, so that a large item is not copied in vain.
+        self._parts: list[bytes] = []  # what protocol 3 writes: one part, unless it is large
+        # For protocol 5: a file that refuses to grow, so that no item is copied in vain.
         self._file = mmap.mmap(-1, ITEM_BYTES_MAX, mmap.MAP_PRIVATE)
         self._buffers: list[pickle.PickleBuffer] = []
         self.reset()
 
     def reset(self) -> None:
         """Forget all decisions, because classes and modules may have changed."""
+        self._discard_written()  # an interrupt may have left something
         self._rules = _Rules(are_calls=not self._has_head)
         self.classes = self._rules.classes
         self.head = self._prefix = b""
         self._code_count = 0  # in `_rules`, when the prefix was made
         self._head_count = 0  # of `classes`, when the head was made
         self._memo: dict[int, tuple[int, object]] = {}
-        self._pickler = self._rules.pickler(self._file, PLAIN_PROTOCOL)
+        sink = SimpleNamespace(write=self._parts.append)
+        self._pickler = self._rules.pickler(sink, PLAIN_PROTOCOL)
         self._is_for_small = True
 
     def dump(self, item: object) -> bytes | memoryview | None:
         """Return an item of a slice: a view if it must be a frame, None if it cannot be."""
-        rules, file, pickler = self._rules, self._file, self._pickler
+        rules, parts, pickler = self._rules, self._parts, self._pickler
         rules.item = item
         try:
-            if rules.has_objects:
+            if not rules.has_objects:
+                pickler.clear_memo()
+            else:
                 if len(rules.code) != self._code_count:
                     self._make_prefix()
                 pickler.memo = self._memo
-            else:
-                pickler.clear_memo()
-            file.seek(0)
             pickler.dump(item)
+            stream = parts.pop() if len(parts) == 1 else self._take_written()
         except Exception as error:  # noqa: BLE001 - the user's own __reduce__ may raise anything
             pass_on_signal_error(error)
-            self._buffers.clear()
+            self._discard_written()
             return self._dump_as_large(item) if self._is_for_small else None
         if self._watched and not self._watched.isdisjoint(pickler.memo.copy()):
             self.has_watched = True
-        stream = file[: file.tell()]
-        if len(stream) > _JOINED_BYTES_MAX:
+        if len(stream) > SMALL_BYTES_MAX:
             pickler.memo = {}  # clearing takes as long as for the largest memo so far
         elif not rules.has_objects:
             return stream
         return self._with_objects(self._prefix + stream)
+
+    def _take_written(self) -> bytes:
+        """Return a pickle that was not written in one part; raise if it is too large."""
+        if sum(map(len, self._parts)) > ITEM_BYTES_MAX:
+            raise pickle.PicklingError
+        stream = b"".join(self._parts) or self._file[: self._file.tell()]
+        self._parts.clear()
+        self._file.seek(0)
+        return stream
+
+    def _discard_written(self) -> None:
+        self._parts.clear()
+        self._file.seek(0)
+        self._buffers.clear()
 
     def release(self) -> None:
         """Stop referring to the last item, which may be large."""
@@ -125,21 +144,21 @@ class ItemPickler:
         return self.dump(item)
 
     def _with_objects(self, stream: bytes) -> bytes | memoryview | None:
-        buffers = self._buffers[:]
-        self._buffers.clear()
         for mark in self._rules.marks:
             if stream.find(mark) >= 0:
+                self._buffers.clear()
                 return None
         if self._has_head and self._head_count != len(self.classes):
             self._head_count, self.head = len(self.classes), head_of(self.classes)
-        if not buffers:
-            if self._rules.has_objects and stream.startswith(_PLAIN_START):
+        if not self._buffers:
+            if self._rules.has_objects and stream.startswith(PLAIN_START):
                 stream = b"\x80\x05" + stream
             if len(stream) < INLINE_BYTES_MAX:
                 return stream
             stream = self.head + stream
             return memoryview(stream) if len(stream) <= ITEM_BYTES_MAX else None
-        block = payload.block_of(self.head + stream, buffers, ITEM_BYTES_MAX)
+        block = payload.block_of(self.head + stream, self._buffers, ITEM_BYTES_MAX)
+        self._buffers.clear()
         return None if block is None else memoryview(block)
 
     def _make_prefix(self) -> None:
@@ -166,7 +185,7 @@ class _Rules:
 
     def pickler(
         self,
-        file: io.BytesIO | mmap.mmap,
+        file: io.BytesIO | mmap.mmap | SimpleNamespace,
         protocol: int,
         on_buffer: Callable[..., None] | None = None,
     ) -> pickle.Pickler:
@@ -235,35 +254,3 @@ def _reducer_for(kind: type) -> object:
 
 def _refuse(obj: object) -> NoReturn:
     raise pickle.PicklingError
-
-
-# -- loading ------------------------------------------------------------------------------
-
-
-def are_plain(items: Sequence[bytes]) -> bool:
-    """Return whether all items are marked as having only built-in types."""
-    return _all_begin_with(_PLAIN_START, items)
-
-
-def load_items(items: Sequence[bytes]) -> list[Any]:
-    """Unpickle items that are no frames, as `payload.load` would do one by one."""
-    last = items[-1]
-    prefix = prefix_in(last)
-    start = prefix + _PLAIN_START
-    if len(last) > _JOINED_BYTES_MAX or not last.startswith(start):
-        return [*map(payload.load, items)]
-    # The first ones were pickled before the prefix was complete.
-    first = next(place for place, item in enumerate(items) if item.startswith(start))
-    alike = items[first:]
-    if not _all_begin_with(start, alike):
-        return [*map(payload.load, items)]
-    bodies = map(itemgetter(slice(len(start), -len(pickle.STOP))), alike)
-    stream = b"".join([start, pickle.MARK, *bodies, pickle.LIST, pickle.STOP])
-    values = cast("list[Any]", pickle.loads(stream))
-    if prefix and stream.find(NUMPY_MARK) >= 0:
-        values = [*map(with_fixed_arrays, values)]
-    return [*map(payload.load, items[:first]), *values] if first else values
-
-
-def _all_begin_with(start: bytes, items: Sequence[bytes]) -> bool:
-    return min(items).startswith(start) and max(items).startswith(start)

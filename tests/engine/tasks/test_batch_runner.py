@@ -19,6 +19,7 @@ from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.protocol.messages import TaskFinished
 from parallelz.serialize import payload
 from parallelz.serialize.functions.definitions import DefinitionCache, FunctionTable
+from parallelz.serialize.item_pickler import ItemPickler
 
 ME = SessionId("me")
 
@@ -149,3 +150,46 @@ def test_a_series_in_the_crash_log_keeps_each_result_and_its_times(stage: Stage)
     finished = [each for each, _ in stage.started.finished(pytest.fail)]
     assert [each.task_id for each in finished] == [f"me-{x}" for x in range(7, count)]
     assert [each.started_s for each in finished[1:]] == [x.completed_s for x in finished[:-1]]
+
+
+class Watched:
+    """Notes which task counts as running whenever it is unpickled; number 40 then fails."""
+
+    note: Callable[[int], object]
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+
+    def __setstate__(self, state: dict[str, int]) -> None:
+        self.number = state["number"]
+        Watched.note(self.number)
+        if self.number == 40:
+            raise ValueError("cannot be unpickled")
+
+
+def test_arguments_are_unpickled_while_their_own_task_runs(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The crash log charges a crash to the latest start, so that must be the right task."""
+    seen: set[tuple[int, str]] = set()
+
+    def note(number: int) -> None:
+        seen.add((number, stage.started.open()[-1]))
+
+    monkeypatch.setattr(Watched, "note", note, raising=False)
+    batch, pickler = stage.begin(lambda x: x.number, 150), ItemPickler()
+    batch.items = [pickler.dump((payload.PLAIN, (Watched(x),), {})) for x in range(150)]
+    assert stage.last_of(batch)[0].task_id == "me-40"
+    while batch.left_count:
+        assert stage.batch_runner.run(batch, 60.0) is None
+    assert seen == {(x, f"me-{x}") for x in range(150)}
+    assert stage.plain() == [x for x in range(150) if x != 40]
+
+
+def test_numbers_of_all_sizes_keep_their_values_and_types(stage: Stage) -> None:
+    numbers = [0, -1, 2**31 - 1, 2**31, -(2**31), -(2**31) - 1, 10**500, True, None]
+    numbers += [-0.0, 0.1, 1e308, float("inf"), float("nan")]
+    batch = stage.begin(lambda x: numbers[x], len(numbers))
+    while batch.left_count:
+        assert stage.batch_runner.run(batch) is None
+    assert repr(stage.plain()) == repr(numbers)

@@ -27,7 +27,7 @@ from parallelz.protocol.slices import payload_of, without_frames
 from parallelz.serialize.by_value.class_cache import load_head
 from parallelz.serialize.exceptions import FailedItem, rebuild
 from parallelz.serialize.execute_reply import ExecuteReply
-from parallelz.serialize.item_pickler import are_plain, load_items
+from parallelz.serialize.item_loader import are_plain, load_items, load_plain
 from parallelz.serialize.payload import load
 from parallelz.system.gc_pause import collection_paused
 from parallelz.system.signal_errors import pass_on_signal_error
@@ -194,6 +194,8 @@ def values_of(answer: SliceAnswer) -> list[object]:
     inline, frames = without_frames(items)
     try:
         with collection_paused():
+            if not frames and are_plain(inline):
+                return load_plain(inline)
             _classes = load_head(answer.head)  # they are known while this refers to them
             values = (
                 [load(*payload_of(item)) for item in items] if frames else load_items(inline)
@@ -203,8 +205,6 @@ def values_of(answer: SliceAnswer) -> list[object]:
             raise
         pass_on_signal_error(error)
         return []
-    if not frames and are_plain(inline):
-        return values
     lists = (value for value in values if type(value) is list)
     kinds = set(map(type, itertools.chain(values, *lists)))
     return values if kinds.isdisjoint((FailedItem, ExecuteReply)) else []

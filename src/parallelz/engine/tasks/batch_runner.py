@@ -8,10 +8,9 @@ fail, print something, or return what `ItemPickler` leaves to it.
 
 from __future__ import annotations
 
-import contextlib
 import pickle
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -25,19 +24,17 @@ from parallelz.engine.tasks.runner import Outcome, Runner
 from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
 from parallelz.protocol.buffers import Buffer, Frame
 from parallelz.protocol.messages import TaskFinished
-from parallelz.protocol.slices import RangeCalls, payload_of, without_frames
+from parallelz.protocol.slices import RangeCalls, payload_of
+from parallelz.serialize.item_loader import load_calls
 from parallelz.serialize.item_pickler import (
-    NUMBER_TYPES,
+    FLOAT_START,
+    INT_START,
     ItemPickler,
-    are_plain,
-    load_items,
+    pack_float,
+    pack_int32,
 )
-from parallelz.serialize.payload import PLAIN, PLAIN_PROTOCOL, Call
-from parallelz.serialize.references import may_mention_reference
+from parallelz.serialize.payload import PLAIN, Call
 from parallelz.serialize.writable_arrays import WRITABLE
-
-LOADED_COUNT = 32  # calls that are unpickled at once
-_NUMBER_BYTES = 100  # an integer may be as large as any other result
 
 
 class LastTask(NamedTuple):
@@ -130,7 +127,7 @@ class BatchRunner:
         runner, pickler, started = self._runner, self._pickler, self._started
         add_start, add_end = results.started_s.append, results.completed_s.append
         add_item, clock = results.items.append, time.time
-        dumps, protocol = pickle.dumps, PLAIN_PROTOCOL
+        stop = pickle.STOP
         counters, write = started.counters, started.write
         times_s, ends, entries = started.columns
         numbers, after_task, is_general = batch.numbers, runner.after_task, True
@@ -140,6 +137,7 @@ class BatchRunner:
         began_s = started_s = clock()
         end_s = began_s + period_s
         data: Any
+        value: Any
         for place in places:
             counters[0] = number = number + 1
             task.number = numbers[place]
@@ -151,8 +149,11 @@ class BatchRunner:
                     value = call(arguments[place])
                     if runner.is_disturbed:
                         return number, runner.succeed(task, value, started_s)
-                    is_number = type(value) in NUMBER_TYPES
-                    if not is_number or len(data := dumps(value, protocol)) > _NUMBER_BYTES:
+                    if (kind := type(value)) is float:
+                        data = pack_float(FLOAT_START, value, stop)
+                    elif kind is int and -(2**31) <= value < 2**31:
+                        data = pack_int32(INT_START, value, stop)
+                    else:
                         if (data := pickler.dump(value)) is None:
                             return number, runner.succeed(task, value, started_s)
                         if pickler.head is not head:
@@ -184,7 +185,7 @@ class BatchRunner:
             started_s, slot = completed_s, slot + 1
             if is_general:
                 is_general = False
-                call, arguments = self._quick_call(batch, call) or (call, arguments)
+                call, arguments = self._quick_call(batch, call, place + 1) or (call, arguments)
         return number, None
 
     def _general_call(self, batch: QueuedBatch, task: QueuedTask) -> Callable[..., object]:
@@ -197,24 +198,19 @@ class BatchRunner:
         return call
 
     def _quick_call(
-        self, batch: QueuedBatch, general: Callable[..., object]
+        self, batch: QueuedBatch, general: Callable[..., object], place: int
     ) -> tuple[Callable[..., object], range] | None:
-        """Return a faster function for the other calls, and its argument for each place."""
+        """Return a faster function for the calls from `place` on, and its argument for each."""
         defined = batch.function
         function = None if defined is None or defined.has_parts else defined.reusable
         if function is None:
             return None
         if isinstance(batch.items, RangeCalls):
             return function, batch.items.numbers
-        items, frames = without_frames(batch.items)
-        if frames:
-            return None
-        calls: list[Call | None] = []  # of the next places, the last one first
+        calls = load_calls(batch.items, place)
 
         def call(place: int) -> object:
-            if not calls:
-                calls.extend(reversed(_loaded(items[place : place + LOADED_COUNT])))
-            loaded = calls.pop()
+            loaded = next(calls)
             if loaded is None:
                 return general(place)
             kind, args, kwargs = loaded
@@ -222,7 +218,7 @@ class BatchRunner:
                 return general(place, loaded)
             return function(*args, **kwargs)
 
-        return call, range(len(items))
+        return call, range(len(batch.items))
 
     def _finish_frame(
         self, task: QueuedTask, number: int, data: Frame, started_s: float, completed_s: float
@@ -235,11 +231,3 @@ class BatchRunner:
         self._started.finish(number, finished, [frame])
         self._results.hold_buffers = True
         return frame
-
-
-def _loaded(items: Sequence[bytes]) -> Sequence[Call | None]:
-    """Unpickle calls; None stands for each that `Runner` must unpickle, or report as failed."""
-    if are_plain(items) or not may_mention_reference(b"".join(items)):
-        with contextlib.suppress(Exception):
-            return load_items(items)
-    return [None] * len(items)

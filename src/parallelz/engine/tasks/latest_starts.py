@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Sequence
+from itertools import repeat
 
 import msgspec
 
@@ -32,7 +33,10 @@ class LatestStarts:
     def __init__(self) -> None:
         self._new: deque[Started] = deque()  # not in the index yet
         self._new_count = 0
-        self._runs: OrderedDict[tuple[SessionId, int], int] = OrderedDict()
+        # The index has two generations, because forgetting tasks one by one is slow.
+        self._runs: dict[SessionId, dict[int, int]] = {}
+        self._older: dict[SessionId, dict[int, int]] = {}
+        self._indexed_count = 0  # in `_runs`
 
     def add(self, started: Started) -> None:
         """Note tasks that were started."""
@@ -46,16 +50,17 @@ class LatestStarts:
         """Return the last run of a task that was started; 0: none, or long ago."""
         if self._new:
             self._index()
-        return self._runs.get((session_id, number), 0)
+        for runs in (self._runs, self._older):
+            if session_id in runs and number in runs[session_id]:
+                return runs[session_id][number]
+        return 0
 
     def _index(self) -> None:
-        runs = self._runs
+        if self._indexed_count >= REMEMBERED_COUNT_MAX:
+            self._older, self._runs, self._indexed_count = self._runs, {}, 0
         for started in self._new:
-            for number in started.numbers:
-                key = (started.session_id, number)
-                runs[key] = started.run
-                runs.move_to_end(key)
+            runs = self._runs.setdefault(started.session_id, {})
+            runs.update(zip(started.numbers, repeat(started.run)))
+        self._indexed_count += self._new_count
         self._new.clear()
         self._new_count = 0
-        while len(runs) > REMEMBERED_COUNT_MAX:
-            runs.popitem(last=False)
