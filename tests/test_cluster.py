@@ -15,9 +15,8 @@ import types
 from collections.abc import Iterator
 from pathlib import Path
 
-import psutil
 import pytest
-from helpers_processes import processes_of
+from helpers_processes import processes_of, survivors
 
 from parallelz import settings
 from parallelz.client.client import Client
@@ -165,6 +164,8 @@ def script(text: str, duration_s: float, profile_dir: Path) -> subprocess.Popen[
 import asyncio, sys, time
 from pathlib import Path
 from parallelz import Cluster
+from parallelz.client import last_tasks
+last_tasks.NOTICE_S = {0.1 if duration_s > TIMEOUT_S else TIMEOUT_S}
 def work(number):
     time.sleep({duration_s})
     Path({str(profile_dir)!r}, f"out{{number}}").touch()
@@ -432,8 +433,7 @@ def test_a_cluster_ends_with_its_owner(profile_dir: Path, how: str) -> None:
             owner.communicate(b"\n")
         else:
             owner.send_signal(getattr(signal, how))
-    _, alive = psutil.wait_procs(started, timeout=10)
-    assert alive == []
+    assert survivors(started, 10) == []
 
 
 def test_what_is_not_to_end_with_us_does_not(profile_dir: Path) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from helpers_processes import survivors
 from helpers_shell import TIMEOUT_S, Shell, read_until
 
 from parallelz import Client
@@ -136,7 +137,7 @@ def test_a_cluster_outlives_its_watcher_and_says_that_it_has_none(shell: Shell) 
     shell.run(f"{START} --daemonize")
     watcher = psutil.Process(watcher_pid(shell))
     watcher.kill()
-    watcher.wait(TIMEOUT_S)
+    assert survivors([watcher], TIMEOUT_S) == []
     shown = shell.ask("ipclusterz status")
     assert shown.returncode == 1
     assert "watcher      ended " in shown.stdout
@@ -150,7 +151,7 @@ def test_a_watcher_that_is_told_to_end_stops_its_cluster(shell: Shell) -> None:
     shell.run(f"{START} --daemonize")
     watcher = psutil.Process(watcher_pid(shell))
     watcher.terminate()
-    psutil.wait_procs([watcher], timeout=TIMEOUT_S)
+    assert survivors([watcher], TIMEOUT_S) == []
     assert shell.processes() == []
     assert files(shell) == []
 
@@ -160,7 +161,7 @@ def test_a_client_that_shuts_everything_down_leaves_no_watcher(shell: Shell) -> 
     watcher = psutil.Process(watcher_pid(shell))
     with Client(str(connection_file(shell.profile_dir, "", "client"))) as rc:
         rc.shutdown(hub=True)
-    psutil.wait_procs([watcher], timeout=TIMEOUT_S)
+    assert survivors([watcher], TIMEOUT_S) == []
     assert shell.processes() == []
     assert files(shell) == []
 

@@ -6,12 +6,14 @@ import json
 import os
 import signal
 import socket
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import psutil
 import pytest
+from helpers_processes import survivors
 from helpers_shell import TIMEOUT_S, Shell, read_until
+from helpers_variants import extended
 from helpers_warnings import wait_until_warned
 
 from parallelz import settings
@@ -29,6 +31,15 @@ pytestmark = pytest.mark.process
 
 def listening(**network: Any) -> ControllerOptions:
     return ControllerOptions(NetworkOptions(**network))
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
+    """Return the shell of a cluster with two engines, for tests that only look at it."""
+    shell = Shell(tmp_path_factory.mktemp("running") / "p")
+    assert shell.run("ipclusterz start -n 2 --daemonize").returncode == 0
+    yield shell
+    shell.stop_all()
 
 
 def test_a_cluster_in_the_background_is_ready_and_can_be_stopped(shell: Shell) -> None:
@@ -53,7 +64,7 @@ def test_a_cluster_in_the_background_is_ready_and_can_be_stopped(shell: Shell) -
     assert "ipclusterz start" in stopped.stderr
 
 
-@pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
+@pytest.mark.parametrize("signum", [signal.SIGINT, *extended(signal.SIGTERM, signal.SIGHUP)])
 def test_ctrl_c_stops_a_cluster_in_the_foreground(shell: Shell, signum: signal.Signals) -> None:
     with shell.popen("ipclusterz start -n 1") as process:
         read_until(process, "Stop it with: Ctrl-C")
@@ -68,8 +79,7 @@ def test_kill_9_of_the_foreground_leaves_nothing(shell: Shell) -> None:
         read_until(process, "Stop it with: Ctrl-C")
         left = [each for each in shell.processes() if each.pid != process.pid]
         process.kill()
-    _, alive = psutil.wait_procs(left, timeout=10)
-    assert alive == []
+    assert survivors(left, 10) == []
     assert list((shell.profile_dir / "security").iterdir()) == []
 
 
@@ -124,15 +134,18 @@ def test_a_controller_is_found_whose_launcher_was_killed_before_it_had_written_i
 
 
 def test_stopping_a_cluster_ends_its_foreground(shell: Shell) -> None:
-    with shell.popen("ipclusterz start -n 1") as process:
+    with shell.popen("ipclusterz start -n 1 --store=none") as process:
         read_until(process, "Stop it with: Ctrl-C")
         assert shell.run("ipclusterz stop").returncode == 0
         assert process.wait(TIMEOUT_S) == 0
 
 
 def test_two_clusters_share_a_profile(shell: Shell) -> None:
-    assert shell.run("ipclusterz start -n 1 --daemonize").returncode == 0
-    assert shell.run("ipclusterz start -n 1 --daemonize --cluster-id=b").returncode == 0
+    assert shell.run("ipclusterz start -n 1 --daemonize --store=none").returncode == 0
+    assert (
+        shell.run("ipclusterz start -n 1 --daemonize --store=none --cluster-id=b").returncode
+        == 0
+    )
     listed = json.loads(shell.ask("ipclusterz list -o json").stdout)
     assert [(each["cluster_id"], each["state"]) for each in listed] == [
         ("b", "running"),
@@ -146,7 +159,7 @@ def test_two_clusters_share_a_profile(shell: Shell) -> None:
 
 
 def test_engines_join_a_cluster_that_runs(shell: Shell) -> None:
-    shell.run("ipclusterz start -n 1 --daemonize")
+    shell.run("ipclusterz start -n 1 --daemonize --store=none")
     added = shell.run("ipclusterz engines -n 2 --daemonize")
     assert added.stdout.startswith("Added 2 engines as set 2")
     with shell.popen("ipclusterz engines -n 1") as process:
@@ -188,7 +201,7 @@ def leave_killed_cluster(shell: Shell) -> None:
     killed = shell.processes()
     for process in killed:
         process.kill()
-    psutil.wait_procs(killed, timeout=10)
+    assert survivors(killed, 10) == []
 
 
 def test_what_was_killed_is_cleaned_up(shell: Shell) -> None:
@@ -200,7 +213,7 @@ def test_what_was_killed_is_cleaned_up(shell: Shell) -> None:
 
 def test_a_damaged_file_hides_no_other_cluster(shell: Shell) -> None:
     leave_killed_cluster(shell)
-    shell.run("ipclusterz start -n 1 --daemonize --cluster-id alive")
+    shell.run("ipclusterz start -n 1 --daemonize --store=none --cluster-id alive")
     damaged = settings.cluster_file(shell.profile_dir, "damaged")
     damaged.write_text('{"cluster_id": ')
     complaint = f"ipclusterz: {damaged} is not a cluster file (Input data was truncated);"
@@ -222,7 +235,7 @@ def test_a_damaged_file_hides_no_other_cluster(shell: Shell) -> None:
 
 def test_a_cluster_that_cannot_be_stopped_keeps_no_other_from_being(shell: Shell) -> None:
     for cluster_id in ("a", "b"):
-        shell.run(f"ipclusterz start -n 1 --daemonize --cluster-id {cluster_id}")
+        shell.run(f"ipclusterz start -n 1 --daemonize --store=none --cluster-id {cluster_id}")
     file = settings.cluster_file(shell.profile_dir, "a")
     facts = json.loads(file.read_text())
     facts["engine_sets"]["1"]["launcher"] = "of a plugin"
@@ -238,10 +251,9 @@ def test_a_cluster_that_cannot_be_stopped_keeps_no_other_from_being(shell: Shell
     assert shell.processes() == []
 
 
-def test_logs_are_shown_by_file(shell: Shell) -> None:
-    shell.run("ipclusterz start -n 1 --daemonize")
-    shown = shell.ask("ipclusterz logs -n 1")
-    assert f"==> {shell.profile_dir / 'log' / 'controller.log'} <==" in shown.stdout
+def test_logs_are_shown_by_file(running: Shell) -> None:
+    shown = running.ask("ipclusterz logs -n 1")
+    assert f"==> {running.profile_dir / 'log' / 'controller.log'} <==" in shown.stdout
 
 
 def test_logs_of_processes_that_were_started_alone_are_shown(shell: Shell) -> None:
@@ -329,9 +341,8 @@ def test_a_controller_that_was_started_alone_can_be_looked_at_used_and_stopped(
 # -- for programs, and in detail --------------------------------------------------------------
 
 
-def test_status_can_be_read_by_a_program(shell: Shell) -> None:
-    shell.run("ipclusterz start -n 2 --daemonize")
-    shown = shell.ask("ipclusterz status -o json")
+def test_status_can_be_read_by_a_program(running: Shell) -> None:
+    shown = running.ask("ipclusterz status -o json")
     status = json.loads(shown.stdout)
     assert shown.returncode == 0
     assert status["engine_ids"] == [0, 1]
@@ -357,10 +368,11 @@ def test_status_tells_engines_that_are_stopped_from_those_that_answer(shell: She
     assert (status["engine_ids"], status["away_ids"]) == ([1], [0])
 
 
+@pytest.mark.extended
 def test_two_profiles_and_two_ids_at_once_do_not_meet(shell: Shell, tmp_path: Path) -> None:
     other = Shell(tmp_path / "other")
     starts = [
-        (shell, "ipclusterz start -n 1 --daemonize"),
+        (shell, "ipclusterz start -n 1 --daemonize --store=none"),
         (shell, "ipclusterz start -n 2 --daemonize --cluster-id=b"),
         (other, "ipclusterz start -n 3 --daemonize"),
     ]
@@ -385,7 +397,7 @@ def test_two_profiles_and_two_ids_at_once_do_not_meet(shell: Shell, tmp_path: Pa
 
 
 def test_logs_of_engines_that_are_dead_and_of_jobs_are_shown(shell: Shell) -> None:
-    shell.run("ipclusterz start -n 1 --daemonize")
+    shell.run("ipclusterz start -n 1 --daemonize --store=none")
     shell.run("ipclusterz stop")
     log_dir = shell.profile_dir / "log"
     job = log_dir / "engines-2" / "job-1" / "ipenginez-5.log"
@@ -420,9 +432,8 @@ def test_what_an_option_of_a_launcher_says_reaches_it(shell: Shell) -> None:
     assert "no-such-mpiexec" in ran.stderr
 
 
-def test_engines_of_other_hosts_need_a_controller_that_listens(shell: Shell) -> None:
-    assert shell.run("ipclusterz start -n 1 --daemonize").returncode == 0
-    ran = shell.run("ipclusterz engines -n 1 --engines=slurm")
+def test_engines_of_other_hosts_need_a_controller_that_listens(running: Shell) -> None:
+    ran = running.run("ipclusterz engines -n 1 --engines=slurm")
     assert ran.returncode == 1
     assert "start the cluster with --ip='*'" in ran.stderr
 

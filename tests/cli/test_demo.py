@@ -8,6 +8,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from helpers_variants import extended
 
 from parallelz.cli import common, demo
 
@@ -18,17 +19,18 @@ COMMAND = (
     "demo",
     "-n",
     "2",
-    "--files",
-    "300",
 )
 TIMEOUT_S = 120.0
 
 
 @pytest.mark.slow
 @pytest.mark.process
-def test_the_demo_reports_and_leaves_a_picture_and_a_database(tmp_path: Path) -> None:
+@pytest.mark.parametrize("files", ["60", *extended("300")])
+def test_the_demo_reports_and_leaves_a_picture_and_a_database(
+    tmp_path: Path, files: str
+) -> None:
     done = subprocess.run(
-        [*COMMAND, "--output", str(tmp_path)],
+        [*COMMAND, "--files", files, "--output", str(tmp_path)],
         capture_output=True,
         text=True,
         timeout=TIMEOUT_S,
@@ -41,12 +43,12 @@ def test_the_demo_reports_and_leaves_a_picture_and_a_database(tmp_path: Path) ->
     assert (tmp_path / "imports.png").read_bytes().startswith(b"\x89PNG")
     with closing(sqlite3.connect(tmp_path / "history.sqlite")) as database:
         (count,) = database.execute("SELECT count(*) FROM tasks").fetchone()
-    assert count > 100
+    assert count > int(files) // 3
 
 
 @pytest.mark.slow
 @pytest.mark.process
-@pytest.mark.parametrize("after", ["parallelz", "1. Map", "3. Graph"])
+@pytest.mark.parametrize("after", ["1. Map", *extended("parallelz", "3. Graph")])
 def test_an_interrupt_ends_it_with_one_line(tmp_path: Path, after: str) -> None:
     process = subprocess.Popen(
         [*COMMAND, "--files", "100", "--output", str(tmp_path)],

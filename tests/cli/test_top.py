@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+from collections.abc import Iterator
 
 import pytest
 from helpers_shell import Shell
@@ -19,11 +20,23 @@ pytestmark = pytest.mark.process
 TOP = "ipclusterz top --refresh=0.2"
 
 
-@pytest.fixture
-def cluster(shell: Shell) -> Shell:
+def with_cluster(shell: Shell) -> Shell:
     started = shell.run("ipclusterz start -n 2 --daemonize --store=none")
     assert started.returncode == 0, started.stderr
     return shell
+
+
+@pytest.fixture
+def cluster(shell: Shell) -> Shell:
+    return with_cluster(shell)
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
+    """Return the shell of a cluster for tests that only watch it."""
+    shell = with_cluster(Shell(tmp_path_factory.mktemp("shared") / "p"))
+    yield shell
+    shell.stop_all()
 
 
 def test_one_look_is_a_text_or_json(cluster: Shell) -> None:
@@ -60,8 +73,8 @@ def test_without_a_cluster_it_says_so(shell: Shell) -> None:
 
 
 @pytest.mark.parametrize("keys", [b"q", b"\x03"], ids=["q", "ctrl-c"])
-def test_a_terminal_is_left_as_it_was(cluster: Shell, keys: bytes) -> None:
-    with Terminal(cluster.argv(TOP)) as terminal:
+def test_a_terminal_is_left_as_it_was(shared: Shell, keys: bytes) -> None:
+    with Terminal(shared.argv(TOP)) as terminal:
         terminal.wait_until(lambda text: "2 engines: 2 idle" in text)
         assert not terminal.is_as_before
         if keys == b"q":
@@ -73,8 +86,8 @@ def test_a_terminal_is_left_as_it_was(cluster: Shell, keys: bytes) -> None:
         assert "Traceback" not in terminal.text
 
 
-def test_it_follows_the_size_of_its_terminal(cluster: Shell) -> None:
-    with Terminal(cluster.argv(TOP), rows=3) as terminal:
+def test_it_follows_the_size_of_its_terminal(shared: Shell) -> None:
+    with Terminal(shared.argv(TOP), rows=3) as terminal:
         terminal.wait_until(lambda text: "2 engines: 2 idle" in text)
         assert "ENGINE" not in terminal.text
         terminal.resize(24)
@@ -125,9 +138,9 @@ def test_a_cluster_that_is_killed_ends_it(cluster: Shell) -> None:
 
 
 def test_a_terminal_that_cannot_move_its_cursor_gets_one_text_after_the_other(
-    cluster: Shell,
+    shared: Shell,
 ) -> None:
-    with Terminal(cluster.argv(TOP), kind="dumb") as terminal:
+    with Terminal(shared.argv(TOP), kind="dumb") as terminal:
         terminal.wait_until(lambda text: text.count("2 engines: 2 idle") > 1)
         terminal.process.send_signal(signal.SIGINT)
         assert terminal.wait_end() == 0

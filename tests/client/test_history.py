@@ -19,9 +19,20 @@ pytestmark = pytest.mark.process
 TIMEOUT_S = 30
 
 
+@pytest.fixture(scope="module")
+def profile_dir(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """Return the profile of a cluster with one engine."""
+    directory = tmp_path_factory.mktemp("profile")
+    with Cluster(n=1, profile_dir=directory) as client:
+        client.hub_history()  # the recorder is there before the first test
+        yield directory
+
+
 @pytest.fixture
-def rc(tmp_path: Path) -> Iterator[Client]:
-    with Cluster(n=1, profile_dir=tmp_path) as client:
+def rc(profile_dir: Path) -> Iterator[Client]:
+    """Return a new client of that cluster, whose history is empty."""
+    with Client(profile_dir=profile_dir) as client:
+        client.purge_results("all")
         yield client
 
 
@@ -49,11 +60,11 @@ def test_a_query_for_running_tasks_warns_unless_it_includes_pending_ones():
         plain_query({"label": "running", "status": "failed"})
 
 
-def test_another_client_takes_results_up(rc: Client, tmp_path: Path) -> None:
+def test_another_client_takes_results_up(rc: Client, profile_dir: Path) -> None:
     good = rc.view().apply_async(divide, 1, 2)
     bad = rc.view().apply_async(divide, 1, 0)
     assert rc.wait(timeout=TIMEOUT_S)
-    with Client(profile_dir=tmp_path) as other:
+    with Client(profile_dir=profile_dir) as other:
         result = other.get_result([*good.msg_ids, *bad.msg_ids])
         assert isinstance(result, AsyncHubResult)
         assert result.wait(TIMEOUT_S)

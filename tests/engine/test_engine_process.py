@@ -12,6 +12,7 @@ import msgspec
 import psutil
 import pytest
 from helpers_engine import BOUND, TIMEOUT_S, FakeController, Gate, call, start_engines
+from helpers_processes import survivors
 
 from parallelz.engine.engine import EXIT_BROKEN
 from parallelz.ids import SessionId, TaskId
@@ -262,7 +263,7 @@ def test_engine_does_not_outlive_its_supervisor(
     gate.wait_until_it_runs(controller)
     engine = psutil.Process(controller.engine_pid())
     supervisor.kill()
-    assert psutil.wait_procs([engine], TIMEOUT_S)[1] == []
+    assert survivors([engine], TIMEOUT_S) == []
 
 
 def test_an_engine_without_supervisor_hands_over_its_results_to_the_next_controller(
@@ -275,7 +276,7 @@ def test_an_engine_without_supervisor_hands_over_its_results_to_the_next_control
     controller.restart()  # it has heard nothing of the result
     assert controller.value("a-1") == 1
     assert controller.heard(Goodbye).started_count == 1
-    assert psutil.wait_procs([engine], TIMEOUT_S)[1] == []
+    assert survivors([engine], TIMEOUT_S) == []
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])

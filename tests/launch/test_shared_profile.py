@@ -18,6 +18,7 @@ from pathlib import Path
 import psutil
 import pytest
 from helpers_profiles import changing, ids, kill, temporary_profile
+from helpers_variants import extended
 
 from parallelz import settings
 from parallelz.controller.options import ControllerOptions
@@ -102,7 +103,8 @@ def test_without_shared_locks_the_user_decides(blind, profile_dir, monkeypatch, 
 
 
 @pytest.mark.parametrize(
-    ("locks", "count"), [("shared", 100), ("one per host", 20), ("unsupported", 20)]
+    ("locks", "count"),
+    [("shared", 20), ("one per host", 20), ("unsupported", 20), *extended(("shared", 100))],
 )
 def test_clusters_that_start_together_get_different_ids(locks, count, profile_dir, monkeypatch):
     def refuse(descriptor, kind):

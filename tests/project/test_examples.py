@@ -1,4 +1,7 @@
-"""Each example, on small input: it ends well, and its numbers and its picture are right."""
+"""Each example, on small input: it ends well, and its numbers and its picture are right.
+
+Most run only in `make extended`. `test_example_parts` checks what they compute.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +20,7 @@ from helpers_examples import (
     run_example,
     texts,
 )
+from helpers_variants import extended
 
 from parallelz import Cluster
 
@@ -26,6 +30,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.process]
 PI_DIGIT_COUNTS = ["93", "116", "103", "102", "93", "97", "94", "95", "101", "106"]
 
 
+@pytest.mark.extended
 def test_dag_of_waits_holds_the_order(tmp_path: Path) -> None:
     options = ("--engines", 2, "--output", tmp_path, "--nodes", 12, "--edges", 20)
     said = run_example("dag_of_waits", *options, "--wait", 0.02)
@@ -42,6 +47,7 @@ def test_pi_digits_are_right(tmp_path: Path) -> None:
     assert_is_picture(tmp_path / "pi_digits.png")
 
 
+@pytest.mark.extended
 def test_option_prices_agree_with_the_formula(tmp_path: Path) -> None:
     sizes = ("--strikes", 3, "--volatilities", 2, "--paths", 2000)
     said = run_example("option_prices", "--engines", 2, "--output", tmp_path, *sizes)
@@ -53,6 +59,7 @@ def test_option_prices_agree_with_the_formula(tmp_path: Path) -> None:
     assert_is_picture(tmp_path / "option_prices.png")
 
 
+@pytest.mark.extended
 def test_wave_is_the_same_in_parts(tmp_path: Path) -> None:
     size = ("--rows", 40, "--steps", 100)
     said = run_example("wave_sockets", "--engines", 4, "--output", tmp_path, *size)
@@ -62,6 +69,7 @@ def test_wave_is_the_same_in_parts(tmp_path: Path) -> None:
     assert_is_picture(tmp_path / "wave.png")
 
 
+@pytest.mark.extended
 def test_large_arrays_shows_the_rules_and_rates(tmp_path: Path) -> None:
     said = run_example("large_arrays", "--engines", 2, "--output", tmp_path, "--megabytes", 4)
     assert "set to 0 at once   the engine's sum is 1,000,000" in said
@@ -72,6 +80,7 @@ def test_large_arrays_shows_the_rules_and_rates(tmp_path: Path) -> None:
     assert_is_picture(tmp_path / "large_arrays.png")
 
 
+@pytest.mark.extended
 def test_collaborator_picks_up_what_another_process_left() -> None:
     said = run_example("collaborator", "--engines", 2, "--files", 4)
     rows = rows_of(said, "file")
@@ -82,6 +91,7 @@ def test_collaborator_picks_up_what_another_process_left() -> None:
     assert "4 tasks that succeeded and 1 that failed" in said
 
 
+@pytest.mark.extended
 def test_word_count_is_that_of_one_process(tmp_path: Path) -> None:
     options = ("--output", tmp_path, "--files", 10, "--top", 5)
     said = run_example("word_count", "--engines", 2, *options)
@@ -92,6 +102,7 @@ def test_word_count_is_that_of_one_process(tmp_path: Path) -> None:
     assert_is_picture(tmp_path / "word_count.png")
 
 
+@pytest.mark.extended
 def test_parameter_search_stops_at_the_first_that_is_good_enough(tmp_path: Path) -> None:
     options = ("--trials", 40, "--steps", 20, "--target", 0.3, "--max-runtime", 30)
     said = run_example("parameter_search", "--engines", 2, "--output", tmp_path, *options)
@@ -101,6 +112,7 @@ def test_parameter_search_stops_at_the_first_that_is_good_enough(tmp_path: Path)
     assert_is_picture(tmp_path / "parameter_search.png")
 
 
+@pytest.mark.extended
 def test_parameter_search_says_if_nothing_is_good_enough(tmp_path: Path) -> None:
     options = ("--trials", 4, "--steps", 20, "--target", 1.5, "--max-runtime", 30)
     said = run_example("parameter_search", "--engines", 2, "--output", tmp_path, *options)
@@ -108,6 +120,7 @@ def test_parameter_search_says_if_nothing_is_good_enough(tmp_path: Path) -> None
     assert len(rows_of(said, "width")) == 4
 
 
+@pytest.mark.extended
 def test_a_running_cluster_is_used_and_left_as_it_was(tmp_path: Path) -> None:
     with Cluster(n=2, profile_dir=tmp_path / "profile_mine") as rc:
         said = run_example(
@@ -119,7 +132,7 @@ def test_a_running_cluster_is_used_and_left_as_it_was(tmp_path: Path) -> None:
         assert len(rc.hub_history()) > 0
 
 
-@pytest.mark.parametrize("interrupt_count", [1, 3])
+@pytest.mark.parametrize("interrupt_count", [*extended(1), 3])
 def test_an_interrupt_leaves_nothing(tmp_path: Path, interrupt_count: int) -> None:
     process = subprocess.Popen(
         command("dag_of_waits", "--engines", 2, "--output", tmp_path, "--wait", 100),

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import nbformat
 import pytest
 from helpers_examples import EXAMPLES, TIMEOUT_S
-from nbclient import NotebookClient
+from helpers_variants import extended
 
 SMALL = {
     "parameter_sweep": "SIZE, SWEEPS, REPEATS = 16, 40, 2",
@@ -19,18 +18,30 @@ SMALL = {
 STORED_BYTES_MAX = 150_000
 
 
-def code_cells(notebook: nbformat.NotebookNode) -> list[nbformat.NotebookNode]:
+def read(path: Path):
+    import nbformat  # takes seconds with JupyterLab, so only the process that needs it does
+
+    notebook = nbformat.read(path, 4)
+    nbformat.validate(notebook)
+    return notebook
+
+
+def code_cells(notebook):
     return [cell for cell in notebook.cells if cell.cell_type == "code"]
 
 
 @pytest.mark.process
-@pytest.mark.parametrize("name", SMALL)
+@pytest.mark.parametrize(
+    "name", ["turing_patterns", *extended("parameter_sweep", "large_image")]
+)
 def test_the_notebook_runs_from_top_to_bottom(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    from nbclient import NotebookClient
+
     monkeypatch.setenv("IPYTHONDIR", str(tmp_path))
     monkeypatch.delenv("MPLBACKEND", raising=False)  # figures are to appear in the notebook
-    notebook = nbformat.read(EXAMPLES / f"{name}.ipynb", 4)
+    notebook = read(EXAMPLES / f"{name}.ipynb")
     (parameters,) = (
         cell for cell in notebook.cells if "parameters" in cell.metadata.get("tags", [])
     )
@@ -40,13 +51,12 @@ def test_the_notebook_runs_from_top_to_bottom(
     assert "image/png" in code_cells(notebook)[-1].outputs[-1].data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", sorted(EXAMPLES.glob("*.ipynb")), ids=lambda path: path.stem)
 def test_a_stored_notebook_shows_its_results(path: Path) -> None:
     assert path.stem in SMALL
     assert path.stat().st_size < STORED_BYTES_MAX
-    notebook = nbformat.read(path, 4)
-    nbformat.validate(notebook)
-    cells = code_cells(notebook)
+    cells = code_cells(read(path))
     assert [cell.execution_count for cell in cells] == list(range(1, len(cells) + 1))
     assert {out.output_type for cell in cells for out in cell.outputs}.isdisjoint({"error"})
     assert "image/png" in cells[-1].outputs[-1].data

@@ -9,6 +9,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from helpers_variants import extended
 from simulate import main
 
 from simulation.faults import Faults
@@ -24,12 +25,12 @@ def quiet_log():
     logging.disable(logging.NOTSET)
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", [*range(4), *extended(*range(4, 10))])
 def test_promises_hold_under_faults(seed):
     Simulation(seed, workload=Workload(tasks_count=100)).run()
 
 
-@pytest.mark.parametrize("seed", range(100, 106))
+@pytest.mark.parametrize("seed", [100, 101, *extended(*range(102, 106))])
 def test_the_contract_holds_where_controllers_are_killed(seed):
     faults = Faults.drawn(Random(seed))
     faults.controller_crash = 0.5
@@ -38,10 +39,16 @@ def test_the_contract_holds_where_controllers_are_killed(seed):
     assert simulation.controllers.crashes_s
 
 
-@pytest.mark.parametrize("seed", range(2))
-def test_results_outlive_engines_that_crash_all_the_time(seed):
+@pytest.mark.parametrize(("seed", "count"), [(0, 80), *extended((0, 300), (1, 300))])
+def test_results_outlive_engines_that_crash_all_the_time(seed, count):
     batches = Workload(
-        period_s=0.3, tasks_count=300, single=0.0, direct=0.0, graph=0.0, request=0.0, leave=0.0
+        period_s=0.3,
+        tasks_count=count,
+        single=0.0,
+        direct=0.0,
+        graph=0.0,
+        request=0.0,
+        leave=0.0,
     )
     Simulation(seed, Faults(engine_crash=70.0, restart=1.0), batches).run()
 
@@ -52,9 +59,10 @@ def test_results_outlive_engines_that_die_while_there_is_no_controller(seed):
     Simulation(seed, faults, Workload(tasks_count=100, leave=0.0)).run()
 
 
-def test_no_engine_is_given_up_while_the_recorder_reads_what_there_was():
+@pytest.mark.parametrize("seed_count", [2, *extended(6)])
+def test_no_engine_is_given_up_while_the_recorder_reads_what_there_was(seed_count):
     longest_s = 0.0
-    for seed in range(6):
+    for seed in range(seed_count):
         faults = Faults(controller_crash=0.5, recorder_slow_s=55.0, store_loss=0.0)
         simulation = Simulation(seed, faults, Workload(tasks_count=100, cancels=0, limited=0))
         simulation.calm()

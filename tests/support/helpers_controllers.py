@@ -15,7 +15,7 @@ from typing import Any
 
 import psutil
 import pytest
-from helpers_processes import words_of
+from helpers_processes import survivors, words_of
 
 from parallelz import Client, Cluster, settings
 from parallelz.protocol.connection import ConnectionInfo
@@ -55,7 +55,7 @@ def _parent_of(process: psutil.Process) -> int | None:
 
 
 def wait_for_end(process: psutil.Process) -> None:
-    process.wait(TIMEOUT_S)
+    assert survivors([process], TIMEOUT_S) == []
 
 
 class ControllerSuite:

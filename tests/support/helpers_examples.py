@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
-from matplotlib.image import imread
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 TIMEOUT_S = 120
@@ -49,6 +48,8 @@ def rows_of(said: str, first_column: str) -> list[list[str]]:
 
 def assert_is_picture(path: Path) -> None:
     """Check that a file is a picture with something on it."""
+    from matplotlib.image import imread  # slow, and collection would pay for it
+
     assert path.read_bytes().startswith(b"\x89PNG\r\n")
     pixels = (imread(path) * 255).astype(np.uint8)
     height, width, channels = pixels.shape

@@ -1,8 +1,12 @@
-"""A task that runs until the test lets it end, however slow the machine is."""
+"""Tasks that note their starts, and run until the test lets them end.
+
+Engines import this module, so it imports neither pytest nor parallelz.
+"""
 
 from __future__ import annotations
 
 import time
+from collections import Counter
 from pathlib import Path
 
 
@@ -10,3 +14,12 @@ def wait_at(gate: Path) -> None:
     """Return when the file `gate` exists."""
     while not gate.exists():
         time.sleep(0.005)
+
+
+def note_start(log: Path, number: int) -> None:
+    with log.open("a") as file:
+        file.write(f"{number}\n")
+
+
+def starts_in(log: Path) -> Counter[int]:
+    return Counter(map(int, log.read_text().split())) if log.exists() else Counter()

@@ -14,6 +14,8 @@ from pathlib import Path
 import psutil
 import pytest
 from helpers_engine import TIMEOUT_S, FakeController, Gate, call, start_engines
+from helpers_processes import survivors
+from helpers_variants import extended
 
 from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.options import EngineOptions
@@ -149,7 +151,7 @@ def test_replacement_ends_with_its_supervisor(
     gate.wait_until_it_runs(controller)
     engine = psutil.Process(controller.line("engine", "bulk", new).hello.peer.pid)
     supervisor.kill()
-    assert psutil.wait_procs([engine], TIMEOUT_S)[1] == []
+    assert survivors([engine], TIMEOUT_S) == []
 
 
 @pytest.mark.process
@@ -242,20 +244,21 @@ def test_engine_that_died_just_before_it_was_to_be_replaced_is_replaced_once(
 
 @pytest.mark.process
 @pytest.mark.slow
+@pytest.mark.parametrize("deaths", [5, *extended(7)])
 def test_engines_that_keep_dying_are_replaced_after_longer_and_longer_pauses(
-    controller: FakeController, start: Start
+    controller: FakeController, start: Start, deaths: int
 ) -> None:
     start()
     session_ids = controller.heard(Supervises).session_ids
     pauses_s = []
-    for _ in range(7):
+    for _ in range(deaths):
         line = controller.line("engine", "bulk", session_ids[-1])
         os.kill(line.hello.peer.pid, signal.SIGKILL)
         begun_s = time.monotonic()
         session_ids.append(replacement(controller, *session_ids))
         pauses_s.append(time.monotonic() - begun_s)
     assert pauses_s[0] < 1.0
-    assert pauses_s[-1] > PAUSE_MIN_S * 2**6
+    assert pauses_s[-1] > PAUSE_MIN_S * 2 ** (deaths - 1)
 
 
 @pytest.mark.process

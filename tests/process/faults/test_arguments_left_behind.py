@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from helpers_variants import extended
 
 from parallelz import Client, Cluster
 from parallelz.settings import arguments_dir
@@ -106,7 +107,7 @@ def busy(
 KILL = "assert tasks[-1].wait_for_send(60); os.kill(os.getpid(), signal.SIGKILL)"
 
 
-@pytest.mark.parametrize("end", ["", KILL], ids=["ends", "is killed"])
+@pytest.mark.parametrize("end", [*extended(""), KILL], ids=["ends", "is killed"])
 def test_they_run_after_the_controller_was_killed(
     busy: tuple[Cluster, Client, Path], end: str
 ) -> None:

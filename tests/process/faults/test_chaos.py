@@ -10,12 +10,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from helpers_variants import extended
 
 from parallelz import AsyncResult, Client, Cluster, validate_graph
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
-ROUNDS = 10
 ENGINES = 3
 NODES = 60
 TIMEOUT_S = 60
@@ -53,13 +53,14 @@ def make_job() -> Callable[..., int]:
 
 
 @pytest.mark.filterwarnings("ignore:engine .* is stopped by a signal")
-def test_graph_is_right_whatever_happens_to_engines(rc: Client) -> None:
+@pytest.mark.parametrize("rounds", [3, *extended(10)])
+def test_graph_is_right_whatever_happens_to_engines(rc: Client, rounds: int) -> None:
     chance = random.Random(3)
     cluster = rc.cluster
     assert isinstance(cluster, Cluster)
     job = make_job()
     frozen: list[int] = []
-    for _ in range(ROUNDS):
+    for turn in range(rounds):
         graph = random_graph(chance)
         lv = rc.load_balanced_view(retries=10)
         results: dict[int, AsyncResult] = {}
@@ -69,7 +70,7 @@ def test_graph_is_right_whatever_happens_to_engines(rc: Client) -> None:
         results[chance.randrange(NODES // 2)].wait(TIMEOUT_S)
         victim = chance.choice(rc.ids)
         pid = rc.connection.ledger.engines[victim].peer.pid  # type: ignore[index]
-        is_kill = chance.random() < 0.7
+        is_kill = turn % 3 != 1
         os.kill(pid, signal.SIGKILL if is_kill else signal.SIGSTOP)
         if not is_kill:
             frozen.append(pid)
@@ -82,7 +83,6 @@ def test_graph_is_right_whatever_happens_to_engines(rc: Client) -> None:
             rc.spin()
         cluster.start_engines_sync(1)
         rc.wait_for_engines(ENGINES, TIMEOUT_S)
-    assert frozen, "no engine was frozen: choose another seed"
     check_that_frozen_ones_come_back(rc, frozen)
     assert rc.queue_status()["unassigned"] == 0
 

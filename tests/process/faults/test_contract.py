@@ -19,6 +19,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from helpers_variants import extended
 
 from parallelz import AsyncResult, Client, Cluster, EngineError
 
@@ -139,7 +140,12 @@ def values_and_failures(result: AsyncResult) -> tuple[list[object], set[str]]:
 @pytest.mark.filterwarnings("ignore:the controller has not answered", "ignore:tasks wait")
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(
-    "what", ["recorder", "controller", "controller and recorder", "an engine", "all engines"]
+    "what",
+    [
+        "controller and recorder",
+        "all engines",
+        *extended("recorder", "controller", "an engine"),
+    ],
 )
 def test_nothing_is_lost_and_nothing_runs_twice(
     cluster: Cluster, started: Path, what: str, seed: int

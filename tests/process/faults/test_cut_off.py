@@ -28,7 +28,7 @@ def wait_until(rc: Client, is_so: Callable[[], bool]) -> None:
     give_up_s = time.monotonic() + TIMEOUT_S
     while not is_so():
         assert time.monotonic() < give_up_s
-        rc.connection.wait(is_so, 1.0)
+        rc.connection.wait(is_so, 0.1)
 
 
 def through(proxy: Proxy, path: Path, elsewhere: Path) -> ConnectionInfo:
@@ -73,9 +73,10 @@ def far_engine(
 
 
 def test_a_host_that_is_cut_off_until_it_is_given_up_comes_back(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    away_grace_s = 6.0  # longer than clients are silent about it
+    monkeypatch.setattr("parallelz.client.wire.outage_notice.NOTICE_S", 1.0)
+    away_grace_s = 2.0  # longer than clients are silent about it
     with far_engine(tmp_path, away_grace_s) as (rc, far_info, proxy):
         check_the_way_back(rc, far_info, proxy, rc.ids[-1], caplog)
 
@@ -123,7 +124,7 @@ def check_the_way_back(
         wait_until(rc, lambda: far not in rc.ids)
         with pytest.raises(EngineError, match="no sign of life"):
             lost.get(TIMEOUT_S)
-        wait_until(rc, lambda: "the controller has not answered for 5 s" in caplog.text)
+        wait_until(rc, lambda: "the controller has not answered for 1 s" in caplog.text)
         proxy.go_on()
         assert results.get(TIMEOUT_S) == [2 * x for x in range(1000)]
         wait_until(rc, lambda: far in rc.ids)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import os
+import shutil
 import signal
 import sqlite3
 import warnings
@@ -56,10 +57,19 @@ def start(tmp_path: Path) -> Callable[[int], Cluster]:
 
 
 @pytest.fixture
-def yesterday(start: Callable[..., Cluster], tmp_path: Path) -> Yesterday:
-    """Return the tasks of a cluster that has ended."""
+def yesterday(ended: tuple[Path, Yesterday], tmp_path: Path) -> Yesterday:
+    """Return the tasks of a cluster that has ended, in the profile that `start` uses."""
+    profile_dir, tasks = ended
+    shutil.copytree(profile_dir, tmp_path / "profile")
+    return tasks
+
+
+@pytest.fixture(scope="module")
+def ended(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Yesterday]:
+    """Return the profile and the tasks of a cluster that has ended."""
+    tmp_path = tmp_path_factory.mktemp("yesterday")
     with ExitStack() as stack:
-        cluster = start(n=2)
+        cluster = Cluster(n=2, profile_dir=tmp_path / "profile")
         stack.callback(cluster.stop_cluster_sync)  # does not wait for tasks
         rc = stack.enter_context(cluster.start_and_connect_sync())
         view = rc.view()
@@ -71,7 +81,7 @@ def yesterday(start: Callable[..., Cluster], tmp_path: Path) -> Yesterday:
         running = view.apply_async(begin, str(tmp_path / "begun"))
         wait_until_there(rc, tmp_path / "begun")
         infos = rc.connection.ledger.engines.values()
-        return Yesterday(
+        return cluster.profile_dir, Yesterday(
             good.msg_ids[0],
             bad.msg_ids[0],
             direct.msg_ids,

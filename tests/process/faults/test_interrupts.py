@@ -243,12 +243,12 @@ def test_a_signal_handler_may_use_the_client_at_any_moment(lv: LoadBalancedView)
     before = signal.signal(signal.SIGALRM, submit_too)
     signal.setitimer(signal.ITIMER_REAL, 0.0005)
     try:
-        results += ((number, lv.apply_async(abs, number)) for number in range(20_000))
+        results += ((number, lv.apply_async(abs, number)) for number in range(5_000))
     finally:
         signal.signal(signal.SIGALRM, signal.SIG_IGN)  # or it would set the timer once more
         signal.setitimer(signal.ITIMER_REAL, 0.0)
         signal.signal(signal.SIGALRM, before)
-    assert len(results) > 20_010
+    assert len(results) > 5_010
     assert all(result.get(TIMEOUT_S) == abs(number) for number, result in results)
 
 

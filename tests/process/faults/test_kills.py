@@ -18,6 +18,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from helpers_variants import extended
 
 from parallelz import AsyncResult, Client, Cluster
 from parallelz.errors import EngineError, ImpossibleDependency
@@ -114,7 +115,7 @@ class Load:
 
 @pytest.mark.filterwarnings("ignore:tasks wait")  # all engines may die
 @pytest.mark.filterwarnings("ignore:the controller has not answered")
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [SEEDS[0], *extended(*SEEDS[1:])])
 def test_nothing_hangs_is_wrong_or_runs_twice_whatever_dies(tmp_path: Path, seed: int) -> None:
     started = tmp_path / "started"
     started.mkdir()

@@ -14,6 +14,7 @@ from typing import Any, ClassVar
 import pytest
 from helpers_controllers import ControllerSuite, wait_for
 from helpers_launchers import TIMEOUT_S, LauncherSuite, N, wait_until
+from helpers_variants import extended
 
 from parallelz import Cluster, ClusterError, EngineError, settings
 from parallelz.launch.batch import engines as batch
@@ -97,6 +98,7 @@ class TestLSF(_LikeOthers):
     test_engines_are_what_they_were_told_to_be = None  # type: ignore[assignment]
 
 
+@pytest.mark.extended
 class TestSGE(_WithoutSignals):
     name = "sge"
     options: ClassVar[dict[str, Any]] = {"controller": "sge", "engines": "sge"}
@@ -104,6 +106,7 @@ class TestSGE(_WithoutSignals):
     test_engines_are_what_they_were_told_to_be = None  # type: ignore[assignment]
 
 
+@pytest.mark.extended
 class TestHTCondor(_WithoutSignals):
     """Its scripts are quoted in a way of their own."""
 
@@ -111,7 +114,10 @@ class TestHTCondor(_WithoutSignals):
     options: ClassVar[dict[str, Any]] = {"controller": "htcondor", "engines": "htcondor"}
 
 
+@pytest.mark.extended
 class TestPBSController(ControllerSuite):
+    """By default, `TestLSF` has a controller in a job, and this suite runs with a local one."""
+
     section = "PBSController"
     options: ClassVar[dict[str, Any]] = {"controller": "pbs", "engines": "pbs"}
     prelude = (
@@ -168,7 +174,7 @@ def cluster(
     return Cluster(n=1, profile_dir=tmp_path / "profile", store="none", engines=name)
 
 
-@pytest.mark.parametrize("cluster", ["pbs", "htcondor"], indirect=True)
+@pytest.mark.parametrize("cluster", ["pbs", *extended("htcondor")], indirect=True)
 def test_a_job_has_the_variables_it_needs_and_nobody_sees_the_others(
     cluster: Cluster, fake: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -11,8 +11,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from helpers_gate import wait_at
 
-from parallelz import Client, Cluster, ClusterError
+from parallelz import Client, Cluster, ClusterError, interactive
 from parallelz.core.demand import Change, Demand
 from parallelz.ids import EngineId
 
@@ -21,6 +22,7 @@ pytestmark = pytest.mark.process
 WAIT_S = 60.0
 
 
+@interactive  # so that engines need not import this module
 def meet(directory: Path, count: int) -> int:
     """Wait until as many tasks run at once; return the pid of the engine."""
     import os
@@ -30,6 +32,12 @@ def meet(directory: Path, count: int) -> int:
     while len(list(directory.iterdir())) < count:
         time.sleep(0.01)
     return os.getpid()
+
+
+@pytest.fixture(autouse=True)
+def _frequent_looks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("parallelz.scaling.autoscaler.LOOK_PERIOD_S", 0.2)
+    monkeypatch.setattr("parallelz.system.backoff.PAUSE_MIN_S", 0.2)
 
 
 def wait_until(is_so: Callable[[], bool]) -> None:
@@ -56,11 +64,13 @@ def test_engines_come_with_the_tasks_and_go_after_them(tmp_path: Path) -> None:
 def test_engines_with_variables_stay(tmp_path: Path) -> None:
     with Cluster(n=1, n_max=2, idle_timeout=0.5, profile_dir=tmp_path) as rc:
         lv = rc.load_balanced_view()
-        blocking = lv.map_async(time.sleep, [3.0] * 2)
+        blocking = lv.map_async(wait_at, [tmp_path / "gate"] * 2)
         rc.wait_for_engines(2, timeout=WAIT_S)
-        rc[:].push({"a": 27}, block=True)
+        pushed = rc[:].push({"a": 27}, block=False)
+        (tmp_path / "gate").touch()
+        pushed.get(WAIT_S)
         blocking.get(WAIT_S)
-        time.sleep(3.0)  # several times as long as others may be idle
+        time.sleep(1.5)  # several times as long as others may be idle
         assert rc[:].pull("a", block=True) == [27, 27]
 
 

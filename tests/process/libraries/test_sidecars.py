@@ -17,6 +17,7 @@ import psutil
 import pytest
 from helpers_gate import wait_at
 from helpers_sidecars import check_all_have_ended, sidecars
+from helpers_variants import extended
 
 from parallelz import AsyncResult, Client, Cluster
 from parallelz.client.sidecars.group import Sidecars, chosen_engines
@@ -40,18 +41,17 @@ sys.stdin.read()
 """
 
 
-@pytest.fixture
-def own_rc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
-    """Return a client of engines that can import the idle sidecar."""
-    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2] / "support"))
-    with Cluster(n=2, profile_dir=tmp_path / "profile") as rc:
-        yield rc
+@pytest.fixture(scope="module", autouse=True)
+def _importable_sidecar() -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(Path(__file__).parents[2] / "support"))
+        yield
 
 
 @pytest.fixture
-def idle(own_rc: Client) -> Iterator[Sidecars]:
+def idle(rc: Client) -> Iterator[Sidecars]:
     """Return sidecars that are not started yet; check that nothing stays of them."""
-    idle = Sidecars(own_rc.connection, "idle", ["cloudpickle"])
+    idle = Sidecars(rc.connection, "idle", ["cloudpickle"])
     yield idle
     idle.close()
     check_all_have_ended()
@@ -63,8 +63,8 @@ def start_both(rc: Client, idle: Sidecars, way: str = "") -> None:
     idle.start(SIDECAR, [(way, [each]) for each in both])
 
 
-def test_sidecars_end_with_all_that_they_have_started(own_rc: Client, idle: Sidecars) -> None:
-    start_both(own_rc, idle)
+def test_sidecars_end_with_all_that_they_have_started(rc: Client, idle: Sidecars) -> None:
+    start_both(rc, idle)
     assert sum(command == "sleep 1000" for command in sidecars()) == 3
     assert idle.are_alive
     idle.close()
@@ -73,52 +73,17 @@ def test_sidecars_end_with_all_that_they_have_started(own_rc: Client, idle: Side
     idle.close()
 
 
-def test_the_history_has_no_secrets_of_sidecars(own_rc: Client, idle: Sidecars) -> None:
-    start_both(own_rc, idle, "a password")
-    assert len(own_rc.hub_history()) == 3
-    files = [
-        path for path in Path(own_rc.connection.origin).parents[1].rglob("*") if path.is_file()
-    ]
-    assert any("sqlite" in path.name for path in files)
-    found = [
-        path.name
-        for path in files
-        for secret in (idle._secret, b"a password")
-        if secret in path.read_bytes()
-    ]
-    assert found == []
-
-
-def test_a_sidecar_that_does_not_end_is_killed(own_rc: Client, idle: Sidecars) -> None:
-    start_both(own_rc, idle, "ignores")
+def test_a_sidecar_that_does_not_end_is_killed(rc: Client, idle: Sidecars) -> None:
+    start_both(rc, idle, "ignores")
     idle.close()
     assert sidecars() == []
-
-
-def test_sidecars_outlive_an_engine(own_rc: Client, idle: Sidecars) -> None:
-    start_both(own_rc, idle)
-    before = sidecars()
-    own_rc.shutdown(own_rc.ids[0], restart=True, block=True)
-    own_rc.wait_for_engines(2, timeout=20)
-    assert sidecars() == before
-
-
-def test_sidecars_end_with_the_supervisor_of_their_engines(
-    own_rc: Client, idle: Sidecars
-) -> None:
-    left = threading.Event()
-    idle.at_end.append(left.set)
-    start_both(own_rc, idle)
-    os.kill(own_rc[0].apply_sync(os.getppid), signal.SIGKILL)
-    check_all_have_ended()
-    assert left.wait(5)
 
 
 @pytest.mark.filterwarnings("ignore:idle starts when an engine has ended")
 def test_engines_with_sidecars_stay_although_they_are_idle(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2] / "support"))
+    monkeypatch.setattr("parallelz.scaling.autoscaler.LOOK_PERIOD_S", 0.2)
     with Cluster(n=1, n_max=2, idle_timeout=0.5, profile_dir=tmp_path) as rc:
         blocking = rc.load_balanced_view().map_async(wait_at, [tmp_path / "gate"] * 2)
         rc.wait_for_engines(2, timeout=60)
@@ -132,25 +97,25 @@ def test_engines_with_sidecars_stay_although_they_are_idle(
         monkeypatch.setattr(idle, "_answers", free_engines_and_wait)
         idle.lead(SIDECAR, "", chosen_engines(rc.connection, [1]))
         blocking.get(60)
-        time.sleep(3.0)  # several times as long as others may be idle
+        time.sleep(1.5)  # several times as long as others may be idle
         assert idle.are_alive
         idle.close()
 
 
-def test_sidecars_belong_to_one_process_only(own_rc: Client, idle: Sidecars) -> None:
-    start_both(own_rc, idle)
+def test_sidecars_belong_to_one_process_only(rc: Client, idle: Sidecars) -> None:
+    start_both(rc, idle)
     before, (wait_end, go_end) = sidecars(), os.pipe()
     pid = os.fork()
     if pid == 0:
         try:
-            own_rc.close()
+            rc.close()
             os.write(go_end, b"closed")
             signal.pause()
         finally:
             os._exit(1)
     try:
         assert os.read(wait_end, 10) == b"closed"
-        assert own_rc[:].apply_sync(abs, -1) == [1, 1]
+        assert rc[:].apply_sync(abs, -1) == [1, 1]
         assert sidecars() == before
         assert idle.are_alive
         idle.close()
@@ -162,9 +127,9 @@ def test_sidecars_belong_to_one_process_only(own_rc: Client, idle: Sidecars) -> 
         os.close(go_end)
 
 
-@pytest.mark.parametrize("way", [signal.SIGKILL, signal.SIGTERM, 0], ids=str)
-def test_sidecars_end_with_the_program_of_their_client(own_rc: Client, way: int) -> None:
-    profile_dir = Path(own_rc.connection.origin).parent.parent
+@pytest.mark.parametrize("way", [signal.SIGKILL, 0, *extended(signal.SIGTERM)], ids=str)
+def test_sidecars_end_with_the_program_of_their_client(rc: Client, way: int) -> None:
+    profile_dir = Path(rc.connection.origin).parent.parent
     with subprocess.Popen(
         [sys.executable, "-c", PROGRAM, str(profile_dir)],
         stdin=subprocess.PIPE,
@@ -180,8 +145,8 @@ def test_sidecars_end_with_the_program_of_their_client(own_rc: Client, way: int)
     check_all_have_ended()
 
 
-def test_strangers_can_neither_keep_nor_end_sidecars(own_rc: Client, idle: Sidecars) -> None:
-    start_both(own_rc, idle)
+def test_strangers_can_neither_keep_nor_end_sidecars(rc: Client, idle: Sidecars) -> None:
+    start_both(rc, idle)
     assert idle.head is not None
     for greeting in (b"", b"GET / HTTP/1.1\r\n\r\n", b"0" * 65):
         with socket.create_connection(idle.head) as stranger:
@@ -191,14 +156,12 @@ def test_strangers_can_neither_keep_nor_end_sidecars(own_rc: Client, idle: Sidec
                 with contextlib.suppress(ConnectionResetError):
                     assert stranger.recv(1) == b""
     assert idle.are_alive
-    own_rc[:].apply_sync(abs, -1)
+    rc[:].apply_sync(abs, -1)
     assert len(sidecars()) > 3
 
 
-def test_a_stranger_who_speaks_slowly_cannot_keep_sidecars(
-    own_rc: Client, idle: Sidecars
-) -> None:
-    start_both(own_rc, idle)
+def test_a_stranger_who_speaks_slowly_cannot_keep_sidecars(rc: Client, idle: Sidecars) -> None:
+    start_both(rc, idle)
     assert idle.head is not None
     ended = threading.Event()
 
@@ -219,23 +182,6 @@ def test_a_stranger_who_speaks_slowly_cannot_keep_sidecars(
     assert sidecars() == []
 
 
-def test_there_may_be_more_sidecars_than_open_files_by_default(
-    own_rc: Client, idle: Sidecars
-) -> None:
-    for pid in own_rc[:].apply_sync(os.getpid):
-        process = psutil.Process(pid)
-        process.rlimit(psutil.RLIMIT_NOFILE, (64, process.rlimit(psutil.RLIMIT_NOFILE)[1]))
-    idle.lead(SIDECAR, "", chosen_engines(own_rc.connection, "all"))
-    assert idle.head is not None
-    with contextlib.ExitStack() as links:
-        first, *_ = [
-            links.enter_context(greet(idle.head, idle._secret, FOLLOWER)) for _ in range(100)
-        ]
-        first.settimeout(1.0)
-        with pytest.raises(TimeoutError):  # otherwise the head has told it to end
-            first.recv(1)
-
-
 @contextlib.contextmanager
 def busy_engine(rc: Client, go: Path) -> Iterator[None]:
     """Keep one engine busy until the end of the block."""
@@ -252,12 +198,12 @@ def busy_engine(rc: Client, go: Path) -> Iterator[None]:
 
 
 def test_busy_engines_get_their_sidecars_later(
-    own_rc: Client, idle: Sidecars, tmp_path: Path
+    rc: Client, idle: Sidecars, tmp_path: Path
 ) -> None:
     expected = "1 of 2 engines are busy; idle starts beside them when"
-    with busy_engine(own_rc, tmp_path / "go"):
+    with busy_engine(rc, tmp_path / "go"):
         with pytest.warns(UserWarning, match=expected):
-            start_both(own_rc, idle)
+            start_both(rc, idle)
         assert idle.late_count == 1
     give_up_s = time.monotonic() + 10
     while idle.late_count:
@@ -266,22 +212,22 @@ def test_busy_engines_get_their_sidecars_later(
 
 
 def test_a_start_that_waits_for_a_busy_engine_says_so(
-    own_rc: Client, idle: Sidecars, tmp_path: Path
+    rc: Client, idle: Sidecars, tmp_path: Path
 ) -> None:
-    with busy_engine(own_rc, tmp_path / "go"):
+    with busy_engine(rc, tmp_path / "go"):
         threading.Timer(1.0, (tmp_path / "go").touch).start()
         with pytest.warns(UserWarning, match="idle starts when an engine has ended its"):
-            idle.lead(SIDECAR, "", chosen_engines(own_rc.connection, 1))
+            idle.lead(SIDECAR, "", chosen_engines(rc.connection, 1))
 
 
 def test_sidecars_that_are_not_needed_any_more_do_not_start(
-    own_rc: Client, idle: Sidecars, tmp_path: Path
+    rc: Client, idle: Sidecars, tmp_path: Path
 ) -> None:
-    with busy_engine(own_rc, tmp_path / "go"):
+    with busy_engine(rc, tmp_path / "go"):
         with pytest.warns(UserWarning, match="busy"):
-            start_both(own_rc, idle)
+            start_both(rc, idle)
         idle.close()
-    own_rc[:].apply_sync(abs, -1)
+    rc[:].apply_sync(abs, -1)
     assert sidecars() == []
 
 
@@ -289,25 +235,83 @@ def test_sidecars_that_are_not_needed_any_more_do_not_start(
     ("way", "cause"), [("fails", "no room for it"), ("dies", "it ended at once; see the log")]
 )
 def test_the_cause_is_told_if_a_sidecar_cannot_start(
-    own_rc: Client, idle: Sidecars, way: str, cause: str
+    rc: Client, idle: Sidecars, way: str, cause: str
 ) -> None:
     with pytest.raises(ClusterError, match=f"idle could not start on .*: {cause}"):
-        idle.lead(SIDECAR, way, chosen_engines(own_rc.connection, "all"))
+        idle.lead(SIDECAR, way, chosen_engines(rc.connection, "all"))
 
 
-def test_a_library_that_the_engines_lack_is_named(own_rc: Client, idle: Sidecars) -> None:
+def test_a_library_that_the_engines_lack_is_named(rc: Client, idle: Sidecars) -> None:
     idle.versions |= {"flowers": "2.0", "cloudpickle": "1.0"}
     with pytest.raises(ClusterError) as caught:
-        idle.lead(SIDECAR, "", chosen_engines(own_rc.connection, "all"))
+        idle.lead(SIDECAR, "", chosen_engines(rc.connection, "all"))
     text = str(caught.value)
     assert text.startswith("idle needs the same version everywhere, but the engines on ")
     assert "no flowers" in text
     assert text.endswith(f"{sys.executable} -m pip install cloudpickle==1.0 flowers==2.0")
 
 
-def test_another_python_is_named(own_rc: Client, idle: Sidecars) -> None:
+def test_another_python_is_named(rc: Client, idle: Sidecars) -> None:
     idle.versions["python"] = "3.7"
     with pytest.raises(
         ClusterError, match=r"same Python everywhere, but this is 3\.7, and the"
     ):
-        idle.lead(SIDECAR, "", chosen_engines(own_rc.connection, "all"))
+        idle.lead(SIDECAR, "", chosen_engines(rc.connection, "all"))
+
+
+class TestWithOwnCluster:
+    """These harm their cluster, or read all of its history."""
+
+    @pytest.fixture
+    def rc(self, tmp_path: Path) -> Iterator[Client]:
+        with Cluster(n=2, profile_dir=tmp_path / "profile") as rc:
+            yield rc
+
+    def test_the_history_has_no_secrets_of_sidecars(self, rc: Client, idle: Sidecars) -> None:
+        start_both(rc, idle, "a password")
+        assert len(rc.hub_history()) == 3
+        files = [
+            path for path in Path(rc.connection.origin).parents[1].rglob("*") if path.is_file()
+        ]
+        assert any("sqlite" in path.name for path in files)
+        found = [
+            path.name
+            for path in files
+            for secret in (idle._secret, b"a password")
+            if secret in path.read_bytes()
+        ]
+        assert found == []
+
+    def test_sidecars_outlive_an_engine(self, rc: Client, idle: Sidecars) -> None:
+        start_both(rc, idle)
+        before = sidecars()
+        rc.shutdown(rc.ids[0], restart=True, block=True)
+        rc.wait_for_engines(2, timeout=20)
+        assert sidecars() == before
+
+    def test_sidecars_end_with_the_supervisor_of_their_engines(
+        self, rc: Client, idle: Sidecars
+    ) -> None:
+        left = threading.Event()
+        idle.at_end.append(left.set)
+        start_both(rc, idle)
+        os.kill(rc[0].apply_sync(os.getppid), signal.SIGKILL)
+        check_all_have_ended()
+        assert left.wait(5)
+
+    def test_there_may_be_more_sidecars_than_open_files_by_default(
+        self, rc: Client, idle: Sidecars
+    ) -> None:
+        for pid in rc[:].apply_sync(os.getpid):
+            process = psutil.Process(pid)
+            process.rlimit(psutil.RLIMIT_NOFILE, (64, process.rlimit(psutil.RLIMIT_NOFILE)[1]))
+        idle.lead(SIDECAR, "", chosen_engines(rc.connection, "all"))
+        assert idle.head is not None
+        with contextlib.ExitStack() as links:
+            first, *_ = [
+                links.enter_context(greet(idle.head, idle._secret, FOLLOWER))
+                for _ in range(100)
+            ]
+            first.settimeout(1.0)
+            with pytest.raises(TimeoutError):  # otherwise the head has told it to end
+                first.recv(1)

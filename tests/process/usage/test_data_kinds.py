@@ -31,7 +31,10 @@ Made = Any
 Make = Callable[[int], Made]
 
 
-@pytest.fixture(scope="module", params=["small", "shared memory", "sockets"])
+WAYS = ("small", "shared memory", "sockets")
+
+
+@pytest.fixture(scope="module", params=WAYS)
 def way(request: pytest.FixtureRequest) -> str:
     """Return how data go: inside envelopes, or large by one of two ways."""
     return str(request.param)
@@ -223,10 +226,28 @@ def all_kinds(kinds: dict[str, Make]) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("make", kinds.values(), ids=kinds)
 
 
+def all_ways(name: str, values: dict[str, Any], by_sockets: set[str]) -> pytest.MarkDecorator:
+    """Combine all ways and values; by default, only some values go by sockets.
+
+    The others would make the second cluster import every library again.
+    """
+    long = {("sockets", key) for key in values.keys() - by_sockets}
+    combinations = [
+        pytest.param(
+            *(way, value),
+            id=f"{way}-{key}",
+            marks=pytest.mark.extended if (way, key) in long else (),
+        )
+        for way in WAYS
+        for key, value in values.items()
+    ]
+    return pytest.mark.parametrize(("way", name), combinations, indirect=["way"])
+
+
 # -- how it is sent -----------------------------------------------------------------------
 
 
-@all_kinds({**ARRAYS, **BYTES, **TABLES, **WITHOUT_LENGTH})
+@all_ways("make", ARRAYS | BYTES | TABLES | WITHOUT_LENGTH, {*ARRAYS, *BYTES, "frame"})
 def test_arguments_results_and_what_is_pushed_and_pulled_arrive_as_they_were(
     rc: Client, make: Make, size: int
 ) -> None:
@@ -430,7 +451,9 @@ def reader_of(thing: Made) -> Callable[..., Made]:
     return read
 
 
-@pytest.mark.parametrize("name", KINDS)
+@all_ways(
+    "name", {name: name for name in KINDS}, {"masked array", "frame", "data class", "list"}
+)
 def test_what_is_no_bare_array_can_be_changed_by_whoever_got_it(
     rc: Client, name: str, size: int
 ) -> None:

@@ -111,6 +111,7 @@ def test_the_first_example_prints_what_its_comment_says(tmp_path: Path) -> None:
     assert _output_of(script, tmp_path) == script.rpartition("  # ")[2]
 
 
+@pytest.mark.extended
 def test_the_cells_of_the_tutorial_print_what_the_page_shows(tmp_path: Path) -> None:
     cells = TUTORIAL.partition(OVERNIGHT)[0]
     _assert_page_shows(cells, _output_of("".join(_python_blocks(cells)), tmp_path))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -28,14 +29,20 @@ TIMEOUT_S = 30
 LENGTH = 2**18  # 2 MiB
 
 
-@pytest.fixture(params=["sqlite", "none"])
+@pytest.fixture(scope="module", params=["sqlite", "none"])
 def by_sockets(
-    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Client]:
     """Return a client of a cluster without shared memory."""
-    monkeypatch.setenv(settings.SHARED_MEMORY_VARIABLE, "0")
-    with Cluster(n=2, profile_dir=tmp_path, store=request.param) as rc:
+    cluster = Cluster(n=2, profile_dir=tmp_path_factory.mktemp("profile"), store=request.param)
+    with contextlib.ExitStack() as stack:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv(settings.SHARED_MEMORY_VARIABLE, "0")
+            rc = stack.enter_context(cluster)
+        if request.param == "sqlite":
+            rc.hub_history()  # the recorder is there before the first test
         yield rc
+        rc.cancel()  # the cluster would wait for tasks that a failed test has left
 
 
 def make_wait_and_sum() -> Callable[[str, Any], float]:

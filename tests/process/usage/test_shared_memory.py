@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from helpers_variants import extended
 
 from parallelz import Client, Cluster, ClusterError, DirectView, EngineError, settings
 from parallelz.launch import cluster_file
@@ -32,7 +33,6 @@ pytestmark = [
 
 TIMEOUT_S = 30
 MIB = 1024 * 1024
-KILLS = 6
 RESTARTS_MAX = 5  # of engines within a minute
 
 
@@ -192,10 +192,11 @@ with Client(profile_dir=sys.argv[1]) as rc:
 """
 
 
-def test_a_killed_client_leaves_nothing_and_harms_nobody(tmp_path: Path) -> None:
+@pytest.mark.parametrize("kills", [2, *extended(6)])
+def test_a_killed_client_leaves_nothing_and_harms_nobody(tmp_path: Path, kills: int) -> None:
     with Cluster(n=2, profile_dir=tmp_path) as rc:
         shared = directory_of(tmp_path)
-        for rounds in range(KILLS):
+        for rounds in range(kills):
             process = subprocess.Popen(
                 [sys.executable, "-c", CLIENT, str(tmp_path)], stdout=subprocess.PIPE
             )
@@ -245,12 +246,13 @@ def test_a_killed_engine_leaves_nothing_but_what_is_read(tmp_path: Path) -> None
 
 
 @pytest.mark.filterwarnings("ignore:the controller has not answered")
-def test_a_killed_controller_loses_nothing(tmp_path: Path) -> None:
+@pytest.mark.parametrize("kills", [1, *extended(3)])
+def test_a_killed_controller_loses_nothing(tmp_path: Path, kills: int) -> None:
     with Cluster(n=2, profile_dir=tmp_path) as rc:
         cluster = rc.cluster
         assert isinstance(cluster, Cluster)
         lv = rc.load_balanced_view()
-        for _ in range(3):
+        for _ in range(kills):
             sums = [lv.apply_async(lambda a: a + 1, np.full(MIB, n)) for n in range(8)]
             assert cluster.controller is not None
             os.kill(cluster.controller.pid, signal.SIGKILL)

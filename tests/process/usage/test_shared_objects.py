@@ -6,6 +6,7 @@ import random
 
 import numpy as np
 import pytest
+from helpers_variants import extended
 
 from parallelz import depend
 from parallelz.serialize.by_value.captured import members_of
@@ -114,7 +115,7 @@ def connect(rng, objects):
         (owner if isinstance(owner, dict) else vars(owner))[rng.choice("abc")] = item
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", [*range(8), *extended(*range(8, 40))])
 def test_a_call_on_an_engine_sees_the_graph_that_a_deep_copy_has(rc, lv, seed):
     rng, names = random.Random(seed), program()
     objects = random_objects(rng, names["Node"])

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 import pytest
 from helpers_controllers import wait_for
-from helpers_gate import wait_at
+from helpers_gate import note_start, starts_in, wait_at
 from helpers_postgres import PostgresServer, new_database
 
 from parallelz import (
@@ -101,15 +101,6 @@ KINDS = _kinds()
 @pytest.fixture(params=KINDS)
 def kind(request: pytest.FixtureRequest) -> Kind:
     return KINDS[request.param]
-
-
-def note_start(log: Path, number: int) -> None:
-    with log.open("a") as file:
-        file.write(f"{number}\n")
-
-
-def starts_in(log: Path) -> Counter[int]:
-    return Counter(map(int, log.read_text().split())) if log.exists() else Counter()
 
 
 def check_history(rc: Client, kind: Kind, task_ids: list[str]) -> None:

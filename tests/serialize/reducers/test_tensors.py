@@ -48,6 +48,7 @@ def test_tensors_keep_their_layout():
     assert travel(torch.eye(3).to_sparse()).is_sparse
 
 
+@pytest.mark.slow
 def test_a_model_that_arrives_with_its_optimizer_learns():
     model = torch.nn.Linear(100, 100)
     arrived, optimizer = travel((model, torch.optim.SGD(model.parameters(), lr=1.0)))
