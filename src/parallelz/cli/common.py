@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import argparse
+import atexit
+import gc
 import shlex
 import signal
 import sys
@@ -155,6 +157,7 @@ def run_command(
     prog: str, run: Callable[[argparse.Namespace], int], args: argparse.Namespace
 ) -> int:
     """Run a command, print its error if there is one, and return the exit status."""
+    atexit.register(gc.freeze)  # the last collection would take a tenth of a short command
     try:
         settings.check_system()
         status = run(args)
