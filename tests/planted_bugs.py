@@ -274,8 +274,8 @@ def main() -> int:
             path.write_text(text.replace(bug.old, bug.new))
             caught = [_fails(command, source) for command in KINDS.values()]
             unnoticed += not any(caught)
-            marks = "".join(f"{'caught' if each else '-':>12}" for each in caught)
-            print(f"{bug.rule:<{width}}{marks}", flush=True)
+            versions = "".join(f"{'caught' if each else '-':>12}" for each in caught)
+            print(f"{bug.rule:<{width}}{versions}", flush=True)
             shutil.rmtree(source)
     return min(unnoticed, 1)
 

@@ -316,7 +316,7 @@ class Cluster:
             load_profile=load_profile,
         )
         cluster._socket_dir = facts.socket_dir
-        cluster._take_up(facts)
+        cluster._attach_to(facts)
         return cluster
 
     @property
@@ -326,8 +326,8 @@ class Cluster:
         With `from_file`, this is a new object after each restart of the controller.
         """
         controller = self._controller
-        if controller is not None and controller.is_taken_up and controller.state == "after":
-            self._take_up_others()
+        if controller is not None and controller.is_attached and controller.state == "after":
+            self._attach_others()
         return self._controller
 
     @property
@@ -486,7 +486,7 @@ class Cluster:
         client.connection.why_no_engines = self._engine_sets.why_no_engines
         if self._controller is not None:
             connection = weakref.ref(client.connection)
-            self._controller.on_stop(partial(_tell_loss, self._controller, connection))
+            self._controller.on_stop(partial(_report_loss, self._controller, connection))
         still_open = [each for each in self._connections if not each.is_closed]
         self._connections = [*still_open, client.connection]
         return client
@@ -554,9 +554,9 @@ class Cluster:
             If some engines cannot be stopped, for example because a batch system does not
             cancel their jobs. All others are stopped.
         """
-        self._take_up_others()
+        self._attach_others()
         errors = self._engine_sets.stop(engine_set_id)
-        self._see_changes()
+        self._wait_for_changes()
         if errors:
             first = next(iter(errors.values()))
             raise ClusterError("\n".join(map(str, errors.values()))) from first
@@ -573,7 +573,7 @@ class Cluster:
             _started.pop(self._socket_dir, None)
             self._socket_dir = ""
         if watcher is not None and watcher.pid != os.getpid():
-            LocalWatcher.from_facts(watcher).see_out()
+            LocalWatcher.from_facts(watcher).wait_for_exit()
         atexit.unregister(self._at_exit)
 
     def _announce_stop(self) -> LaunchedFacts | None:
@@ -586,7 +586,7 @@ class Cluster:
         with contextlib.suppress(ClusterError, OSError), self._changing_facts() as facts:
             watcher = facts.watcher
             facts.is_stopping = True
-            self._take_up_controller(facts)
+            self._attach_controller(facts)
         return watcher
 
     def stop_cluster_sync(self) -> None:
@@ -647,14 +647,14 @@ class Cluster:
 
     def restart_engines_sync(self, engine_set_id: str | None = None) -> None:
         """Replace one set of engines or all sets by new engines, which get new ids."""
-        self._take_up_others()
+        self._attach_others()
         before = self._engine_sets.chosen(engine_set_id)
         self.stop_engines_sync(engine_set_id)
         self._engine_sets.launch_again(self._place(), before)
 
     def signal_engines_sync(self, signum: int, engine_set_id: str | None = None) -> None:
         """Send a signal to each engine of one set or of all sets."""
-        self._take_up_others()
+        self._attach_others()
         for engines in self._engine_sets.chosen(engine_set_id).values():
             engines.signal(signal.Signals(signum))
 
@@ -672,7 +672,7 @@ class Cluster:
         """
         with self.connect_client_sync() as client:
             client.shutdown([engine_id], block=True)
-        self._see_changes()
+        self._wait_for_changes()
 
     def restart_engine_sync(self, engine_id: int) -> int:
         """Replace one engine, and wait until the new one has joined.
@@ -696,7 +696,7 @@ class Cluster:
             client.shutdown([engine_id], restart=True, block=True)
             self.wait_for_engines_sync(client, len(before))
             new_id = max(set(client.ids) - before)
-        self._see_changes(new_id)
+        self._wait_for_changes(new_id)
         return new_id
 
     def signal_engine_sync(self, signum: int, engine_id: int) -> None:
@@ -793,7 +793,7 @@ class Cluster:
         weakref.finalize(self, bool).detach()
         atexit.register(self._at_exit)
         if self._may_rename and is_interactive():
-            self._tell_of_earlier()
+            self._mention_earlier_clusters()
         _started[self._socket_dir] = self
         self._controller = launcher(
             self._place(),
@@ -809,7 +809,7 @@ class Cluster:
                 facts.owner = None
         return self._controller
 
-    def _tell_of_earlier(self) -> None:
+    def _mention_earlier_clusters(self) -> None:
         """Tell the user which clusters of this process go on, because a cell may run twice."""
         running = {
             each.cluster_id: sum(one.n for one in each.engine_sets.values())
@@ -846,23 +846,23 @@ class Cluster:
         which = self.profile_dir, self.cluster_id
         return cluster_file.changing(*which, socket_dir=self._socket_dir)
 
-    def _take_up(self, facts: cluster_file.ClusterFacts) -> None:
-        self._take_up_controller(facts)
-        self._engine_sets.take_up(facts, self._place())
+    def _attach_to(self, facts: cluster_file.ClusterFacts) -> None:
+        self._attach_controller(facts)
+        self._engine_sets.attach(facts, self._place())
 
-    def _take_up_controller(self, facts: cluster_file.ClusterFacts) -> None:
+    def _attach_controller(self, facts: cluster_file.ClusterFacts) -> None:
         known, launched = self._controller, facts.controller
         if launched is None:
             return
-        if known is None or (known.is_taken_up and known.to_facts() != launched):
+        if known is None or (known.is_attached and known.to_facts() != launched):
             launcher = controller_launcher(launched.launcher)
             self._controller = launcher.from_facts(launched, self._place())
 
-    def _take_up_others(self) -> None:
+    def _attach_others(self) -> None:
         """Read from the cluster file which processes others have started."""
         facts = self._facts()
         if facts is not None:
-            self._take_up(facts)
+            self._attach_to(facts)
 
     @contextlib.contextmanager
     def _stopped_on_failure(self) -> Iterator[None]:
@@ -888,7 +888,7 @@ class Cluster:
         elif self._controller is not None:
             self._controller.leave()
 
-    def _see_changes(self, new_id: int | None = None) -> None:
+    def _wait_for_changes(self, new_id: int | None = None) -> None:
         """Wait until the client of the `with` block knows who has left, and a new engine."""
         client = self._client
         if client is not None and not client.connection.is_closed:
@@ -900,11 +900,11 @@ class Cluster:
     def _ends_to_see(self) -> Iterator[Launcher]:
         yield from self.engine_sets.values()
         # Engines of other processes may be replaced, which cannot be known here.
-        if self._controller is not None and not self._controller.is_taken_up:
+        if self._controller is not None and not self._controller.is_attached:
             yield self._controller
 
 
-def _tell_loss(controller: LaunchedController, of_client: weakref.ref[Connection]) -> None:
+def _report_loss(controller: LaunchedController, of_client: weakref.ref[Connection]) -> None:
     """Tell a client that the controller is lost, if nobody on its host is left to do that."""
     connection = of_client()
     if connection is not None and controller.pid == 0 and controller.has_failed:

@@ -21,11 +21,11 @@ OVERVIEW = Overview(
 def test_an_answer_that_is_late_is_not_asked_for_again() -> None:
     with scripted() as (rc, controller):
         poller = OverviewPoller(rc.connection)
-        assert poller.look(0) is None
-        assert poller.look(0) is None
+        assert poller.poll(0) is None
+        assert poller.poll(0) is None
         ((asked, _),) = controller.wait_for(AskState)
         controller.say(Reply(asked.request_id, msgspec.msgpack.encode(OVERVIEW)))  # type: ignore[attr-defined]
-        assert poller.look(TIMEOUT_S) == OVERVIEW
+        assert poller.poll(TIMEOUT_S) == OVERVIEW
         assert len(controller.wait_for(AskState)) == 1
 
 
@@ -37,4 +37,4 @@ def test_a_cluster_that_was_stopped_is_told() -> None:
         scripted(answer) as (rc, _),
         pytest.raises(ClusterError, match="has ended: it was stopped"),
     ):
-        OverviewPoller(rc.connection).look(TIMEOUT_S)
+        OverviewPoller(rc.connection).poll(TIMEOUT_S)

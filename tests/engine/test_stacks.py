@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from parallelz.engine.stack_dump import parse_dump
-from parallelz.engine.stacks import TRANSFER, StackTable, calls_in_task, look, watch
+from parallelz.engine.stacks import TRANSFER, StackTable, calls_in_task, sample, snapshot
 from parallelz.engine.tasks import runner
 
 TIMEOUT_S = 30
@@ -44,7 +44,7 @@ def test_threads_of_the_user_are_seen_and_waiting_ones_are_not_profiled() -> Non
     for event in begun:
         assert event.wait(TIMEOUT_S)
     try:
-        seen, spent = look(), watch(0.05)
+        seen, spent = snapshot(), sample(0.05)
     finally:
         end.set()
         end_count.append(None)

@@ -57,10 +57,10 @@ def start(args: argparse.Namespace) -> int:
         with cluster.start_and_connect_sync() as client:
             engine_count = len(client)
         started = True
-        _tell_started(cluster, engine_count, args)
+        _print_started(cluster, engine_count, args)
         if leave is not None:
-            _leave(cluster, leave)
-        return _stay(cluster)
+            _detach(cluster, leave)
+        return _wait_for_controller(cluster)
     except ClusterRunning as error:
         common.say(f"ipclusterz: {error}", file=sys.stderr)
         return common.ALREADY_STARTED
@@ -74,7 +74,7 @@ def start(args: argparse.Namespace) -> int:
         cluster.stop_cluster_sync()
 
 
-def _leave(cluster: Cluster, leave: Callable[[Path], None]) -> None:
+def _detach(cluster: Cluster, leave: Callable[[Path], None]) -> None:
     """Become the watcher of a cluster in the background."""
     log = settings.log_file(cluster.profile_dir, cluster.cluster_id, "watcher")
     cluster.mark_watcher(log)
@@ -82,7 +82,7 @@ def _leave(cluster: Cluster, leave: Callable[[Path], None]) -> None:
     logging.basicConfig(format="%(asctime)s %(process)d %(message)s", force=True)
 
 
-def _tell_started(cluster: Cluster, engine_count: int, args: argparse.Namespace) -> None:
+def _print_started(cluster: Cluster, engine_count: int, args: argparse.Namespace) -> None:
     common.say(f"Started {_title(cluster.cluster_id)} with {counted(engine_count, 'engine')}")
     arguments = [
         f"{name}={value!r}"
@@ -99,12 +99,12 @@ def _tell_started(cluster: Cluster, engine_count: int, args: argparse.Namespace)
     common.say(f"Stop it with: {end}")
 
 
-def _stay(cluster: Cluster) -> int:
+def _wait_for_controller(cluster: Cluster) -> int:
     """Wait until the controller has ended and is not started again."""
     controller = cluster.controller
     assert controller is not None
     for engine_set in cluster.engine_sets.values():
-        engine_set.on_stop(partial(_tell_ended, engine_set))
+        engine_set.on_stop(partial(_print_ended, engine_set))
     _await_end(controller)
     if controller.has_failed:  # the error is in the log
         return common.FAILED
@@ -119,7 +119,7 @@ def _await_end(launched: Launcher) -> None:
         pass
 
 
-def _tell_ended(engines: EngineSet) -> None:
+def _print_ended(engines: EngineSet) -> None:
     if engines.poll() != 0 and not engines.is_stopping:
         common.say(f"ipclusterz: {engines.explain_end()}", file=sys.stderr)
 
@@ -185,7 +185,7 @@ def stop(args: argparse.Namespace) -> int:
         common.say(f"Stopped {_title(cluster_id)} in {directory}")
     if not cluster_ids:
         common.say(f"ipclusterz: no cluster is running in {directory}", file=sys.stderr)
-    return _tell(errors) or status
+    return _print_errors(errors) or status
 
 
 def status(args: argparse.Namespace) -> int:
@@ -295,7 +295,7 @@ def list_clusters(args: argparse.Namespace) -> int:
         errors += unreadable
     if args.output == "json":
         common.say(json.dumps([_as_dict(each) for each in found], indent=1))
-        return _tell(errors)
+        return _print_errors(errors)
     row = "{:<16} {:<20} {:<8} {:>7}  {}"
     common.say(row.format("PROFILE", "CLUSTER ID", "STATE", "ENGINES", "DIRECTORY"))
     for each in found:
@@ -308,7 +308,7 @@ def list_clusters(args: argparse.Namespace) -> int:
                 each.profile_dir,
             )
         )
-    return _tell(errors)
+    return _print_errors(errors)
 
 
 def clean(args: argparse.Namespace) -> int:
@@ -324,10 +324,10 @@ def clean(args: argparse.Namespace) -> int:
         for cluster_id in cleaned.cluster_ids:
             common.say(f"Removed the files of {_title(cluster_id)} in {directory}")
         errors += cleaned.errors
-    return _tell(errors)
+    return _print_errors(errors)
 
 
-def _tell(errors: Iterable[Exception]) -> int:
+def _print_errors(errors: Iterable[Exception]) -> int:
     """Print errors after the other output; return the exit status."""
     status = common.DONE
     for error in errors:

@@ -41,7 +41,7 @@ class Scraper:
             If the cluster was stopped.
         """
         with self._lock, warnings.catch_warnings(action="ignore"):  # about a controller away
-            overview = self._poller.look(ANSWER_TIMEOUT_S)
+            overview = self._poller.poll(ANSWER_TIMEOUT_S)
             if overview is None:
                 return metrics_text(None, {})
             usage = self._meter.measure(overview)

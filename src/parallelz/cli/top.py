@@ -60,7 +60,7 @@ class Sampler:
         self.now: Moment | None = None
         self.silent_since_s: float | None = None  # not None: the controller is away
 
-    def look(self) -> None:
+    def sample(self) -> None:
         """Take a new sample.
 
         Raises
@@ -72,7 +72,7 @@ class Sampler:
         try:
             # Drop the warning about an absent controller, because the screen shows that.
             with warnings.catch_warnings(action="ignore"):
-                overview = self._poller.look(ANSWER_TIMEOUT_S)
+                overview = self._poller.poll(ANSWER_TIMEOUT_S)
         except ClusterError as error:
             raise ClusterEnded(f"the cluster has ended: {error}") from error
         if overview is not None:
@@ -119,9 +119,9 @@ def top(args: argparse.Namespace) -> int:
 
 
 def _show_once(sampler: Sampler, args: argparse.Namespace) -> None:
-    sampler.look()
+    sampler.sample()
     time.sleep(min(args.refresh, FIRST_PERIOD_S))  # rates need some time between samples
-    sampler.look()
+    sampler.sample()
     if sampler.now is None:
         raise TimeoutError(f"the controller does not answer within {2 * ANSWER_TIMEOUT_S:g} s")
     if args.output == "json":
@@ -152,7 +152,7 @@ def _as_dict(before: Moment | None, now: Moment) -> dict[str, object]:
 
 def _show_as_texts(sampler: Sampler, period_s: float) -> None:
     while True:
-        sampler.look()
+        sampler.sample()
         print(_printed(sampler), end="\n\n", flush=True)
         time.sleep(period_s if sampler.before else min(period_s, FIRST_PERIOD_S))
 
@@ -182,7 +182,7 @@ def _draw_until_quit(screen: curses.window, sampler: Sampler, period_s: float) -
     while key not in QUIT_KEYS:
         now_s = time.monotonic()
         if now_s >= due_s:
-            sampler.look()
+            sampler.sample()
             due_s = now_s + (period_s if sampler.before else min(period_s, FIRST_PERIOD_S))
         _draw(screen, sampler)
         screen.timeout(max(round(1000 * (due_s - time.monotonic())), 0))

@@ -172,19 +172,19 @@ def wait_until_there(
     """
     if interactive is None:
         moment_s = BAR_DELAY_S if timeout_s is None else min(timeout_s, BAR_DELAY_S)
-        interactive = is_notebook() and not _are_there(connection, n, moment_s)
+        interactive = is_notebook() and not _has_count(connection, n, moment_s)
     left_s = timeout_s
     if interactive:
         _show_arrivals(connection, n, timeout_s)
         left_s = None if timeout_s is None else 0.0
-    if not _are_there(connection, n, left_s):
+    if not _has_count(connection, n, left_s):
         raise TimeoutError(
             f"{n} engines not ready in {timeout_s:g} seconds."
             f" Currently ready: {len(connection.ledger.engines)}"
         )
 
 
-def _are_there(connection: Connection, n: int, timeout_s: float | None) -> bool:
+def _has_count(connection: Connection, n: int, timeout_s: float | None) -> bool:
     ledger = connection.ledger
     until_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
     while True:
@@ -204,7 +204,7 @@ def _show_arrivals(connection: Connection, n: int, timeout_s: float | None) -> N
         bar.update(min(len(connection.ledger.engines), n))
         while bar.n < n and time.monotonic() < until_s:
             left_s = None if timeout_s is None else until_s - time.monotonic()
-            _are_there(connection, int(bar.n) + 1, left_s)
+            _has_count(connection, int(bar.n) + 1, left_s)
             bar.update(min(len(connection.ledger.engines), n) - bar.n)
 
 

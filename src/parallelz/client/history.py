@@ -14,8 +14,8 @@ from parallelz.client.results.outcomes import moment
 from parallelz.client.results.recorded import (
     AsyncHubResult,
     look_up,
+    reattached,
     recorded_tasks,
-    taken_up,
 )
 from parallelz.client.results.task_group import Place
 from parallelz.client.tasks import Jobs, ids_of, ids_to_end, is_one
@@ -137,7 +137,7 @@ def get_result(connection: Connection, ids: ResultIds) -> AsyncResult:
     found.update({task.task_id(0): (task, 0) for task in tasks})
     ordered = [found[task_id] for task_id in task_ids]
     if isinstance(chosen, DetachedResult):
-        return taken_up(connection, ordered, chosen)
+        return reattached(connection, ordered, chosen)
     is_single = is_one(chosen, task_ids)
     # Tasks of this client whose results nobody holds have ended, so one query is enough.
     are_own = {*map(session_of, missing)} <= {connection.session_id}

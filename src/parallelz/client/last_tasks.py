@@ -108,7 +108,7 @@ def wait_for_history(connections: Sequence[Connection]) -> None:
     if connection is None:
         return
     with contextlib.suppress(ClientClosed, ClusterError):  # the controller has ended
-        overview = OverviewPoller(connection).look(NOTICE_S)
+        overview = OverviewPoller(connection).poll(NOTICE_S)
         if overview is None or overview.trouble or not overview.totals.unrecorded_bytes:
             return
         # The recorder answers after it has stored all earlier records.

@@ -21,7 +21,7 @@ from parallelz.protocol.safe_strings import span_text
 
 PERIOD_S = 1.0
 ANSWER_TIMEOUT_S = 3.0
-REPEAT_LOOKS_COUNT = 5
+RESEND_POLLS_COUNT = 5
 """After so many looks, send what has not changed, because a browser that is still loading the
 table, or that was opened again, may have missed it."""
 
@@ -54,10 +54,10 @@ class LiveTable(anywidget.AnyWidget):  # type: ignore[misc]
         poller = OverviewPoller(self._connection)
         trouble = ""  # with the last order
         for number in itertools.count(1):
-            if number % REPEAT_LOOKS_COUNT == 0:
+            if number % RESEND_POLLS_COUNT == 0:
                 self.send_state("shown")
             try:
-                overview = poller.look(ANSWER_TIMEOUT_S)
+                overview = poller.poll(ANSWER_TIMEOUT_S)
             except (ClientClosed, ClusterError) as error:
                 self.shown = {"text": str(error), "engines": []}
                 return

@@ -22,7 +22,7 @@ class OverviewPoller:
         self._connection = connection
         self._asked: int | None = None
 
-    def look(self, timeout_s: float) -> Overview | None:
+    def poll(self, timeout_s: float) -> Overview | None:
         """Return the answer of the controller, or None if it takes too long.
 
         Raises

@@ -10,7 +10,7 @@ from typing import Any, Protocol, SupportsIndex, cast
 
 from parallelz.client.engines import Targets, resolve_to_list
 from parallelz.client.results.async_result import AsyncResult
-from parallelz.client.results.recorded import PAUSE_PER_LOOK, POLL_PERIOD_S
+from parallelz.client.results.recorded import PAUSE_FACTOR, POLL_PERIOD_S
 from parallelz.client.results.task_group import limit_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.history_queries import statuses_of
@@ -177,7 +177,7 @@ def _wait_for_others(
             break
         if until_s is not None and time.monotonic() >= until_s:
             return False
-        pause_s = max(POLL_PERIOD_S, PAUSE_PER_LOOK * (time.monotonic() - begin_s))
+        pause_s = max(POLL_PERIOD_S, PAUSE_FACTOR * (time.monotonic() - begin_s))
         left_s = _left_s(until_s)
         connection.wait(_never, pause_s if left_s is None else min(pause_s, left_s))
     return True

@@ -8,7 +8,7 @@ from parallelz.core.events import EnginesMissed
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import SessionId
 
-LOOK_PERIOD_S = 0.8  # the core warns users at the second look
+POLL_PERIOD_S = 0.8  # the core warns users at the second look
 FAILED_GRACE_S = 3.0  # for other supervisors to join
 
 
@@ -35,7 +35,7 @@ class ExpectedEngines:
         """Report to the core if it is time and tasks lack engines."""
         if now_s < self._check_s:
             return
-        self._check_s = now_s + LOOK_PERIOD_S
+        self._check_s = now_s + POLL_PERIOD_S
         if self._scheduler.roster.engines:
             self._failed_s = None
         self._is_short = self._scheduler.shortage.exists

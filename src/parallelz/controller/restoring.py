@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 ASK_AGAIN_S = 1.0
 GIVE_UP_S = 60.0
 PATIENCE_S = 2.0
-LOOK_PERIOD_S = 0.1
+POLL_PERIOD_S = 0.1
 
 
 class Restoring:
@@ -172,7 +172,7 @@ class Restoring:
             self._is_holding = False
             self._tasks.handle(RecoveryMayEnd(), SessionId(""), now_s)
         if is_due:
-            self._wait_until_s = now_s + LOOK_PERIOD_S if self._is_holding else None
+            self._wait_until_s = now_s + POLL_PERIOD_S if self._is_holding else None
             self._membership.holds_newcomers = False
             self._membership.open(now_s)
 

@@ -29,7 +29,7 @@ from parallelz.store.argument_files import ArgumentFiles
 from parallelz.store.restored import RestoredTask
 
 FILE_BYTES = 64 * 1024 * 1024  # a file of this size gets no more arguments
-LOOK_PERIOD_S = 0.01  # while files are written
+POLL_PERIOD_S = 0.01  # while files are written
 
 
 class StoredWork(msgspec.Struct, array_like=True):
@@ -294,7 +294,7 @@ class SpilledArguments:
         """Note what was written, and remove what no task needs any more."""
         if self._store is None or now_s < self._check_s:
             return
-        self._check_s = now_s + LOOK_PERIOD_S
+        self._check_s = now_s + POLL_PERIOD_S
         while self._store.written:
             number, error = self._store.written.popleft()
             self._written_count += 1

@@ -99,16 +99,16 @@ class LiveState:
         return html_page("Where the time goes", found._repr_html_().replace(ON_CLICK, ""))
 
     def close(self) -> None:
-        """Close the connection, and end `keep_looking`."""
+        """Close the connection, and end `keep_sampling`."""
         self._is_closed.set()
         with self._lock:
             self._disconnect("the dashboard was closed")
 
-    def keep_looking(self) -> None:
+    def keep_sampling(self) -> None:
         """Take samples until `close`. Run this in a thread of its own."""
         while not self._is_closed.wait(IDLE_PERIOD_S):
             with self._lock:
-                self._look_again()
+                self._refresh()
 
     def usage(self) -> list[Sample]:
         """Return the samples of the last minutes, the oldest first."""
@@ -118,7 +118,7 @@ class LiveState:
     def is_calm(self) -> bool:
         """Return whether few tasks arrive or end at present."""
         with self._lock:
-            self._look_again()
+            self._refresh()
             before, now = self._before, self._now
         if before is None or now is None:
             return False
@@ -129,13 +129,13 @@ class LiveState:
     def state(self) -> dict[str, object]:
         """Return what the overview shows, in the form of JSON."""
         with self._lock:
-            self._look_again()
+            self._refresh()
             return self._described()
 
     def metrics(self) -> str:
         """Return the state in the text format of Prometheus."""
         with self._lock:
-            self._look_again()
+            self._refresh()
             now = self._now
             if now is None or self._silent_s() > DOWN_S:
                 return metrics_text(None, {})
@@ -145,10 +145,10 @@ class LiveState:
         """Return for how long the controller has not answered."""
         return time.monotonic() - self._silent_since_s if self._silent_since_s else 0.0
 
-    def _look_again(self) -> None:
+    def _refresh(self) -> None:
         """Take a new sample, unless the last one is young."""
         if time.monotonic() - self._asked_s >= PERIOD_S:
-            self._look()
+            self._sample()
             self._asked_s = time.monotonic()
 
     def _connect(self) -> None:
@@ -183,13 +183,13 @@ class LiveState:
             client, self._client = self._client, None
             client.close()
 
-    def _look(self) -> None:
+    def _sample(self) -> None:
         self._connect()
         if self._poller is None:
             return
         asked_s = time.monotonic()
         try:
-            overview = self._poller.look(ANSWER_TIMEOUT_S)
+            overview = self._poller.poll(ANSWER_TIMEOUT_S)
         except ParallelzError as error:
             self._disconnect(f"the cluster has ended: {error}")
             return

@@ -94,7 +94,7 @@ class DashboardServer:
         warnings.simplefilter("ignore")
         logging.getLogger("parallelz").addHandler(logging.NullHandler())
         threading.Thread(
-            target=self._watch.keep_looking, name="parallelz-watch", daemon=True
+            target=self._watch.keep_sampling, name="parallelz-watch", daemon=True
         ).start()
         try:
             self._server.run(sockets=[self._socket])

@@ -61,12 +61,12 @@ class StackTaker(threading.Thread):
 
     def run(self) -> None:
         """Watch the other threads, and report."""
-        stacks = watch(self._order.seconds) if self._order.seconds > 0 else look()
+        stacks = sample(self._order.seconds) if self._order.seconds > 0 else snapshot()
         data = msgspec.msgpack.encode(stacks)
         self._report(StacksTaken(self._order.request_key, data))
 
 
-def look() -> Stacks:
+def snapshot() -> Stacks:
     """Return what the threads of this process are doing now."""
     table = StackTable()
     for thread, calls in _current():
@@ -74,7 +74,7 @@ def look() -> Stacks:
     return table.stacks()
 
 
-def watch(seconds: float) -> Stacks:
+def sample(seconds: float) -> Stacks:
     """Return where the threads of this process spend this time.
 
     Other threads than the main one count only while they do not wait for something.

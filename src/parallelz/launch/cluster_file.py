@@ -540,7 +540,7 @@ def claim(
             if existing.is_running:
                 return False
             existing.keeps_files |= keeps_files
-            clear_up_after(profile_dir, existing)
+            clean_up_after(profile_dir, existing)
         host = socket.gethostname()
         owner = ProcessId.current()
         facts = ClusterFacts(cluster_id, str(profile_dir), host, socket_dir, owner)
@@ -593,7 +593,7 @@ def release(
         if facts is not None and facts.is_that_of(socket_dir, owner_pid):
             owner = facts.owner if facts.is_local else None
             was_killed = owner is not None and not is_alive(owner.pid, owner.started)
-            (clear_up_after if was_killed else remove_files)(profile_dir, facts)
+            (clean_up_after if was_killed else remove_files)(profile_dir, facts)
         elif facts is not None and facts.socket_dir == socket_dir:
             return
     _drop_life_lock(socket_dir)
@@ -615,7 +615,7 @@ def _unused_socket_dir() -> str:
     return socket_dir
 
 
-def clear_up_after(profile_dir: Path, facts: ClusterFacts) -> None:
+def clean_up_after(profile_dir: Path, facts: ClusterFacts) -> None:
     """Cancel a dead cluster's jobs and remove its files. The caller must hold the lock."""
     try:
         cancel_jobs([*facts.engine_sets.values(), facts.controller], facts.host)

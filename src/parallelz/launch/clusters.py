@@ -10,7 +10,7 @@ from parallelz import settings
 from parallelz.errors import ClusterError
 from parallelz.launch.cluster_file import (
     ClusterFacts,
-    clear_up_after,
+    clean_up_after,
     locked,
     read,
     remove_files,
@@ -84,6 +84,6 @@ def clean(profile_dir: Path, *, force: bool = False) -> Cleaned:
                 )
                 continue
             # If it was not proved dead, its jobs may be at work.
-            (remove_files if facts.is_running else clear_up_after)(profile_dir, facts)
+            (remove_files if facts.is_running else clean_up_after)(profile_dir, facts)
             removed.append(cluster_id)
     return Cleaned(removed, errors)

@@ -51,7 +51,7 @@ class EngineSets:
             raise ClusterError(f"there is no engine set {set_id!r}; there is: {known}")
         return {set_id: self._sets[set_id]}
 
-    def take_up(self, facts: ClusterFacts, place: Place) -> None:
+    def attach(self, facts: ClusterFacts, place: Place) -> None:
         """Learn from the cluster file which sets other processes have started."""
         for set_id, launched in facts.engine_sets.items():
             known = self._sets.get(set_id)
@@ -90,7 +90,7 @@ class EngineSets:
             self._sets[set_id] = engines  # first, so that an interrupt leaves nothing behind
             self._own[set_id] = engines
             if isinstance(engines, LocalEngines):
-                engines.keep_up(self._changing_facts)
+                engines.keep_alive(self._changing_facts)
             try:
                 engines.start()
             except BaseException:
@@ -198,7 +198,7 @@ class EngineSets:
             before = self.by_id()
             for set_id in before.keys() - facts.engine_sets.keys():
                 self._sets.pop(set_id, None)
-            self.take_up(facts, place)
+            self.attach(facts, place)
             return self.by_id() != before
 
     # -- what to expect ----------------------------------------------------------------------

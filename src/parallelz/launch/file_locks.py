@@ -25,7 +25,7 @@ if sys.platform != "win32":
 
 logger = logging.getLogger(__name__)
 
-PATIENCE_S = 5.0  # then the user is told what this process is waiting for
+NOTICE_S = 5.0  # then the user is told what this process is waiting for
 PAUSE_FIRST_S, PAUSE_MAX_S = 0.001, 0.05
 
 # As in <fcntl.h>, because the Python of conda is built without them.
@@ -94,7 +94,7 @@ def _acquire(descriptor: int, kind: int, path: Path) -> bool:
 
     This polls, because NFS would do so itself, with pauses of up to 30 s.
     """
-    pause_s, tell_s = PAUSE_FIRST_S, time.monotonic() + PATIENCE_S
+    pause_s, tell_s = PAUSE_FIRST_S, time.monotonic() + NOTICE_S
     try:
         while not _set(descriptor, kind):
             if time.monotonic() > tell_s:

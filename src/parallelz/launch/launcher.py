@@ -120,7 +120,7 @@ class LaunchedController(Launcher, Protocol):
         ...
 
     @property
-    def is_taken_up(self) -> bool:
+    def is_attached(self) -> bool:
         """Whether another process started it."""
         ...
 

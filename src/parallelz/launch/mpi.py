@@ -92,7 +92,7 @@ class MPIEngines(LocalEngines):
     """A set of engines that are the ranks of one MPI program."""
 
     name = "mpi"
-    patience_s = 0.0
+    linger_s = 0.0
     Options = MPIOptions
     _log_lines_shown = 40  # mpiexec names the cause first, and then explains it at length
 

@@ -97,7 +97,7 @@ class SrunEngines(LocalEngines):
     """A set of engines as a step of the enclosing job."""
 
     name = "srun"
-    patience_s = 0.0
+    linger_s = 0.0
     runs_in_jobs = True
     Options = SrunOptions
 

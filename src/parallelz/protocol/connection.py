@@ -45,7 +45,7 @@ class ConnectionInfo(msgspec.Struct, frozen=True, kw_only=True):
         The secret of the role, shown in the first message of each connection.
     ipc_url
         For processes on `host_id` only; empty if there is none.
-    has_unix_socket
+    has_plain_socket
         Whether the controller also listens on a plain socket, beside that of `ipc_url`.
     tcp_urls
         One per address of the controller, in the order to try them. Empty if only processes
@@ -65,7 +65,7 @@ class ConnectionInfo(msgspec.Struct, frozen=True, kw_only=True):
     role: Literal["client", "engine", "recorder"]
     token: str
     ipc_url: str = ""
-    has_unix_socket: bool = False
+    has_plain_socket: bool = False
     tcp_urls: list[str] = []
     host: str
     host_id: str

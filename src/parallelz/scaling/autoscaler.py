@@ -25,7 +25,7 @@ from parallelz.system.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 
-LOOK_PERIOD_S = 1.0
+POLL_PERIOD_S = 1.0
 
 
 class Autoscaler:
@@ -62,7 +62,7 @@ class Autoscaler:
         # How many engines there are when the latest have joined, which may take until then.
         self._expected_count = demand.count_min
         self._expected_by_s = time.monotonic() + settings.START_TIMEOUT_S
-        self._pauses = Backoff()
+        self._backoff = Backoff()
         self._paused_until_s = -math.inf
         self._attempts = Attempts()
         self._why_given_up = ""
@@ -80,8 +80,8 @@ class Autoscaler:
         try:
             with self._connected() as client:
                 poller = OverviewPoller(client.connection)
-                while not self._is_over.wait(LOOK_PERIOD_S):
-                    overview = poller.look(LOOK_PERIOD_S)
+                while not self._is_over.wait(POLL_PERIOD_S):
+                    overview = poller.poll(POLL_PERIOD_S)
                     if overview is None:
                         continue
                     now_s = time.monotonic()
@@ -103,7 +103,7 @@ class Autoscaler:
                 raise
             except ClusterError as error:
                 logger.warning("! no engines are added yet: %s", error)
-                if self._is_over.wait(LOOK_PERIOD_S):
+                if self._is_over.wait(POLL_PERIOD_S):
                     raise
 
     def _is_growing(self, count: int, now_s: float) -> bool:
@@ -130,7 +130,7 @@ class Autoscaler:
         try:
             self._started[self._start_engines(change.start_count)] = finished_count(overview)
         except (ClusterError, OSError) as error:  # such as a full disk
-            self._paused_until_s = now_s + self._pauses.after(now_s - self._paused_until_s)
+            self._paused_until_s = now_s + self._backoff.after(now_s - self._paused_until_s)
             logger.warning("! cannot start more engines for the tasks that wait: %s", error)
             if not count and not self._engine_sets.has_running:
                 self._count_refusal(error)

@@ -20,7 +20,7 @@ from parallelz.system.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 
-LOOK_PERIOD_S = 1.0
+POLL_PERIOD_S = 1.0
 GRACE_S = 3.0  # without engines, before tasks are ended: the user may be starting others
 SHARED_GRACE_S = 120.0  # if another process has started some sets, and may replace their jobs
 
@@ -42,7 +42,7 @@ class JobReplacer:
         self._sets = engine_sets
         self._place = place
         self._connect = connect
-        self._pauses = Backoff()
+        self._backoff = Backoff()
         self._paused_until_s = -math.inf
         self._finished_count = 0  # at the last submission
         self._stranded_s = math.inf  # since when tasks wait although no engine can come
@@ -56,24 +56,24 @@ class JobReplacer:
         self._thread.join()
 
     def _run(self) -> None:
-        while not self._is_over.wait(LOOK_PERIOD_S):
+        while not self._is_over.wait(POLL_PERIOD_S):
             try:
                 if self._sets.has_losses:
                     with self._connect() as client:
-                        self._look_after(client)
+                        self._replace_losses(client)
             except ConnectionFileError:  # the cluster was stopped
                 return
             except (ClusterError, OSError) as error:  # no controller for now, or a full disk
                 logger.warning("! cannot replace the jobs that have ended yet: %s", error)
-                self._is_over.wait(self._pauses.after(0.0))
+                self._is_over.wait(self._backoff.after(0.0))
 
-    def _look_after(self, client: Client) -> None:
+    def _replace_losses(self, client: Client) -> None:
         poller = OverviewPoller(client.connection)
         while self._sets.has_losses:
-            if (overview := poller.look(LOOK_PERIOD_S)) is not None:
+            if (overview := poller.poll(POLL_PERIOD_S)) is not None:
                 self._resubmit(overview)
                 self._end_stranded_tasks(overview, client)
-            if self._is_over.wait(LOOK_PERIOD_S):
+            if self._is_over.wait(POLL_PERIOD_S):
                 return
         self._stranded_s = math.inf
 
@@ -94,9 +94,9 @@ class JobReplacer:
             for set_id in wanted
         ]
         if all(accepted) and count != self._finished_count:
-            self._pauses = Backoff()
+            self._backoff = Backoff()
         self._finished_count = count
-        self._paused_until_s = time.monotonic() + self._pauses.after(0.0)
+        self._paused_until_s = time.monotonic() + self._backoff.after(0.0)
 
     def _end_stranded_tasks(self, overview: Overview, client: Client) -> None:
         lost = self._sets.lost()

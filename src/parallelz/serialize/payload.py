@@ -48,7 +48,7 @@ from parallelz.serialize.by_value.pickler import ByValuePickler, Link, Raw, Shar
 from parallelz.serialize.memo_prefix import without_unused
 from parallelz.serialize.mutable_members import Memo
 from parallelz.serialize.reducers.arrays import array_type, with_fixed_arrays
-from parallelz.serialize.reducers.dill_fallback import dump_otherwise
+from parallelz.serialize.reducers.dill_fallback import dump_with_dill
 from parallelz.serialize.reducers.table import RUN_PATH, reducers, serializers
 from parallelz.system.signal_errors import pass_on_signal_error
 
@@ -199,7 +199,7 @@ def dump(
             pass_on_signal_error(error)
             buffers.clear()
             try:
-                otherwise = dump_otherwise(obj)
+                otherwise = dump_with_dill(obj)
             except Exception as last:
                 raise _explained(obj, last) from last
             if otherwise is None:
@@ -567,12 +567,12 @@ def _explained(obj: object, error: Exception) -> SerializationError:
     match obj:
         case (int(), tuple(), dict()) if len(path) > 1:
             told = (f"argument {path[1][1:-1]}", *path[2:])
-    explained = SerializationError(say_what_is_wrong(told, reason))
+    explained = SerializationError(describe_unpicklable(told, reason))
     explained.path, explained.reason = path, reason
     return explained
 
 
-def say_what_is_wrong(path: tuple[str, ...], reason: str) -> str:
+def describe_unpicklable(path: tuple[str, ...], reason: str) -> str:
     """Return a text for the path to a part that cannot be pickled."""
     if not path:
         return reason

@@ -59,7 +59,7 @@ class SignalDelay:
             return False
         handlers = tuple(map(getsignal, NUMBERS))
         if handlers != self._seen:
-            self._look_at(handlers)
+            self._wrap_handlers(handlers)
         for number in self._delayed:
             set_handler(number, self._note)
         # Only now, because until its turn comes, a handler can still raise an exception here.
@@ -93,7 +93,7 @@ class SignalDelay:
         if self._is_on:
             self.release()
 
-    def _look_at(self, handlers: tuple[object, ...]) -> None:
+    def _wrap_handlers(self, handlers: tuple[object, ...]) -> None:
         for number, handler in zip(NUMBERS, handlers, strict=True):
             if handler is self._note:
                 continue  # an exception kept `release` from replacing it

@@ -38,7 +38,7 @@ def endpoint_for(info: ConnectionInfo) -> Endpoint:
     """
     if info.ipc_url and (not info.host_id or is_this_host(info.host_id)):
         path = unix_socket_path(info.ipc_url)
-        is_plain = info.has_unix_socket and is_ours(path)
+        is_plain = info.has_plain_socket and is_ours(path)
         return Endpoint(
             [info.ipc_url], info.heartbeat, unix_socket_path=path if is_plain else ""
         )

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from parallelz.protocol.envelope import WireFrame, piece_count_of
 from parallelz.transport.security import ClusterSecrets
 from parallelz.transport.sockets import Waker
-from parallelz.transport.unix import LOOKS_COUNT, unix_socket_path
+from parallelz.transport.unix import STOPPED_CHECKS_COUNT, unix_socket_path
 from parallelz.transport.unix_server import IN, UnixServer
 from parallelz.transport.zmq_server import Arrival, Line, MessageRouter, Router
 
@@ -25,7 +25,7 @@ def open_router(secrets: ClusterSecrets) -> MessageRouter:
     ClusterError
         An address cannot be bound.
     """
-    return HostRouter(secrets) if secrets.has_unix_socket else Router(secrets)
+    return HostRouter(secrets) if secrets.has_plain_socket else Router(secrets)
 
 
 class HostRouter:
@@ -44,7 +44,7 @@ class HostRouter:
 
     def __init__(self, secrets: ClusterSecrets) -> None:
         self._epoll = select.epoll()
-        self._check_period_s = secrets.heartbeat.timeout_s / LOOKS_COUNT
+        self._check_period_s = secrets.heartbeat.timeout_s / STOPPED_CHECKS_COUNT
         self._check_s = 0.0
         self._waker: Waker | None = None
         self._zmq = Router(secrets)

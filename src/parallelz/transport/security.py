@@ -54,9 +54,9 @@ class ClusterSecrets(msgspec.Struct):
         return next((info.heartbeat for info in self.infos.values()), Heartbeat())
 
     @property
-    def has_unix_socket(self) -> bool:
+    def has_plain_socket(self) -> bool:
         """Whether the controller listens on a plain socket, too."""
-        return any(info.has_unix_socket for info in self.infos.values())
+        return any(info.has_plain_socket for info in self.infos.values())
 
 
 def new_secrets(
@@ -100,7 +100,7 @@ def new_secrets(
             role=role,
             token=secrets.token_hex(24),
             ipc_url=bind_urls[0] if HAS_IPC else "",
-            has_unix_socket=is_supported(),
+            has_plain_socket=is_supported(),
             tcp_urls=tcp_urls,
             host=socket.gethostname(),
             host_id=host_id(),
@@ -144,7 +144,7 @@ def renewed(
     shared_memory = settings.shared_memory_dir(runtime_dir_of(cluster))
     here = msgspec.structs.replace(
         next(iter(cluster.infos.values())),
-        has_unix_socket=is_supported(),
+        has_plain_socket=is_supported(),
         tcp_urls=kept.reachable_urls(network.location) if tcp_urls else [],
         host=socket.gethostname(),
         host_id=host_id(),

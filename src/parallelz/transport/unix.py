@@ -23,7 +23,7 @@ from pathlib import Path
 
 from parallelz.system.calls import open_pidfd
 
-LOOKS_COUNT = 2
+STOPPED_CHECKS_COUNT = 2
 """A process is frozen if it is stopped each time in as many looks, which take as long together
 as the time-out of heartbeats."""
 

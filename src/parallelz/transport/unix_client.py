@@ -17,7 +17,7 @@ from parallelz.protocol.messages import LinkName
 from parallelz.transport.peer_line import LineOwner
 from parallelz.transport.reader import WireMessage
 from parallelz.transport.stream import Stream, new_buffer
-from parallelz.transport.unix import LOOKS_COUNT, is_stopped
+from parallelz.transport.unix import STOPPED_CHECKS_COUNT, is_stopped
 
 RETRY_PERIOD_S = 0.005  # an attempt to connect takes microseconds
 RETRY_PERIOD_MAX_S = 0.5
@@ -54,7 +54,7 @@ class UnixClient:
     def __init__(self, path: str, link: LinkName, heartbeat: Heartbeat) -> None:
         self._path = path
         self._link = link
-        self._check_period_s = heartbeat.timeout_s / LOOKS_COUNT
+        self._check_period_s = heartbeat.timeout_s / STOPPED_CHECKS_COUNT
         self.pollables: tuple[int, ...] = ()
         self.left: deque[WireMessage] = deque()
         self.due_s = -math.inf  # or when to look at the controller
@@ -115,7 +115,7 @@ class UnixClient:
         self.due_s = now_s + self._check_period_s
         is_frozen = is_stopped(self._controller_pid)
         self._stopped_count = self._stopped_count + 1 if is_frozen else 0
-        if self._stopped_count >= LOOKS_COUNT:
+        if self._stopped_count >= STOPPED_CHECKS_COUNT:
             self._lose(owner)
 
     def _lose(self, owner: LineOwner) -> None:

@@ -19,7 +19,7 @@ from parallelz.protocol.messages import LinkName
 from parallelz.system.calls import open_pidfd
 from parallelz.transport.strangers import COUNT_MAX
 from parallelz.transport.stream import Stream, new_buffer
-from parallelz.transport.unix import LOOKS_COUNT, is_stopped
+from parallelz.transport.unix import STOPPED_CHECKS_COUNT, is_stopped
 from parallelz.transport.zmq_server import BACKLOG_LENGTH, Arrival
 
 logger = logging.getLogger(__name__)
@@ -168,7 +168,7 @@ class UnixServer:
         self._epoll.modify(self._listener, IN)
         for peer in list(self._peers.values()):
             peer.stopped_count = peer.stopped_count + 1 if is_stopped(peer.pid) else 0
-            if peer.stopped_count >= LOOKS_COUNT:
+            if peer.stopped_count >= STOPPED_CHECKS_COUNT:
                 self._end(peer)
 
     def _accept(self) -> None:

@@ -256,7 +256,7 @@ def test_what_another_process_started_is_that_one_s_to_start_again(
     other = LocalController.from_facts(
         controller.to_facts(), Place(tmp_path / "p", "", os.getpid())
     )
-    assert (other.is_taken_up, controller.is_taken_up) == (True, False)
+    assert (other.is_attached, controller.is_attached) == (True, False)
     controller.kill()
     assert other.wait(TIMEOUT_S)
     assert told.next()

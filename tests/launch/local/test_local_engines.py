@@ -52,7 +52,7 @@ class ScriptEngines(LocalEngines):
 @pytest.fixture
 def engines(tmp_path: Path) -> Iterator[ScriptEngines]:
     engines = ScriptEngines(tmp_path / "p")
-    engines.keep_up(engines.changing)
+    engines.keep_alive(engines.changing)
     with engines.changing() as facts:
         engines.start()
         facts.engine_sets["1"] = engines.to_facts()

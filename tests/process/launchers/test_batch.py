@@ -295,9 +295,9 @@ def test_tasks_end_with_the_cause_if_jobs_keep_failing(
     fake: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, n_max: int | None
 ) -> None:
     fresh_queue(monkeypatch, "pbs", fake)
-    monkeypatch.setattr("parallelz.scaling.job_replacement.LOOK_PERIOD_S", 0.1)
+    monkeypatch.setattr("parallelz.scaling.job_replacement.POLL_PERIOD_S", 0.1)
     monkeypatch.setattr("parallelz.scaling.job_replacement.GRACE_S", 0.0)
-    monkeypatch.setattr("parallelz.scaling.autoscaler.LOOK_PERIOD_S", 0.1)
+    monkeypatch.setattr("parallelz.scaling.autoscaler.POLL_PERIOD_S", 0.1)
     options = {"setup": "echo no such module; exit 3", "resubmit_limit": 1}
     cluster = Cluster(
         n=1, n_max=n_max, profile_dir=tmp_path / "p", engines="pbs", launcher_options=options
@@ -316,7 +316,7 @@ def test_tasks_end_with_the_cause_if_jobs_keep_failing(
 @pytest.mark.filterwarnings("ignore:no engine has")
 def test_tasks_that_need_a_lost_set_end_while_other_engines_run(fake, tmp_path, monkeypatch):
     fresh_queue(monkeypatch, "pbs", fake)
-    monkeypatch.setattr("parallelz.scaling.job_replacement.LOOK_PERIOD_S", 0.1)
+    monkeypatch.setattr("parallelz.scaling.job_replacement.POLL_PERIOD_S", 0.1)
     monkeypatch.setattr("parallelz.scaling.job_replacement.GRACE_S", 0.0)
     options = {"setup": "echo no such module; exit 3", "resubmit_limit": 0}
     cluster = Cluster(n=1, profile_dir=tmp_path / "p", store="none", controller_ip="127.0.0.1")
@@ -334,7 +334,7 @@ def test_adaptive_scaling_gives_up_if_jobs_are_refused(fake, tmp_path, monkeypat
         raise batch_queue.QueueError("the budget is used up")
 
     fresh_queue(monkeypatch, "pbs", fake)
-    monkeypatch.setattr("parallelz.scaling.autoscaler.LOOK_PERIOD_S", 0.1)
+    monkeypatch.setattr("parallelz.scaling.autoscaler.POLL_PERIOD_S", 0.1)
     monkeypatch.setattr("parallelz.system.backoff.PAUSE_MIN_S", 0.1)
     options = {"setup": "exit 3", "resubmit_limit": 1}
     cluster = Cluster(

@@ -90,7 +90,7 @@ def test_supervisors_tell_what_their_engines_use(rc: Client) -> None:
     poller = OverviewPoller(rc.connection)
     usage: Mapping[EngineId, Usage] = {}
     while set(usage) != {0, 1}:  # as seen from any host
-        overview = poller.look(1.0)
+        overview = poller.poll(1.0)
         usage = {} if overview is None else overview.usage
     assert all((each.memory_bytes or 0) > 1_000_000 for each in usage.values())
 

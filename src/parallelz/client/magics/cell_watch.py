@@ -110,13 +110,13 @@ class CellWatch:
                         return True
                 is_done = self._result.wait(POLL_PERIOD_S)
                 debug_stopped(self._result._connection, self._show_all)
-                self._look(is_last=is_done, shows_errors=not interrupts_count)
+                self._show_new(is_last=is_done, shows_errors=not interrupts_count)
                 if is_done:
                     return interrupts_count > 0
             except KeyboardInterrupt:
                 interrupts_count += 1
 
-    def _look(self, *, is_last: bool, shows_errors: bool) -> None:
+    def _show_new(self, *, is_last: bool, shows_errors: bool) -> None:
         """Show what is new."""
         for number in [n for n, result in self._running.items() if result.ready()]:
             result = self._running.pop(number)
@@ -142,9 +142,11 @@ class CellWatch:
         """Interrupt the engines; return False if they shall go on instead."""
         signal = self._options.signal_on_interrupt
         if signal == NO_SIGNAL:
-            _tell("Received Keyboard Interrupt. The engines go on; wait for them by %pxresult.")
+            _print_note(
+                "Received Keyboard Interrupt. The engines go on; wait for them by %pxresult."
+            )
             return False
-        _tell(
+        _print_note(
             f"Received Keyboard Interrupt. Sending signal {signal} to engines..."
             " Interrupt again to stop waiting for them."
         )
@@ -159,7 +161,7 @@ class CellWatch:
     def _give_up(self) -> None:
         """Say which engines are still busy, and how to free them."""
         engine_ids = sorted(int(result.engine_id) for result in self._running.values())
-        _tell(
+        _print_note(
             f"No longer waiting for engines {ranges_text(engine_ids)}, which are still busy."
             " To start them again, without their variables, call"
             f" rc.shutdown({engine_ids}, restart=True)"
@@ -174,7 +176,7 @@ class CellWatch:
         return AlreadyDisplayedError(error)
 
 
-def _tell(text: str) -> None:
+def _print_note(text: str) -> None:
     after_key = "" if is_notebook() else "\n"  # terminals show ^C
     sys.stderr.write(f"{after_key}{text}\n")
     sys.stderr.flush()

@@ -9,7 +9,7 @@ from pathlib import Path, PurePath
 from parallelz.client.engines import Targets, resolve_to_list
 from parallelz.client.performance.flame_graph import Node, flame_graph
 from parallelz.client.performance.page import html_page
-from parallelz.client.performance.stack_requests import look_at
+from parallelz.client.performance.stack_requests import request_stacks
 from parallelz.client.showing import counted
 from parallelz.client.wire.connection import Connection
 from parallelz.ids import EngineId
@@ -130,7 +130,7 @@ def profile_now(connection: Connection, targets: Targets, seconds: float) -> Pro
     """Watch engines; see `Client.profile`."""
     if not seconds > 0:
         raise ValueError(f"seconds must be more than 0, not {seconds!r}")
-    found = look_at(connection, resolve_to_list(connection, targets), seconds)
+    found = request_stacks(connection, resolve_to_list(connection, targets), seconds)
     return Profile(seconds, {each: _whole(stacks, seconds) for each, stacks in found.items()})
 
 

@@ -14,12 +14,12 @@ from parallelz.ipython_shell import name_of_cell
 from parallelz.protocol.answers import Stacks, content_of
 from parallelz.protocol.messages import AskStacks
 
-PATIENCE_S = 1.0  # an engine that answers later is looked at from outside
-OUTSIDE_PATIENCE_S = 5.0
+TIMEOUT_S = 1.0  # an engine that answers later is looked at from outside
+OUTSIDE_TIMEOUT_S = 5.0
 SILENT = "neither the engine nor its supervisor answers; is its host out of reach?"
 
 
-def look_at(
+def request_stacks(
     connection: Connection, engine_ids: Sequence[EngineId], seconds: float = 0.0
 ) -> dict[EngineId, Stacks]:
     """Return what engines are doing.
@@ -31,11 +31,11 @@ def look_at(
     """
     asked = {each: _ask(connection, each, seconds) for each in engine_ids}
     try:
-        connection.wait(partial(_have_come, connection, asked), seconds + PATIENCE_S)
+        connection.wait(partial(_have_replied, connection, asked), seconds + TIMEOUT_S)
         silent = [each for each in engine_ids if not connection.has_reply(asked[each])]
         again = {each: _ask(connection, each, from_outside=True) for each in silent}
         try:
-            connection.wait(partial(_have_come, connection, again), OUTSIDE_PATIENCE_S)
+            connection.wait(partial(_have_replied, connection, again), OUTSIDE_TIMEOUT_S)
             # An engine may have answered after all.
             inside, outside = _taken(connection, asked), _taken(connection, again)
         finally:
@@ -56,7 +56,7 @@ def _ask(
     return connection.ask(lambda number: AskStacks(number, engine_id, seconds, from_outside))
 
 
-def _have_come(connection: Connection, asked: Mapping[EngineId, int]) -> bool:
+def _have_replied(connection: Connection, asked: Mapping[EngineId, int]) -> bool:
     return all(map(connection.has_reply, asked.values()))
 
 

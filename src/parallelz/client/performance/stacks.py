@@ -8,7 +8,7 @@ from typing import NamedTuple
 import msgspec
 
 from parallelz.client.engines import Targets, resolve_to_list
-from parallelz.client.performance.stack_requests import look_at
+from parallelz.client.performance.stack_requests import request_stacks
 from parallelz.client.wire.connection import Connection
 from parallelz.ids import ranges
 from parallelz.protocol.answers import EngineLoad, Overview, Stack, Stacks, content_of
@@ -76,7 +76,7 @@ def stacks_now(connection: Connection, targets: Targets) -> StacksNow:
     reply, buffers = connection.answer_to(lambda number: AskState(number, "overview"))
     overview = msgspec.msgpack.decode(content_of(reply, buffers), type=Overview)
     loads = {load.engine_id: load for load in overview.engines}
-    stacks = look_at(connection, [each for each in engine_ids if each in loads])
+    stacks = request_stacks(connection, [each for each in engine_ids if each in loads])
     return StacksNow(EngineStacks(loads[each], stacks[each]) for each in stacks)
 
 

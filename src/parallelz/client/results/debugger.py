@@ -26,7 +26,7 @@ __tracebackhide__ = is_told_by_its_text
 
 BUSY_NOTICE_S = 1.0
 COMPLETION_TIMEOUT_S = 2.0
-LOOK_PERIOD_S = 0.1
+POLL_PERIOD_S = 0.1
 
 
 def wait_or_debug(connection: Connection, is_done: Callable[[], bool]) -> bool:
@@ -209,7 +209,7 @@ def debug_first(connection: Connection, places: Sequence[Place]) -> None:
                 "No task has stopped or failed yet. The debugger opens when one does; press"
                 " Ctrl-C to give up.\n"
             )
-        connection.wait(lambda: bool(ids & stopped.keys()), LOOK_PERIOD_S)
+        connection.wait(lambda: bool(ids & stopped.keys()), POLL_PERIOD_S)
 
 
 def _debug_place(connection: Connection, place: Place) -> None:

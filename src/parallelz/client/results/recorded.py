@@ -40,7 +40,7 @@ POLL_PERIOD_S = 0.1
 TROUBLE_PAUSE_S = 1.0  # after an error of the database
 STORE_ERROR = "StoreError"
 _END = object()
-PAUSE_PER_LOOK = 4.0  # how many times as long as the last question it pauses
+PAUSE_FACTOR = 4.0  # how many times as long as the last question it pauses
 
 TASK_KEYS = (
     "msg_id",
@@ -148,7 +148,7 @@ class _FromDatabase(AsyncResult):
 
     _looks_for_tasks = True
 
-    def _look_for(self) -> None:
+    def _find_missing(self) -> None:
         tasks = (submission for submission, _ in self._places)
         self._missing = [*dict.fromkeys(t for t in tasks if isinstance(t, RecordedTask))]
 
@@ -156,13 +156,13 @@ class _FromDatabase(AsyncResult):
         """Return whether every task has ended; ask the database if necessary."""
         if super().ready():
             return True
-        self._look(everything=False)
+        self._poll(everything=False)
         return super().ready()
 
     @property
     def progress(self) -> int:
         """How many results have arrived. Asks the database for missing ones."""
-        self._look(everything=True)
+        self._poll(everything=True)
         return super().progress
 
     def _wait_until(self, is_done: Callable[[], bool], timeout_s: float | None = None) -> bool:
@@ -171,20 +171,20 @@ class _FromDatabase(AsyncResult):
             begin_s = time.monotonic()
             least_s = POLL_PERIOD_S
             try:
-                self._look(everything=False)
+                self._poll(everything=False)
             except RemoteError as error:
                 if error.ename != STORE_ERROR:
                     raise
                 least_s = TROUBLE_PAUSE_S  # the recorder has warned, and tries again
             now_s = time.monotonic()
-            pause_s = max(least_s, PAUSE_PER_LOOK * (now_s - begin_s))
+            pause_s = max(least_s, PAUSE_FACTOR * (now_s - begin_s))
             if until_s is not None:
                 pause_s = min(pause_s, until_s - now_s)
             if not self._connection.wait(is_done, max(pause_s, 0.0)) and pause_s <= 0:
                 return False
         return True
 
-    def _look(self, *, everything: bool) -> None:
+    def _poll(self, *, everything: bool) -> None:
         """Ask the database for missing results.
 
         Parameters
@@ -263,7 +263,7 @@ class AsyncHubResult(_FromDatabase):
         is_single: bool,
     ) -> None:
         super().__init__(connection, places, name, is_single=is_single)
-        self._look_for()
+        self._find_missing()
 
 
 class AsyncHubMapResult(_FromDatabase, AsyncMapResult):
@@ -281,7 +281,7 @@ class AsyncHubMapResult(_FromDatabase, AsyncMapResult):
             ordered=detached.is_ordered,
             return_exceptions=detached.returns_exceptions,
         )
-        self._look_for()
+        self._find_missing()
 
 
 class AsyncHubJoinedResult(_FromDatabase, AsyncJoinedResult):
@@ -291,10 +291,10 @@ class AsyncHubJoinedResult(_FromDatabase, AsyncJoinedResult):
         self, connection: Connection, places: list[Place], detached: DetachedResult
     ) -> None:
         AsyncJoinedResult.__init__(self, connection, places, detached.name, dist=detached.dist)
-        self._look_for()
+        self._find_missing()
 
 
-def taken_up(
+def reattached(
     connection: Connection, places: list[Place], detached: DetachedResult
 ) -> AsyncResult:
     """Return a result for these tasks that combines them as the pickled one did."""

@@ -173,14 +173,14 @@ class CallWhenDone:
         self._is_done = is_done
         self._once = iter([function])  # several threads may look at the same time
         for submission in self._submissions:
-            submission.watch(self._look)  # this keeps the object alive
-        self._look(0)
+            submission.watch(self._check)  # this keeps the object alive
+        self._check(0)
         if pump is not None:
             pump.end_watchers.add(self)
             if pump.obstacle:
                 self.take_end(pump.obstacle)
 
-    def _look(self, _: int) -> None:
+    def _check(self, _: int) -> None:
         if self._is_done():
             self.take_end("")
 
@@ -192,7 +192,7 @@ class CallWhenDone:
     def give_up(self) -> None:
         """Do not call the function any more."""
         for submission in self._submissions:
-            submission.unwatch(self._look)
+            submission.unwatch(self._check)
 
 
 def settle(future: Future[Any], get: Callable[[], object]) -> None:

@@ -228,15 +228,15 @@ class Sidecars:
             with contextlib.suppress(OSError):
                 self._link.shutdown(socket.SHUT_WR)
             self._watcher.join(END_TIMEOUT_S)
-        self._let_go()
+        self._disconnect()
 
     def disown(self) -> None:
         """Leave the sidecars to the process that this one was forked from."""
         self.at_end.clear()
         self._late.clear()
-        self._let_go()
+        self._disconnect()
 
-    def _let_go(self) -> None:
+    def _disconnect(self) -> None:
         """Close this process's end of all connections, without a word to the sidecars."""
         if self._link is not None:
             self._link.close()

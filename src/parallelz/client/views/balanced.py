@@ -20,13 +20,13 @@ from parallelz.client.views.dependencies import depends_on
 from parallelz.client.views.graphs import Graph, as_call, order_of, predecessors_of
 from parallelz.client.views.keywords import refuse
 from parallelz.client.views.option_checks import (
-    as_it_is,
     checked_count,
     checked_integer,
     checked_labels,
     checked_resources,
     checked_seconds,
     checked_seconds_or_none,
+    unchecked,
 )
 from parallelz.client.views.partition import (
     Sliceable,
@@ -86,8 +86,8 @@ class LoadBalancedView(View):
         A task does not reduce them, because an engine runs one task at a time.
     """
 
-    after = TaskOption[object]("after", None, as_it_is, depends_on, is_lasting=False)
-    follow = TaskOption[object]("follow", None, as_it_is, depends_on, is_lasting=False)
+    after = TaskOption[object]("after", None, unchecked, depends_on, is_lasting=False)
+    follow = TaskOption[object]("follow", None, unchecked, depends_on, is_lasting=False)
     timeout = TaskOption[float | None]("wait_timeout_s", None, checked_seconds_or_none)
     retries = TaskOption[int]("retries", 0, checked_count)
     retry_delay = TaskOption[float]("retry_delay_s", 0.0, checked_seconds)

@@ -29,7 +29,7 @@ LABEL_LENGTH_MAX = 10_000
 _INTEGER_MAX = 2**63
 
 
-def as_it_is(name: str, value: object) -> object:
+def unchecked(name: str, value: object) -> object:
     """Return the value unchanged, because it is only checked when a task is submitted."""
     return value
 

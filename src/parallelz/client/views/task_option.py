@@ -21,7 +21,7 @@ DECLARED_NAMES: set[str] = set()
 """The names of the options of all kinds of views."""
 
 
-def _as_it_is(value: object) -> object:
+def _identity(value: object) -> object:
     return value
 
 
@@ -49,7 +49,7 @@ class TaskOption(Generic[T]):
         field: str,
         default: T,
         check: Callable[[str, object], T],
-        send: Callable[[T], object] = _as_it_is,
+        send: Callable[[T], object] = _identity,
         *,
         is_lasting: bool = True,
     ) -> None:

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Callable, Iterator
 
 from parallelz.errors import SerializationError
-from parallelz.serialize.payload import say_what_is_wrong
+from parallelz.serialize.payload import describe_unpicklable
 
 
 @contextlib.contextmanager
@@ -28,7 +28,7 @@ def items_named(depth: int, number_of: Callable[[int, int], int]) -> Iterator[No
         place = error.path[depth - 1].strip("[]")
         number = number_of(error.call_index, int(place) if place.isdecimal() else 0)
         path = (f"item {number}", *error.path[depth:])
-        named = SerializationError(say_what_is_wrong(path, error.reason))
+        named = SerializationError(describe_unpicklable(path, error.reason))
         for note in getattr(error, "__notes__", ()):
             named.add_note(note)
         raise named from error.__cause__

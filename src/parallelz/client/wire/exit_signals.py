@@ -23,7 +23,7 @@ from parallelz.system.signal_delay import signal_delay
 SIGNALS = tuple(
     getattr(signal, name) for name in ("SIGTERM", "SIGHUP") if hasattr(signal, name)
 )  # Windows has no SIGHUP
-PATIENCE_S = 20.0  # total; batch systems kill a program after 30 s
+DELIVERY_TIMEOUT_S = 20.0  # total; batch systems kill a program after 30 s
 
 
 class _ExitHandler:
@@ -63,7 +63,7 @@ class _ExitHandler:
         self.stay()
 
     def _hand_over_and_end(self, number: int) -> None:
-        until_s = time.monotonic() + PATIENCE_S
+        until_s = time.monotonic() + DELIVERY_TIMEOUT_S
         try:
             pumps = list(self._pumps)
             for pump in pumps:

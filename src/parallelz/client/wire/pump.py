@@ -46,7 +46,7 @@ GATHER_S = 0.001
 TIMERS_PERIOD_S = 0.02  # a thread that sends one task after another looks at them this often
 FEW_COUNT = 16  # with fewer tasks, somebody may wait for each
 LONG_S = 0.05  # a thread that drove for longer wakes the background thread when it stops
-NOTICE_PATIENCE_S = 0.2
+NOTICE_DELAY_S = 0.2
 GOODBYE_LINGER_S = 1.0
 LEAVING_NOTICE_S = 5.0
 LEAVING_AWAY_S = 10.0  # without a connection; a killed controller is replaced sooner
@@ -342,7 +342,7 @@ class Pump:
             while self._got_background_turn():
                 try:
                     while not (self._waiter_count or self._is_closing):
-                        self._step(NOTICE_PATIENCE_S if self.notices else POLL_MAX_S)
+                        self._step(NOTICE_DELAY_S if self.notices else POLL_MAX_S)
                         self._log_notices()
                 finally:
                     self._stop_driving()
@@ -363,7 +363,7 @@ class Pump:
             self._noticed_s = 0.0
         elif not self._noticed_s:
             self._noticed_s = time.monotonic()
-        elif time.monotonic() - self._noticed_s >= NOTICE_PATIENCE_S:
+        elif time.monotonic() - self._noticed_s >= NOTICE_DELAY_S:
             while self.notices:
                 logger.warning("%s", self.notices.popleft())
 

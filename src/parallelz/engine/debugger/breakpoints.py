@@ -38,7 +38,7 @@ class Debugging:
         self._say: Say | None = None
         self._wait_s = 0.0
         self._main: Main | None = None
-        self._talk: RemoteIO | None = None  # of the running task, since it stopped first
+        self._remote_io: RemoteIO | None = None  # of the running task, since it stopped first
         self._debuggers: dict[int, Any] = {}  # by thread, for the same time
         # By client: tasks below this number pass their breakpoints, as nobody was there.
         self._unattended: LRU[SessionId, int] = LRU(CLIENTS_COUNT_MAX)
@@ -66,7 +66,7 @@ class Debugging:
 
     def disown(self) -> None:
         """Leave the debuggers in a process that a task has forked to that process."""
-        self._say = self._talk = None
+        self._say = self._remote_io = None
 
     def _on_breakpoint(self, *args: object, **kwargs: object) -> object:
         if "PYTHONBREAKPOINT" in os.environ:  # the user wants another debugger, or none
@@ -78,7 +78,7 @@ class Debugging:
 
     def take(self, order: TellDebugger) -> bool:
         """Hand over what a user does; return whether to interrupt the main thread."""
-        talk = self._talk
+        talk = self._remote_io
         if order.what == "seen" and order.text.isdecimal():
             session_id = session_of(order.task_id)
             if self._unattended.get(session_id) == sys.maxsize:  # it comes late
@@ -96,8 +96,8 @@ class Debugging:
 
     def note_interrupt(self) -> None:
         """Close the debugger, because the task is interrupted."""
-        if self._talk is not None:
-            self._talk.note_interrupt()
+        if self._remote_io is not None:
+            self._remote_io.note_interrupt()
 
     # -- in the running task ---------------------------------------------------------------
 
@@ -156,9 +156,9 @@ class Debugging:
         assert self._main is not None
         if self._end_task not in self._main.after_task:
             self._main.after_task.append(self._end_task)
-        talk = self._talk
+        talk = self._remote_io
         if talk is None or talk.task_id != task_id or talk.ending is not None:
-            talk = self._talk = RemoteIO(task_id, self._say)
+            talk = self._remote_io = RemoteIO(task_id, self._say)
             self._debuggers.clear()
         thread_id = threading.get_ident()
         if thread_id not in self._debuggers:
@@ -168,13 +168,13 @@ class Debugging:
         return self._debuggers[thread_id], talk
 
     def _end_task(self) -> None:
-        if self._talk is None or self._talk.task_id != output.task_id:
+        if self._remote_io is None or self._remote_io.task_id != output.task_id:
             return  # another task, which ran while that one waited
         for debugger in self._debuggers.values():
             debugger.detach()
         self._debuggers.clear()
-        self._talk.see_out()
-        self._talk = None
+        self._remote_io.report_end()
+        self._remote_io = None
 
     # -- while nobody is there --------------------------------------------------------------
 

@@ -111,7 +111,7 @@ class RemoteIO(io.TextIOBase):
             self.is_open = False
             self._say_closed(self._take_written())
 
-    def see_out(self) -> None:
+    def report_end(self) -> None:
         """Tell the client that the task has ended, if an interrupt kept others from it."""
         if self._is_announced:
             self._say_closed()

@@ -44,19 +44,19 @@ class TaskDebugger(Pdb):
         # SIGINT has a handler of the engine.
         super().__init__(completekey, stdin, stdout, nosigint=True, **options)
         self.use_rawinput = False
-        self._talk = stdout
+        self._remote_io = stdout
         self._wait_for_user = wait_for_user
 
     def interaction(self, frame: FrameType | None, tb_or_exc: Any) -> None:  # noqa: ANN401
         """Let the user look around; raise KeyboardInterrupt if the task is interrupted."""
-        with self._talk.turn:
-            if self._talk.is_open or self._wait_for_user(_place_of(frame, tb_or_exc)):
+        with self._remote_io.turn:
+            if self._remote_io.is_open or self._wait_for_user(_place_of(frame, tb_or_exc)):
                 self._interact(frame, tb_or_exc)
             else:
                 self.set_continue()
 
     def _interact(self, frame: FrameType | None, tb_or_exc: Any) -> None:  # noqa: ANN401
-        talk = self._talk
+        talk = self._remote_io
         self._use_theme(talk.theme)
         talk.complete = self._completions
         before = sys.stdin
@@ -88,12 +88,12 @@ class TaskDebugger(Pdb):
     def set_continue(self) -> None:
         """Let the task go on without its debugger."""
         super().set_continue()
-        self._talk.leave()
+        self._remote_io.leave()
 
     def set_quit(self) -> None:
         """End the task, or the look at a failed one."""
         super().set_quit()
-        self._talk.leave()
+        self._remote_io.leave()
 
     def detach(self) -> None:
         """Forget the breakpoints of a task that has ended."""

@@ -58,7 +58,7 @@ def _renew(numpy_random: Any) -> None:  # noqa: ANN401 - a module
         numpy_random.seed()
 
 
-def keep_numbers_at_imports() -> None:
+def prevent_seeding_on_import() -> None:
     """Prevent the user's own modules from seeding the generators when they are imported."""
     sys.meta_path.insert(sys.meta_path.index(PathFinder), _Finder())
     call_after_import("torch", _note_torch)

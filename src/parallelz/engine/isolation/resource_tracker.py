@@ -11,7 +11,7 @@ import functools
 from typing import Any
 
 
-def leave_to_owners() -> None:
+def untrack_attached_blocks() -> None:
     """Change `SharedMemory` so that attaching a block does not make it this engine's own."""
     from multiprocessing import resource_tracker, shared_memory
 

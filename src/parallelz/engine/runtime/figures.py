@@ -17,7 +17,7 @@ _PICKLERS = {"cloudpickle", "dill", "pickle"}
 _returned: list[object] = []
 
 
-def watch_figures() -> None:
+def track_figures() -> None:
     """Note from now on which figures the engine pickles, anywhere inside a result."""
     figure_class = sys.modules["matplotlib.figure"].Figure
     get_state = figure_class.__getstate__

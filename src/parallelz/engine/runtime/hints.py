@@ -52,7 +52,7 @@ def _add_variable_hint(error: NameError) -> None:
 
 
 def _add_module_hint(error: ModuleNotFoundError, name: str) -> None:
-    if not name or _is_there(name):
+    if not name or _is_installed(name):
         return  # only a submodule is missing, perhaps because of another version
     error.add_note(
         f"This engine has no module {name!r}. It searched its working directory,"
@@ -69,7 +69,7 @@ def _directory() -> str:
         return "a directory that was deleted"
 
 
-def _is_there(name: str) -> bool:
+def _is_installed(name: str) -> bool:
     try:
         return name in sys.modules or importlib.util.find_spec(name) is not None
     except (ImportError, ValueError):  # from a custom finder, or a module without a spec

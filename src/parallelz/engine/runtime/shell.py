@@ -73,7 +73,7 @@ class TaskDisplayHook(DisplayHook):
         """Write nothing."""
 
 
-class Forgetful(dict[int, Any]):
+class NullDict(dict[int, Any]):
     """A dictionary that keeps nothing.
 
     IPython remembers everything that every cell has printed, displayed and raised. An engine
@@ -208,8 +208,8 @@ def make_shell(main: Main) -> EngineShell:
         config=config, user_module=main.module, user_ns=main.names
     )
     if shell.history_manager is not None:
-        shell.history_manager.outputs = Forgetful()
-        shell.history_manager.exceptions = Forgetful()
+        shell.history_manager.outputs = NullDict()
+        shell.history_manager.exceptions = NullDict()
     main.before_clear.append(shell.forget)
     main.after_task.append(shell.end_task)
     # IPython's advice about SystemExit is meant for people at a prompt.

@@ -51,7 +51,7 @@ class _Leader:
         self._is_ending = False
         self._pid = 0  # of the supervisor; 0: there is none now
         self._started_s = 0.0
-        self._pauses = Backoff()
+        self._backoff = Backoff()
         numbers = (signal.SIGTERM, *PASSED_ON)
         self._usual = {number: signal.signal(number, self._take) for number in numbers}
 
@@ -75,7 +75,7 @@ class _Leader:
                 return self._fork() != 0
             except OSError as error:  # such as too many processes, which may pass
                 logger.warning("! cannot start a supervisor yet; trying again: %s", error)
-                time.sleep(self._pauses.after(0.0))
+                time.sleep(self._backoff.after(0.0))
 
     def _fork(self) -> int:
         signal.pthread_sigmask(signal.SIG_BLOCK, self._usual)  # until the pid is known
@@ -99,6 +99,6 @@ class _Leader:
             sys.exit(128 + signal.SIGTERM)
         if code >= 0:
             sys.exit(code)
-        pause_s = self._pauses.after(time.monotonic() - self._started_s)
+        pause_s = self._backoff.after(time.monotonic() - self._started_s)
         logger.warning("! the supervisor was %s; starts another one", cause_of(code))
         time.sleep(pause_s)  # its engines notice, and end

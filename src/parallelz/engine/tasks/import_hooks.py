@@ -10,10 +10,10 @@ import math
 import time
 from types import FrameType
 
-from parallelz.engine.isolation.randomness import keep_numbers_at_imports
-from parallelz.engine.isolation.resource_tracker import leave_to_owners
+from parallelz.engine.isolation.randomness import prevent_seeding_on_import
+from parallelz.engine.isolation.resource_tracker import untrack_attached_blocks
 from parallelz.engine.runtime import current_shell
-from parallelz.engine.runtime.figures import watch_figures
+from parallelz.engine.runtime.figures import track_figures
 from parallelz.serialize.modules.files import is_own_file
 from parallelz.system.after_import import call_after_import
 
@@ -23,12 +23,12 @@ INLINE_BACKEND = "module://matplotlib_inline.backend_inline"
 
 def watch_imports() -> None:
     """Prepare for what the startup code or a task imports."""
-    keep_numbers_at_imports()
+    prevent_seeding_on_import()
     call_after_import("IPython", current_shell.shell)
     call_after_import("matplotlib", _draw_inline)
-    call_after_import("matplotlib.figure", watch_figures)
+    call_after_import("matplotlib.figure", track_figures)
     call_after_import("comm", _connect_widgets)
-    call_after_import("multiprocessing.shared_memory", leave_to_owners)
+    call_after_import("multiprocessing.shared_memory", untrack_attached_blocks)
 
 
 class Imports:

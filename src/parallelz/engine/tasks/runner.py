@@ -198,7 +198,7 @@ class Runner:
             if self.running.session_id != self._client_id:
                 self._serve(self.running.session_id)
             if self.running.function is not None:
-                self.running.function.supply()
+                self.running.function.inject()
             self.obey_interrupt(self.running)
 
     def disown(self) -> None:
@@ -261,7 +261,7 @@ class Runner:
         if kind >= SEEDED:
             kind, function, args = kind - SEEDED, seeded(function, args[-1]), args[:-1]
         if task.inputs:  # results bring classes and variables as they were when their task ran
-            task.function.supply()
+            task.function.inject()
         may_refer = (
             not task.data
             or bool(task.inputs)

@@ -54,7 +54,7 @@ OWNER_SILENCE_S = 180.0  # file systems of networks show times of files late
 ENDS_WHEN_ASKED = (0, -signal.SIGTERM, 128 + signal.SIGTERM)
 
 
-class JobbedController(BatchJobs):
+class ControllerInJob(BatchJobs):
     """A controller in a job; a subclass says what the job looks like.
 
     Parameters
@@ -88,7 +88,7 @@ class JobbedController(BatchJobs):
             )
         self.launcher_options = dict(launcher_options)
         self._options = options
-        self._is_taken_up = changing_facts is None
+        self._is_attached = changing_facts is None
         self._was_ready = False
 
     @classmethod
@@ -121,9 +121,9 @@ class JobbedController(BatchJobs):
         return 0
 
     @property
-    def is_taken_up(self) -> bool:
+    def is_attached(self) -> bool:
         """Whether another process started it."""
-        return self._is_taken_up
+        return self._is_attached
 
     @property
     def has_failed(self) -> bool:
@@ -146,19 +146,19 @@ class JobbedController(BatchJobs):
         """
         super().start()
         if self._place.parent_pid is not None:
-            self._give_sign()
+            self._send_heartbeat()
             threading.Thread(
-                target=self._give_signs, name="gives signs to a job", daemon=True
+                target=self._send_heartbeats, name="gives signs to a job", daemon=True
             ).start()
 
-    def _give_sign(self) -> None:
+    def _send_heartbeat(self) -> None:
         """Tell the job that this process is still there."""
         raise NotImplementedError
 
-    def _give_signs(self) -> None:
+    def _send_heartbeats(self) -> None:
         while not self._ended.wait(OWNER_SIGN_PERIOD_S):
             try:
-                self._give_sign()
+                self._send_heartbeat()
             except (OSError, QueueError) as error:  # as of a file system that is away
                 logger.warning("! the controller's job gets no sign of this process: %s", error)
 
@@ -244,7 +244,7 @@ class JobbedController(BatchJobs):
         )
 
 
-class BatchController(JobbedController):
+class BatchController(ControllerInJob):
     """A controller that one batch system runs; a subclass names the system."""
 
     system: BatchSystem
@@ -256,7 +256,7 @@ class BatchController(JobbedController):
         """The one that tells the job that we are there."""
         return self._log_dir / "owner"
 
-    def _give_sign(self) -> None:
+    def _send_heartbeat(self) -> None:
         self._owner_file.touch()
 
     def _scripts(self, variables: Path | None = None) -> list[tuple[JobPlan, str]]:

@@ -145,7 +145,7 @@ def serve(
     """
     facts_of(place)  # raises if the cluster was stopped
     if log.exists():
-        _clear_up_after(place)
+        _clean_up_after(place)
         raise ClusterError(
             "the controller was lost when the batch system took its job from a host; started"
             " again, it would not be found: stop this cluster and start a new one"
@@ -189,7 +189,7 @@ def _for_this_pod(given: ClusterSecrets) -> ClusterSecrets:
     return replace(given, bind_urls=urls)
 
 
-def _clear_up_after(place: Place) -> None:
+def _clean_up_after(place: Place) -> None:
     """Remove what a killed controller has left on this host, if it ran here."""
     with contextlib.suppress(ParallelzError, FileNotFoundError):
         earlier = read_secrets(place.profile_dir, place.cluster_id)

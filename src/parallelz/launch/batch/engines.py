@@ -313,12 +313,12 @@ class BatchJobs:
 
     def _explained(self, job_id: str) -> str:
         how = describe_job_end(self._jobs[job_id])
-        return f"{self.system.name} job {job_id} {how}. {self._last_words(job_id)}"
+        return f"{self.system.name} job {job_id} {how}. {self._log_tail(job_id)}"
 
     def _job_log(self, number: int) -> Path:
         return self._log_dir / f"job-{number}.log"
 
-    def _last_words(self, job_id: str) -> str:
+    def _log_tail(self, job_id: str) -> str:
         log = self._job_log(list(self._jobs).index(job_id) + 1)
         said = last_lines(log)
         shown = f"Its last words:\n\n{said}\n\n" if said else "It printed nothing. "

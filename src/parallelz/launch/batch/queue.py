@@ -224,7 +224,9 @@ class BatchQueue:
                 self._holders.append(holder)
             if self._thread is None:
                 name = f"asks {self.system.name}"
-                self._thread = threading.Thread(target=self._ask_on, name=name, daemon=True)
+                self._thread = threading.Thread(
+                    target=self._poll_until_done, name=name, daemon=True
+                )
                 self._thread.start()
         self.hurry()
 
@@ -234,7 +236,7 @@ class BatchQueue:
             self._period_s = PERIOD_FIRST_S
             self._changed.notify_all()
 
-    def _ask_on(self) -> None:
+    def _poll_until_done(self) -> None:
         """Query in a separate thread, until all jobs have ended."""
         while True:
             with self._changed:
@@ -253,9 +255,9 @@ class BatchQueue:
                 continue
             self._succeeded()
             for holder in holders:
-                self._tell(holder, states)
+                self._report_states(holder, states)
 
-    def _tell(self, holder: JobHolder, states: Mapping[str, Job]) -> None:
+    def _report_states(self, holder: JobHolder, states: Mapping[str, Job]) -> None:
         for job_id in holder.open_jobs:
             now_s = time.monotonic()
             job = states.get(job_id)

@@ -33,7 +33,7 @@ _PATTERNS = {
 }
 
 
-def name_today(section: str, option: str) -> str:
+def current_name(section: str, option: str) -> str:
     """Return the section and option with the same effect, such as ``SSH.hosts``, or ""."""
     for pattern, today in _PATTERNS.items():
         if found := re.fullmatch(pattern, f"{section}.{option}"):

@@ -20,7 +20,7 @@ from traitlets.config.loader import (
 
 from parallelz.errors import ClusterError
 from parallelz.launch.config.classes import classes_of
-from parallelz.launch.config.former_settings import name_today
+from parallelz.launch.config.former_settings import current_name
 from parallelz.launch.config.sections import (
     Command,
     Configuration,
@@ -96,7 +96,7 @@ def _refuse_given(section: str, option: str, what: str) -> None:
 def _find(section: str, option: str, command: Command, complain: Complain) -> object:
     """Return the trait of an option. If it does not exist, complain and return None."""
     classes = classes_of(command)
-    today = _instead(name_today(section, option), command)
+    today = _instead(current_name(section, option), command)
     if section not in classes:
         elsewhere = "" if command == "ipclusterz" else _elsewhere(section, command)
         hint = today or elsewhere or nearest(section, classes)
@@ -225,10 +225,12 @@ def _load(path: Path) -> Config:
     except json.JSONDecodeError as error:
         raise ConfigurationError(f"{path}:{error.lineno}: not JSON: {error.msg}") from error
     except (Exception, SystemExit) as error:  # the user's code may raise anything
-        raise ConfigurationError(f"{path}{_line_of(error, path)}: {_told(error)}") from error
+        raise ConfigurationError(
+            f"{path}{_line_of(error, path)}: {_one_line(error)}"
+        ) from error
 
 
-def _told(error: BaseException) -> str:
+def _one_line(error: BaseException) -> str:
     """Return an exception as one line."""
     lines = "".join(traceback.format_exception_only(error)).split("\n")
     if isinstance(error, SyntaxError):  # shows the source line first

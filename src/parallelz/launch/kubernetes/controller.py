@@ -27,7 +27,7 @@ from msgspec.structs import replace
 from parallelz import settings
 from parallelz.controller.options import ControllerOptions
 from parallelz.launch.batch import controller as batch_controller
-from parallelz.launch.batch.controller import PROBE_TIMEOUT_S, JobbedController
+from parallelz.launch.batch.controller import PROBE_TIMEOUT_S, ControllerInJob
 from parallelz.launch.batch.job import JobPlan
 from parallelz.launch.batch.queue import QueueError
 from parallelz.launch.cluster_file import ChangingFacts
@@ -53,7 +53,7 @@ PORTS = range(20_000, 30_000)  # random, because pods may share the network of t
 FORWARDING_PAUSE_S, FORWARDING_PAUSE_MAX_S = 0.5, 10.0
 
 
-class KubernetesController(KubernetesJob, JobbedController):
+class KubernetesController(KubernetesJob, ControllerInJob):
     """A controller as a Job of Kubernetes."""
 
     Options: ClassVar[type[KubernetesControllerOptions]] = KubernetesControllerOptions
@@ -114,13 +114,13 @@ class KubernetesController(KubernetesJob, JobbedController):
         given = msgspec.json.encode(self._secrets).decode()
         return {SECRETS: given, CLUSTER: facts.read_text(), OWNER: ""}
 
-    def _give_sign(self) -> None:
+    def _send_heartbeat(self) -> None:
         self._patch_secret(json.dumps({"stringData": {OWNER: str(time.time())}}))
 
     # -- reaching it -----------------------------------------------------------------------
 
     def wait_ready(self, timeout_s: float = settings.START_TIMEOUT_S) -> None:
-        """Wait until it listens, and can be reached from here; see `JobbedController`."""
+        """Wait until it listens, and can be reached from here; see `ControllerInJob`."""
         super().wait_ready(timeout_s)
         self._fetch_log()
 

@@ -192,10 +192,10 @@ class KubernetesJob(BatchJobs):
             # Atomically, because another thread may be reading it for an error.
             write_private(self._log_dir / "job-1.log", said.encode())
 
-    def _last_words(self, job_id: str) -> str:
+    def _log_tail(self, job_id: str) -> str:
         if not last_lines(self._log_dir / "job-1.log"):
             self._fetch_log()  # just after the end of a pod, there may be no answer yet
-        return super()._last_words(job_id)
+        return super()._log_tail(job_id)
 
     def _log_command(self) -> list[str]:
         pods = self.system.pods_of(self._name)
@@ -248,18 +248,18 @@ class KubernetesEngines(KubernetesJob, JobEngines):
         self._fetch_log()
         if failures := self._failures(with_replaced=True):
             why = _with_failures(f"kubernetes job {self._name} has lost pods", failures)
-            return f"{why}. {self._last_words(self._name)}"
+            return f"{why}. {self._log_tail(self._name)}"
         return (
             f"the pods of kubernetes job {self._name} run, but perhaps they cannot reach the"
             " controller. If it is not in Kubernetes, start it there, too:"
-            f' controller="kubernetes". {self._last_words(self._name)}'
+            f' controller="kubernetes". {self._log_tail(self._name)}'
         )
 
     def shortfall(self) -> str:
         """Return which pods have failed for good while others run; "": none."""
         return super().shortfall() or "\n".join(
             f"kubernetes job {job_id} has {_with_failures(job.why, self._failures())}."
-            f" {self._last_words(job_id)}"
+            f" {self._log_tail(job_id)}"
             for job_id, job in self._jobs.items()
             if job.state != "ended" and job.why and not self._terminated
         )

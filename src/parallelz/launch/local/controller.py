@@ -159,7 +159,7 @@ class LocalController(LocalProcess):
         return controller
 
     @property
-    def is_taken_up(self) -> bool:
+    def is_attached(self) -> bool:
         """Whether another process started it."""
         return self.state != "before" and self._changing_facts is None
 
@@ -247,10 +247,10 @@ class LocalController(LocalProcess):
             logger.error(
                 "%s", describe_end(self._name, returncode, self._log, more=self._verdict)
             )
-            self._answer_for_it(f"it {describe_code(returncode)}. {self._verdict}")
+            self._leave_tombstone(f"it {describe_code(returncode)}. {self._verdict}")
         self._end(returncode)
 
-    def _answer_for_it(self, reason: str) -> None:
+    def _leave_tombstone(self, reason: str) -> None:
         """Tell its clients and engines why it is not restarted."""
         try:
             secrets = read_secrets(self._place.profile_dir, self._place.cluster_id)

@@ -46,7 +46,7 @@ logger = logging.getLogger(__name__)
 
 RETRY_PAUSE_MIN_S = 0.5  # between attempts to start another process while there is no room
 RETRY_PAUSE_MAX_S = 10.0
-LOOK_PERIOD_S = 0.1  # for the end of a process that the system does not announce
+POLL_PERIOD_S = 0.1  # for the end of a process that the system does not announce
 NO_LAUNCHER_OPTIONS: Mapping[str, Any] = {}
 ANOTHER_BEGINS = "another one begins here"  # in a log that several processes have written
 
@@ -210,7 +210,7 @@ class LocalProcess:
     def _attach(self, facts: LaunchedFacts) -> None:
         self._pid, self._started = facts.pid, facts.started
         if is_alive(facts.pid, facts.started):
-            self._watch(lambda: _wait_for_stranger(facts.pid, facts.started))
+            self._watch(lambda: _wait_for_non_child(facts.pid, facts.started))
         else:
             self._end(0)
 
@@ -323,13 +323,13 @@ class Leftovers:
         self._started: dict[int, str] = {}  # by pid
         self._timers: list[threading.Timer] = []
 
-    def add(self, pids: Iterable[int], patience_s: float) -> None:
+    def add(self, pids: Iterable[int], linger_s: float) -> None:
         """Kill these processes in so many seconds if they still run."""
         found = {pid: started for pid in pids if (started := process_started(pid))}
         if not found:
             return
         self._started |= found
-        timer = threading.Timer(patience_s, _kill, [found])
+        timer = threading.Timer(linger_s, _kill, [found])
         timer.daemon = True
         self._timers.append(timer)
         timer.start()
@@ -351,7 +351,7 @@ class LocalEngines(LocalProcess):
     """
 
     name = "local"
-    patience_s: ClassVar[float] = settings.HAND_OVER_S + 1.0
+    linger_s: ClassVar[float] = settings.HAND_OVER_S + 1.0
     """How long processes may outlive one that was killed, to hand over their results."""
 
     def __init__(
@@ -410,7 +410,7 @@ class LocalEngines(LocalProcess):
         log_dir.mkdir()
         self._spawn(self._command(str(log_dir)))
 
-    def keep_up(self, changing_facts: ChangingFacts) -> None:
+    def keep_alive(self, changing_facts: ChangingFacts) -> None:
         """Replace the process if it is killed from now on, and write down by which one."""
         if self.options.restart:
             self._changing_facts = changing_facts
@@ -436,7 +436,7 @@ class LocalEngines(LocalProcess):
         if self._changing_facts is None or self._is_unwanted.wait(pause_s):
             return None
         with contextlib.suppress(OSError):  # no more files can be opened
-            self._leftovers.add(_session_pids(self._pid), self.patience_s)
+            self._leftovers.add(_session_pids(self._pid), self.linger_s)
         following = self._replace(
             self._changing_facts, self._open_successor, describe_code(returncode)
         )
@@ -510,19 +510,19 @@ class LocalWatcher(LocalProcess):
         watcher._attach(facts)
         return watcher
 
-    def see_out(self) -> None:
+    def wait_for_exit(self) -> None:
         """Wait until it has seen that its cluster was stopped, and has ended."""
         if not self.wait(settings.STOP_GRACE_S):
             self.stop()
 
 
-def _wait_for_stranger(pid: int, started: str) -> int:
+def _wait_for_non_child(pid: int, started: str) -> int:
     # Unlike `wait` of psutil, this does not wait for its parent to notice, which may never.
     try:
         descriptor = open_pidfd(pid)
     except OSError:  # it has just ended, or this is no Linux, or an old one
         while is_alive(pid, started):
-            time.sleep(LOOK_PERIOD_S)
+            time.sleep(POLL_PERIOD_S)
         return 0
     poller = select.poll()
     poller.register(descriptor, select.POLLIN)

@@ -78,7 +78,7 @@ def seen_from_here(cluster: ClusterSecrets, socket_path: str) -> ClusterSecrets:
         return msgspec.structs.replace(
             info,
             ipc_url=f"ipc://{socket_path}",
-            has_unix_socket=False,  # ssh forwards ZeroMQ's only
+            has_plain_socket=False,  # ssh forwards ZeroMQ's only
             host_id=host_id(),
         )
 

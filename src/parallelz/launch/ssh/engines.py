@@ -266,7 +266,7 @@ class SSHEngines(LocalEngines):
     """A set of engines on hosts that are logged in to."""
 
     name = "ssh"
-    patience_s = 0.0
+    linger_s = 0.0
     Options = SSHOptions
 
     def __init__(

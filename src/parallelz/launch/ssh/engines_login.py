@@ -55,7 +55,7 @@ from parallelz.transport.tunnel import target_of, through
 
 logger = logging.getLogger(__name__)
 
-LOOKED_AT_BYTES = 65536  # how much output of a host is searched for the line about the login
+SEARCHED_BYTES = 65536  # how much output of a host is searched for the line about the login
 END_MARGIN_S = 1.0  # the logins themselves are ended this long before the grace period is over
 END_SHARE = 0.8  # share of the grace period, if the margin would leave less
 
@@ -74,12 +74,12 @@ class Login(NamedTuple):
         try:
             with self.log.open("rb") as file:
                 file.seek(self.log_start)
-                return LOGGED_IN.encode() in file.read(LOOKED_AT_BYTES)
+                return LOGGED_IN.encode() in file.read(SEARCHED_BYTES)
         except OSError:  # somebody has removed the log
             return False
 
 
-class Return(NamedTuple):
+class Retry(NamedTuple):
     """When to log in to a host again."""
 
     host: HostEngines
@@ -115,8 +115,8 @@ class EnginesKeeper:
         self._engine_options = engine_options
         self._log_dir = log_dir
         self._logins: list[Login] = []
-        self._returns: list[Return] = []
-        self._pauses: dict[str, Backoff] = {}  # by host
+        self._retries: list[Retry] = []
+        self._backoffs: dict[str, Backoff] = {}  # by host
         self._reached: set[str] = set()  # hosts where a login has succeeded
         self._exit_code = 0
         self._is_ending = False
@@ -131,17 +131,17 @@ class EnginesKeeper:
             signal.signal(number, _do_nothing)  # only the wake-up byte is needed
         for host in hosts:
             self._start(host)
-        while self._logins or self._returns:
+        while self._logins or self._retries:
             if select.select([reading], [], [], settings.PARENT_CHECK_PERIOD_S)[0]:
                 for signum in os.read(reading, 4096):
-                    self._obey(signum)
+                    self._handle_signal(signum)
             if parent_pid is not None and os.getppid() != parent_pid:
                 self._end("the process that started it is gone")
             if self._is_ending and time.monotonic() > self._give_up_s:
                 for login in self._logins:
                     login.process.terminate()
             self._reap()
-            self._return_where_due()
+            self._retry_due_logins()
         return self._exit_code
 
     def _start(self, host: HostEngines) -> None:
@@ -167,7 +167,7 @@ class EnginesKeeper:
         _write(process, first + msgspec.json.encode(info) + b"\n")
         logger.info("= logging in to %s for %d engines", host.host, host.n)
 
-    def _obey(self, number: int) -> None:
+    def _handle_signal(self, number: int) -> None:
         if number == signal.SIGTERM:
             self._end("received SIGTERM")
         elif number != signal.SIGCHLD and not self._is_ending:  # then the inputs are closed
@@ -180,7 +180,7 @@ class EnginesKeeper:
         if not self._is_ending:
             logger.info("= ends all engines: %s", reason)
             self._is_ending = True
-            self._returns.clear()
+            self._retries.clear()
             grace_s = self._engine_options.stop_grace_s
             until_s = max(grace_s - END_MARGIN_S, END_SHARE * grace_s)
             self._give_up_s = time.monotonic() + until_s
@@ -203,33 +203,33 @@ class EnginesKeeper:
         what = "the login" if code == SSH_FAILED or code < 0 else "what ran there"
         said = last_lines(login.log, line_count=1) or "it said nothing"
         story = f"{name}: {what} {describe_login(code)}: {said}"
-        if not (self._engine_options.restart and self._is_worth_another(login, code)):
+        if not (self._engine_options.restart and self._should_retry(login, code)):
             self._exit_code = self._exit_code or abs(code)
             logger.error("%s%s", FAILED.lstrip(), story)
             return
         now_s = time.monotonic()
-        pause_s = self._pauses.setdefault(name, Backoff()).after(now_s - login.started_s)
-        self._returns.append(Return(login.host, now_s + pause_s))
+        pause_s = self._backoffs.setdefault(name, Backoff()).after(now_s - login.started_s)
+        self._retries.append(Retry(login.host, now_s + pause_s))
         logger.warning("= %s; logging in again in %g s", story, pause_s)
 
-    def _is_worth_another(self, login: Login, code: int) -> bool:
+    def _should_retry(self, login: Login, code: int) -> bool:
         if login.has_succeeded():
             self._reached.add(login.host.host)
         if code == SSH_FAILED:  # ssh also returns this for unknown hosts
             return login.host.host in self._reached
         return code < 0 or (code > 128 and code != 128 + signal.SIGTERM)
 
-    def _return_where_due(self) -> None:
+    def _retry_due_logins(self) -> None:
         now_s = time.monotonic()
-        for each in [each for each in self._returns if each.due_s <= now_s]:
-            self._returns.remove(each)
+        for each in [each for each in self._retries if each.due_s <= now_s]:
+            self._retries.remove(each)
             try:
                 self._start(each.host)
             except OSError as error:  # such as a full disk, which may pass
                 logger.warning(
                     "= cannot log in to %s now, trying again later: %s", each.host.host, error
                 )
-                self._returns.append(Return(each.host, now_s + PAUSE_MAX_S))
+                self._retries.append(Retry(each.host, now_s + PAUSE_MAX_S))
 
 
 def _write(process: subprocess.Popen[bytes], line: bytes) -> None:

@@ -182,6 +182,6 @@ def arrived_class(
             kind = load(_brought[digest].data if data is None else data)
         known = _Arrived(*place, sent)
     _arrived.put(class_id, known)
-    # Another function may have supplied other values since.
+    # Another function may have injected other values since.
     injected_globals.take(known.globals)
     return kind

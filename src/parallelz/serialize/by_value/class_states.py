@@ -27,11 +27,11 @@ _Bases = tuple[Class, ...]
 _Names = tuple[str, ...]
 _SentState = tuple[Callable[[Class, _Attributes], object], _Attributes, _Bases, _Names, str]
 """A function that sets attributes, the attributes, the bases, the names of registries among the
-attributes, and the mark of all this."""
+attributes, and the version of all this."""
 
 
 class _State(NamedTuple):
-    mark: str
+    version: str
     names: frozenset[str]  # of the attributes
     registries: dict[str, int]  # the ids of those that came last
 
@@ -64,15 +64,15 @@ def is_of_this_process(kind: Class) -> bool:
     return kind in _sent
 
 
-class _Marked(NamedTuple):
+class _Versioned(NamedTuple):
     """A state that was sent. It keeps no attributes alive, because they may be large."""
 
     ids: tuple[object, ...]  # of the attributes and bases: an equal value may be a new one
     digest: Digest
-    mark: str
+    version: str
 
 
-_marked: WeakKeyDictionary[Class, _Marked] = WeakKeyDictionary()
+_versioned: WeakKeyDictionary[Class, _Versioned] = WeakKeyDictionary()
 """The latest states of classes of this process."""
 
 _counted = itertools.count()
@@ -86,15 +86,15 @@ def _ids_in(kind: Class) -> tuple[object, ...]:
     return (*named, *map(id, kind.__bases__))
 
 
-def _mark_of(kind: Class, digest: Digest) -> str:
-    """Return a mark of the present state of a class, which no other state ever has."""
+def _version_of(kind: Class, digest: Digest) -> str:
+    """Return a version of the present state of a class, which no other state ever has."""
     ids = _ids_in(kind)
-    known = _marked.get(kind)
+    known = _versioned.get(kind)
     if known is None or known[:2] != (ids, digest):
         # A forked process has the same classes, and may change them in another way.
-        mark = f"{os.getpid()}/{next(_counted)}"
-        known = _marked[kind] = _Marked(ids, digest, mark)
-    return known.mark
+        version = f"{os.getpid()}/{next(_counted)}"
+        known = _versioned[kind] = _Versioned(ids, digest, version)
+    return known.version
 
 
 def _registries_in(attributes: dict[str, object]) -> _Names:
@@ -110,8 +110,8 @@ def _registries_in(attributes: dict[str, object]) -> _Names:
     )
 
 
-def with_mark(kind: Class, found: object, digest: Digest, *, is_in_function: bool) -> object:
-    """Return how to create a class, with a mark that changes if the class does.
+def with_version(kind: Class, found: object, digest: Digest, *, is_in_function: bool) -> object:
+    """Return how to create a class, with a version that changes if the class does.
 
     Parameters
     ----------
@@ -128,13 +128,13 @@ def with_mark(kind: Class, found: object, digest: Digest, *, is_in_function: boo
             _by_id[tracker_id] = kind
             _ids[kind] = tracker_id
             if kind in _arrived:
-                mark = _arrived[kind].mark  # what tasks have changed stays here
+                version = _arrived[kind].version  # what tasks have changed stays here
             else:
-                mark = _mark_of(kind, digest)
+                version = _version_of(kind, digest)
                 _sent[kind] = None
             registries = _registries_in(attributes) if is_in_function else ()
-            marked = (set_state, state, kind.__bases__, registries, mark)
-            return (_make, (tracker_id, make, made_of), marked, None, None, _set_state)
+            versioned = (set_state, state, kind.__bases__, registries, version)
+            return (_make, (tracker_id, make, made_of), versioned, None, None, _set_state)
         case _:
             return found  # by name
 
@@ -164,11 +164,11 @@ def _restore(
     state: _Attributes,
     bases: _Bases,
     registries: _Names,
-    mark: str,
+    version: str,
 ) -> None:
     before = _arrived.get(kind)
     attributes, _ = state
-    if before is not None and before.mark == mark:
+    if before is not None and before.version == version:
         for name in registries:
             if id(vars(kind).get(name)) == before.registries.get(name):  # no task has set it
                 setattr(kind, name, attributes[name])
@@ -181,4 +181,6 @@ def _restore(
     if kind.__bases__ != bases:
         kind.__bases__ = bases
     set_state(kind, state)  # may fail, and must then fail again
-    _arrived[kind] = _State(mark, names, {name: id(each) for name, each in attributes.items()})
+    _arrived[kind] = _State(
+        version, names, {name: id(each) for name, each in attributes.items()}
+    )

@@ -5,8 +5,8 @@ module. Any other function is pickled *by value*: its code, defaults, closure an
 and the values of the global names that its code reads. On the receiving side,
 
 * a function of ``__main__`` uses the namespace of the engine (on a client: ``__main__``) as its
-  globals. The names that came with it are *supplied*: assigned there, unless the user has set
-  them. A later function can supply another value for a supplied name, but never for a name that
+  globals. The names that came with it are *injected*: assigned there, unless the user has set
+  them. A later function can supply another value for a injected name, but never for a name that
   the user has set;
 * a function from another module, such as a lambda in a library, has separate globals, so that
   names of users do not affect libraries. So has a generated function, whose globals are a
@@ -46,7 +46,7 @@ import cloudpickle
 from cloudpickle import list_registry_pickle_by_value
 
 from parallelz.ids import Digest, digest_of
-from parallelz.serialize.by_value.class_states import with_mark
+from parallelz.serialize.by_value.class_states import with_version
 from parallelz.serialize.by_value.copied_rng import warn_of_generators
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.namespace.injected import MISSING, Globals, current_injected_globals
@@ -72,7 +72,7 @@ from parallelz.serialize.reducers.table import (
     import_attribute,
     reducers,
 )
-from parallelz.serialize.reducers.unsendable import reduce_left, reduce_method_of_left
+from parallelz.serialize.reducers.unsendable import reduce_unsendable, reduce_unsendable_method
 from parallelz.system.signal_errors import pass_on_signal_error
 
 VALUE_BYTES_MAX = 1024 * 1024
@@ -114,7 +114,7 @@ class FunctionState(NamedTuple):
     kwdefaults: dict[str, object] | None
     cells: dict[int, object]  # contents of the closure, without empty cells
     attributes: dict[str, object]
-    supplied: dict[str, object]
+    injected: dict[str, object]
     withheld: dict[str, str]
     source: tuple[str, int, str]  # file name, number of the first line, the lines
 
@@ -210,7 +210,7 @@ def _globals_to_send(
     function: FunctionType, home: str | None, share: Share | None
 ) -> tuple[dict[str, object], dict[str, str]]:
     """Return the global values to send with a function, and why others are not sent."""
-    supplied: dict[str, object] = {}
+    injected: dict[str, object] = {}
     withheld: dict[str, str] = {}
     for name in global_names(function.__code__):
         value = function.__globals__.get(name, MISSING)
@@ -220,23 +220,23 @@ def _globals_to_send(
             continue
         if isinstance(value, ModuleType):
             submodules = submodules_of(value, function.__code__)
-            supplied[name] = _Package(value, submodules) if submodules else value
+            injected[name] = _Package(value, submodules) if submodules else value
             continue
         if isinstance(value, FunctionType | type):
-            supplied[name] = value
+            injected[name] = value
             continue
         if (module := _module_with(name, value)) is not None:
-            supplied[name] = _Attribute(module, name)
+            injected[name] = _Attribute(module, name)
             continue
         try:
-            supplied[name] = _data_to_send(value, share, is_of_main=home in _MAIN_HOMES)
+            injected[name] = _data_to_send(value, share, is_of_main=home in _MAIN_HOMES)
         except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
             pass_on_signal_error(error)
             if home in MAIN_MODULES or goes_by_value(home):
                 withheld[name] = f"cannot be pickled ({error})"
             else:
-                supplied[name] = _Attribute(home, name)
-    return supplied, withheld
+                injected[name] = _Attribute(home, name)
+    return injected, withheld
 
 
 def _reduce_function(
@@ -250,9 +250,9 @@ def _reduce_function(
     cells = _contents_of_cells(function)
     for content in cells.values():
         _refuse(content)
-    supplied, withheld = _globals_to_send(function, home, share)
+    injected, withheld = _globals_to_send(function, home, share)
     if share is None or share.note(function):
-        copied = (name for name, sent in supplied.items() if type(sent) is not _Attribute)
+        copied = (name for name, sent in injected.items() if type(sent) is not _Attribute)
         values = _values_of(function, cells) | {k: function.__globals__.get(k) for k in copied}
         warn_of_generators(function.__name__, values, function)
     if home in _MAIN_HOMES:
@@ -266,7 +266,7 @@ def _reduce_function(
         function.__kwdefaults__,
         cells,
         dict(vars(function)),
-        supplied,
+        injected,
         withheld,
         source_of(function),
     )
@@ -329,9 +329,9 @@ def _set_function(function: FunctionType, values: tuple[object, ...]) -> None:
     show_source(*state.source)
     injected_globals = current_injected_globals()
     if function.__globals__ is injected_globals.namespace:
-        injected_globals.take(Globals(state.supplied, state.withheld))
+        injected_globals.take(Globals(state.injected, state.withheld))
     else:
-        function.__globals__.update(plain(state.supplied))
+        function.__globals__.update(plain(state.injected))
         injected_globals.explain(state.withheld)
 
 
@@ -369,7 +369,7 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._share = share
         self._reducers = reducers(is_bare=False)
         if share is not None:  # otherwise it is not a function that is sent
-            self._reducers = self._reducers | dict.fromkeys(unsendable.kinds, reduce_left)
+            self._reducers = self._reducers | dict.fromkeys(unsendable.kinds, reduce_unsendable)
 
     def reducer_override(self, obj: object) -> object:
         """Return, for pickle, how to create an equal object, or NotImplemented."""
@@ -386,7 +386,7 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
             return reduce_cached(obj, self._reduce_function(inside) if is_by_value else None)
         if kind in (MethodType, BuiltinFunctionType):
             # If nothing else works, cloudpickle handles more cases than pickle.
-            found = reduce_method_of_left(obj) or by_name(obj) or by_class(obj)  # type: ignore[arg-type]
+            found = reduce_unsendable_method(obj) or by_name(obj) or by_class(obj)  # type: ignore[arg-type]
             return found or super().reducer_override(obj)
         if kind in self._reducers:
             return self._reducers[kind](obj)
@@ -402,7 +402,7 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         if "__slots__" in vars(kind):
             found = _with_slots(kind, found)
         digest = digest_of_state(found[2])
-        return with_mark(kind, found, digest, is_in_function=self._share is not None)
+        return with_version(kind, found, digest, is_in_function=self._share is not None)
 
     def _reduce_function(self, function: FunctionType) -> tuple[object, ...]:
         self.has_functions = True
@@ -418,7 +418,7 @@ class _StateProbe(ByValuePickler):
 
     def __init__(self, scale: SizeCounter) -> None:
         super().__init__(scale, scale.add_buffer, reduce_class=lambda kind: (id, (id(kind),)))  # type: ignore[arg-type]
-        self._reducers = self._reducers | dict.fromkeys(unsendable.kinds, reduce_left)
+        self._reducers = self._reducers | dict.fromkeys(unsendable.kinds, reduce_unsendable)
 
     def _reduce_function(self, function: FunctionType) -> tuple[object, ...]:
         if _home_of(function) not in _MAIN_HOMES:
@@ -494,9 +494,9 @@ def _make_memoryview(buffer: memoryview, code: Any, shape: tuple[int, ...]) -> A
         return view  # neither memoryview nor numpy can create this format or shape
 
 
-def _find_variable(mark: str, value: object) -> Variable:
+def _find_variable(version: str, value: object) -> Variable:
     """Unpickle a variable of a function that an earlier release has stored."""
-    return current_injected_globals().variable(mark, value)
+    return current_injected_globals().variable(version, value)
 
 
 _REDUCERS: dict[type, Callable[[Any], object]] = {
@@ -634,7 +634,7 @@ class DataPickler(ByValuePickler):
     ) -> None:
         super().__init__(file, buffer_callback)  # type: ignore[arg-type]
         left = unsendable.kinds if leaves_clients else ()
-        self._reducers = reducers(is_bare=is_bare) | dict.fromkeys(left, reduce_left)
+        self._reducers = reducers(is_bare=is_bare) | dict.fromkeys(left, reduce_unsendable)
         self.outside: list[object] = []
 
     def put_outside(self, obj: object) -> tuple[object, ...]:

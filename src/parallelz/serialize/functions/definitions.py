@@ -69,13 +69,13 @@ from parallelz.serialize.functions.task_copies import Copyable, copyable
 from parallelz.serialize.lint.module_values import (
     FunctionName,
     ModuleConstant,
+    cheap_to_check,
     constants_among,
     functions_among,
     values_read_by,
     warn_of_assignments,
-    watched_among,
 )
-from parallelz.serialize.lint.seeded_rng import warn_of_module_generators
+from parallelz.serialize.lint.seeded_rng import warn_of_seeded_rng
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.bundles import NO_MODULES, Modules
 from parallelz.serialize.modules.importer import importable
@@ -282,12 +282,12 @@ class DefinitionCache:
         if function.__code__.co_flags & CO_COROUTINE:
             raise TypeError(_coroutine_text(_name_of(function)))
         values = list(values_read_by(function))
-        warn_of_module_generators(function.__name__, values)
+        warn_of_seeded_rng(function.__name__, values)
         self._run_there.update(functions_among(values))
         self._run_there.add((function.__module__, function.__qualname__))
         constants = constants_among(values, self._run_there)
         warn_of_assignments(function.__name__, constants)
-        constants = watched_among(constants)
+        constants = cheap_to_check(constants)
         if is_importable(function):
             definition = self.with_modules(
                 named_definition(function.__module__, function.__qualname__)
@@ -328,8 +328,10 @@ class DefinitionCache:
             pickled, graphs = splitter.dump(wrapped or function, carried, self._place)
             definition = self.with_modules(define(name, pickled, parts_of(graphs)))
             self._latest_ids = (_key_of(function), set[int]().union(*splitter.members))
-            marked = (each for each in graphs if each.mark not in ("", COPY) and not each.part)
-            variables = [Variable(each.mark, each.value) for each in marked]
+            versioned = (
+                each for each in graphs if each.version not in ("", COPY) and not each.part
+            )
+            variables = [Variable(each.version, each.value) for each in versioned]
             return definition, SentTogether(self.variables, variables)
         except SerializationError as error:
             raise SerializationError(f"function {name}, {error}") from error
@@ -338,7 +340,7 @@ class DefinitionCache:
         """Return the part for a global value if it is large."""
         if not graph.is_large:
             return None
-        return GraphPart(self._define_value(graph.value, graph.pickled), graph.mark == COPY)
+        return GraphPart(self._define_value(graph.value, graph.pickled), graph.version == COPY)
 
     def with_modules(self, definition: Definition) -> Definition:
         """Return a definition that brings along the user's own modules that it may need."""
@@ -623,7 +625,7 @@ class DefinedFunction:
         elif self._again is not None:
             self._load_again(self._again)
         function = self._loaded
-        self.supply()
+        self.inject()
         if isinstance(function, Reference):
             function = function.resolve(self._injected_globals.namespace)
         return cast("Callable[..., object]", function)
@@ -636,11 +638,11 @@ class DefinedFunction:
             return None
         return cast("Callable[..., object]", self._loaded)
 
-    def supply(self) -> None:
+    def inject(self) -> None:
         """Assign the values that came with it, because another function may have others."""
-        supplied, withheld = self._present
-        if supplied:
-            self._injected_globals.supply(supplied)
+        injected, withheld = self._present
+        if injected:
+            self._injected_globals.inject(injected)
         if withheld:
             self._injected_globals.withhold(withheld)
 
@@ -649,15 +651,15 @@ class DefinedFunction:
 
         Only the functions of `functools.cache` stay, with the results that they have kept.
         """
-        supplied, withheld = self._globals
+        injected, withheld = self._globals
         namespace = self._injected_globals.namespace
         copies = {
             name: namespace[name]
-            for name, value in supplied.items()
+            for name, value in injected.items()
             if type(value) is not CACHED and name in namespace
         }
-        self._present = Globals(supplied | copies, withheld)
-        self.supply()
+        self._present = Globals(injected | copies, withheld)
+        self.inject()
 
     def unload(self) -> None:
         """Forget the function, whose modules are dropped; the next call unpickles it again."""
@@ -691,7 +693,7 @@ class DefinedFunction:
             loaded = _import(loaded)
         elif is_function and _is_small(pickled) and may_change(loaded):
             self._again = pickled
-            self._carries_globals = _overlaps(loaded, self._globals.supplied.values())
+            self._carries_globals = _overlaps(loaded, self._globals.injected.values())
             namespace = self._injected_globals.namespace
             if wrapped and not self._carries_globals and wrapped.can_share_code(namespace):
                 self._copyable = wrapped
@@ -703,7 +705,7 @@ class DefinedFunction:
         """Unpickle the function as it was sent. Global values stay, unless it carries some."""
         self._loaded = None  # frees its memory first
         if self._copyable:
-            self.supply()  # a `__setstate__` needs its class and globals as they were sent
+            self.inject()  # a `__setstate__` needs its class and globals as they were sent
         with self._loading(None):
             loaded = self._copyable.copy() if self._copyable else payload.load(*pickled)
         self._loaded = loaded.function if type(loaded) is Copyable else loaded
@@ -726,7 +728,7 @@ class DefinedFunction:
 
 def _overlaps(function: object, values: Collection[object]) -> bool:
     """Return whether what a function carries overlaps global values, or closures of helpers."""
-    if any(type(each) is Variable and each.mark == COPY for each in values):
+    if any(type(each) is Variable and each.version == COPY for each in values):
         return True
     helpers = tuple(each for each in values if type(each) is FunctionType)
     closures = members_of(helpers, is_carried=True)

@@ -107,8 +107,8 @@ class Graph(Variable):
             for each, _ in links:
                 self.own.pop(id(each), None)
             self.code = [each for each in self.outside if type(each) not in (Graph, Reduced)]
-            marks = [self.mark, *(base.mark for base in bases)]
-            version = repr((marks, self.code and digest_of_state(self.code)))
+            versions = [self.version, *(base.version for base in bases)]
+            version = repr((versions, self.code and digest_of_state(self.code)))
             return (tuple, ((list(self.own.values()), version),))
 
         whole = Reduced(lambda: (_arrived, (value, Reduced(tail))))
@@ -150,7 +150,10 @@ class Graph(Variable):
             # of modules.
             load = partial(payload.load, data or bytes(views.pop(0)), views)
         # A new list each time, because its code may read this value, and needs it complete.
-        return (_variable, (self.mark, load, [*self.outside], self.is_shared or self.is_bare))
+        return (
+            _variable,
+            (self.version, load, [*self.outside], self.is_shared or self.is_bare),
+        )
 
 
 class Reduced:
@@ -223,7 +226,7 @@ class Splitter:
             roots = {key: each for key, each in roots.items() if key in self._values}
         final = self._final = self._link(common, carried, set(roots), place)
         links = [(each.value, final[key].link()) for key, each in roots.items()]
-        for graph in sorted(final.values(), key=lambda each: each.mark != COPY):
+        for graph in sorted(final.values(), key=lambda each: each.version != COPY):
             links += graph.links_for(common)
         return payload.dump(obj, self, links=links), list(final.values())
 
@@ -318,7 +321,7 @@ class Splitter:
             )
             final[key] = self.graph_of(alone.value, bases, is_copy=is_copy, is_shared=is_shared)
             final[key].part = final[key].part or place(final[key])
-            self._mark(final[key], is_linked=bool(near) or key in earlier)
+            self._assign_version(final[key], is_linked=bool(near) or key in earlier)
         return final
 
     def _add_earlier(self, graphs: Sequence[Graph]) -> dict[int, Sent]:
@@ -330,19 +333,21 @@ class Splitter:
                     self.value(earlier[key].value, is_of_main=True)
         return earlier
 
-    def _mark(self, graph: Graph, *, is_linked: bool) -> None:
-        """Give a graph a mark if engines should keep it."""
-        if graph.mark:
+    def _assign_version(self, graph: Graph, *, is_linked: bool) -> None:
+        """Give a graph a version if engines should keep it."""
+        if graph.version:
             return
         if graph.part is not None:
-            graph.mark = graph.part.digest.hex()
+            graph.version = graph.part.digest.hex()
         elif id(graph.value) in self._of_main:
             # Each definition has its own function objects, which code may look for in a value.
             has_functions = not all(isinstance(each, type) for each in graph.code)
             if is_linked or (can_change(graph.value) and not has_functions):
                 digest = digest_of([graph.pickled.data, *map(view_of, graph.pickled.buffers)])
                 sent = Sent(graph.value, graph.own, graph.is_shared, digest)
-                graph.mark = self._variables.mark(sent, writers_among(self._functions))
+                graph.version = self._variables.version_for(
+                    sent, writers_among(self._functions)
+                )
 
 
 def _overlapping(values: dict[int, Members]) -> dict[int, list[int]]:
@@ -363,15 +368,17 @@ def _arrived(value: object, tail: tuple[list[object], str]) -> Variable:
 
 
 def _variable(
-    mark: str,
+    version: str,
     load: Callable[[], Variable],
     outside: Sequence[object],
     is_fixed: bool,  # noqa: FBT001
 ) -> Variable:
-    """Return the variable with this mark, which tasks may have changed, or a new one."""
-    is_kept = mark not in ("", COPY)
+    """Return the variable with this version, which tasks may have changed, or a new one."""
+    is_kept = version not in ("", COPY)
     variable = (
-        current_injected_globals().variable(mark, None) if is_kept else Variable(mark, None)
+        current_injected_globals().variable(version, None)
+        if is_kept
+        else Variable(version, None)
     )
     if variable.members is None:
         outsides.append(outside)

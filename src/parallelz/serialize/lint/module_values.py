@@ -196,7 +196,7 @@ def warn_of_assignments(function_name: str, constants: Iterable[ModuleConstant])
     )
 
 
-def watched_among(constants: Iterable[ModuleConstant]) -> list[ModuleConstant]:
+def cheap_to_check(constants: Iterable[ModuleConstant]) -> list[ModuleConstant]:
     """Return those to look at before each call, which must not take long."""
     literals = {
         (each.read.module, each.read.name): each

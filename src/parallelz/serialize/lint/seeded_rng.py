@@ -26,7 +26,7 @@ _RANDOM_ENTROPY_MIN = 2**64  # without a seed, numpy uses 128 random bits
 _RANDOM_SEED_MIN = 2**48
 
 
-def warn_of_module_generators(function_name: str, values: Iterable[ModuleValue]) -> None:
+def warn_of_seeded_rng(function_name: str, values: Iterable[ModuleValue]) -> None:
     """Warn about generators among these values that draw the same numbers on all engines."""
     for module, name, value, _ in values:
         # Not those in other objects, because the code that uses them is unknown here.

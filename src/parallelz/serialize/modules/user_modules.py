@@ -174,7 +174,7 @@ class _Known(NamedTuple):
     patched: str | None  # see `_patched_text`
 
 
-class _Watch:
+class _ModuleTracker:
     """Notices when the user imports, removes or reloads their own modules."""
 
     def __init__(self) -> None:
@@ -211,7 +211,7 @@ class _Watch:
         ):
             return self._now
         self._count, self._last, self._spec = len(modules), last, spec
-        return self._look()
+        return self._refresh()
 
     def want(self, names: Iterable[str]) -> bool:
         """Send these modules, too, if they are own ones, even if they are not imported here.
@@ -222,7 +222,7 @@ class _Watch:
         before = self._now
         if new:
             self._wanted |= dict.fromkeys(new)
-            self._look()
+            self._refresh()
         return self._now is not before
 
     def bring(self, upload: Upload) -> None:
@@ -233,7 +233,7 @@ class _Watch:
             self._uploads = {**self._uploads, name: upload}
             others = {k: v for k, v in self._uploaded.items() if _top(k) != name}
             self._uploaded = others | sources_in(path)
-            self._look()
+            self._refresh()
 
     def end_cell(self) -> None:
         """Read the modules that a cell has imported, and look for changes at the next call."""
@@ -241,7 +241,7 @@ class _Watch:
         self._count = 0
         self._late.clear()
 
-    def _look(self) -> UserModules:
+    def _refresh(self) -> UserModules:
         """Read the modules that are new or have changed; return the present state."""
         known = {name: self._read(name, spec) for name, spec in _own_specs()}
         self._known = {name: each for name, each in known.items() if each is not None}
@@ -272,7 +272,7 @@ class _Watch:
         return _Known(spec, source_with(spec, patched), patched)
 
 
-_watch = _Watch()
+_watch = _ModuleTracker()
 current = _watch.current
 want = _watch.want
 bring = _watch.bring

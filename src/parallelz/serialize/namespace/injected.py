@@ -1,7 +1,7 @@
 """The names in an engine's namespace that came with functions, and those that users have set.
 
 Functions of ``__main__`` use the namespace as their globals. The names that came with them are
-*supplied*: assigned there, unless the user has set them.
+*injected*: assigned there, unless the user has set them.
 
 Several programs may use the same engine, also one after the other. What another program has
 set there must not replace the values of the program that calls a function. So these *cover* it
@@ -30,7 +30,7 @@ _HOME_OF_EXIT = "IPython.core.autocall"  # and of `quit`; users may have set the
 class Globals(NamedTuple):
     """Values that were sent with a function and its helpers, and why others were not."""
 
-    supplied: dict[str, object]  # also `Restored`, by keys that are no names
+    injected: dict[str, object]  # also `Restored`, by keys that are no names
     withheld: dict[str, str]  # reasons; "": the program has no such variable
 
 
@@ -52,23 +52,23 @@ class InjectedGlobals:
         self.namespace = namespace
         self.collected: Globals | None = None  # of the function being loaded
         self.loans: dict[bytes, Any] = {}  # see `serialize.functions.loans`
-        self._supplied: dict[str, object] = {}
+        self._injected: dict[str, object] = {}
         self._required: dict[str, object] = {}  # the program need not have them
-        # By their marks, as long as a function refers to them.
+        # By their versions, as long as a function refers to them.
         self._variables: WeakValueDictionary[str, Variable] = WeakValueDictionary()
         self._withheld: dict[str, str] = {}
         self._program = ""  # whose tasks run now
         self._owned: dict[str, _Owned] = {}  # names that users had set when `_program` began
-        self._covered: dict[str, object] = {}  # values that supplied or withheld ones cover
+        self._shadowed: dict[str, object] = {}  # values that injected or withheld ones cover
 
     def serve(self, program: str) -> None:
         """Prepare for tasks of another program."""
         self.uncover()
         self.loans.clear()
-        self.withhold(dict.fromkeys(vars(builtins).keys() & self._supplied.keys(), ""))
+        self.withhold(dict.fromkeys(vars(builtins).keys() & self._injected.keys(), ""))
         known, self._owned = self._owned, {}
         for name, value in self.namespace.copy().items():
-            if value is not self._supplied.get(name, MISSING):
+            if value is not self._injected.get(name, MISSING):
                 owned = known.get(name)
                 if owned is None or owned.value is not value:
                     owned = _Owned(self._program, value)
@@ -77,35 +77,35 @@ class InjectedGlobals:
 
     def uncover(self) -> None:
         """Show the names that users have set, instead of values that cover them."""
-        for name, value in self._covered.items():
+        for name, value in self._shadowed.items():
             # Otherwise a task has assigned to the name.
-            if self.namespace.get(name, MISSING) is self._supplied.get(name, MISSING):
+            if self.namespace.get(name, MISSING) is self._injected.get(name, MISSING):
                 self.namespace[name] = value
-                self._supplied.pop(name, None)
-        self._covered.clear()
+                self._injected.pop(name, None)
+        self._shadowed.clear()
 
     def claim(self, names: Iterable[str]) -> None:
         """Note that the present program has set these names."""
         for name in names:
-            self._supplied.pop(name, None)
+            self._injected.pop(name, None)
             self._owned.pop(name, None)
-            self._covered.pop(name, None)
+            self._shadowed.pop(name, None)
 
     def forget(self) -> None:
         """Note that the namespace is about to be cleared."""
         self.loans.clear()
-        self._supplied.clear()
+        self._injected.clear()
         self._required.clear()
         self._owned.clear()
-        self._covered.clear()
+        self._shadowed.clear()
 
     def forget_replaced(self) -> None:
         """Free the values that are not in the namespace any more. They may be large."""
         for name, owned in list(self._owned.items()):
-            if name not in self._covered and self.namespace.get(name) is not owned.value:
+            if name not in self._shadowed and self.namespace.get(name) is not owned.value:
                 del self._owned[name]
 
-    def _cover(self, name: str, present: object) -> bool:
+    def _shadow(self, name: str, present: object) -> bool:
         """Keep a value for later if it does not count for this program; return whether."""
         owned = self._owned.get(name)
         is_of_other = (
@@ -115,16 +115,16 @@ class InjectedGlobals:
         )
         is_of_shell = _OF_SHELL.fullmatch(name) or type(present).__module__ == _HOME_OF_EXIT
         if is_of_other or is_of_shell:
-            self._covered[name] = present
+            self._shadowed[name] = present
             return True
         return False
 
     def take(self, sent: Globals) -> None:
         """Use the values that have arrived with a function."""
-        self.supply(sent.supplied)
+        self.inject(sent.injected)
         self.withhold(sent.withheld)
         if self.collected is not None:
-            self.collected.supplied.update(sent.supplied)
+            self.collected.injected.update(sent.injected)
             self.collected.withheld.update(sent.withheld)
 
     @contextlib.contextmanager
@@ -136,7 +136,7 @@ class InjectedGlobals:
         finally:
             self.collected = before
 
-    def supply(self, values: Mapping[str, object]) -> None:
+    def inject(self, values: Mapping[str, object]) -> None:
         """Assign these names, except those that the user has set."""
         for name, sent in values.items():
             if type(sent) is Restored:
@@ -146,37 +146,37 @@ class InjectedGlobals:
             present = self.namespace.get(name, MISSING)
             if present is value:
                 continue
-            is_free = present is MISSING or present is self._supplied.get(name, MISSING)
-            if is_free or self._cover(name, present):
-                self.namespace[name] = self._supplied[name] = value
+            is_free = present is MISSING or present is self._injected.get(name, MISSING)
+            if is_free or self._shadow(name, present):
+                self.namespace[name] = self._injected[name] = value
 
     def require(self, values: Mapping[str, object]) -> None:
         """Assign the names that a function gets by `parallelz.require`."""
         self._required.update(values)
-        self.supply(values)
+        self.inject(values)
 
     def restore_later(self, key: str, restore: Callable[[], None]) -> None:
         """Call `restore` before each further call of the function that is being loaded."""
         if self.collected is not None:
-            self.collected.supplied[key] = Restored(restore)
+            self.collected.injected[key] = Restored(restore)
 
-    def variable(self, mark: str, value: object) -> Variable:
-        """Return the variable with this mark, which tasks may have changed, or a new one."""
-        known = self._variables.get(mark)
+    def variable(self, version: str, value: object) -> Variable:
+        """Return the variable with this version, which tasks may have changed, or a new one."""
+        known = self._variables.get(version)
         if known is None:
-            known = self._variables[mark] = Variable(mark, with_fixed_arrays(value))
+            known = self._variables[version] = Variable(version, with_fixed_arrays(value))
         return known
 
     def withhold(self, reasons: Mapping[str, str]) -> None:
-        """Note why these names were not sent, and delete earlier supplied values."""
+        """Note why these names were not sent, and delete earlier injected values."""
         self._withheld.update(reasons)
         for name in reasons.keys() & self.namespace.keys():
             present = self.namespace[name]
             is_missing = not reasons[name] and not hasattr(builtins, name)
             if is_missing and present is self._required.get(name, MISSING):
                 continue
-            if present is self._supplied.pop(name, MISSING) or (
-                not is_missing and self._cover(name, present)
+            if present is self._injected.pop(name, MISSING) or (
+                not is_missing and self._shadow(name, present)
             ):
                 del self.namespace[name]
 
@@ -186,13 +186,13 @@ class InjectedGlobals:
 
     def renew(self, name: str, value: object) -> None:
         """Replace a value by its newer version, whoever has set the name."""
-        if self._supplied.get(name, MISSING) is self.namespace.get(name):
-            self._supplied[name] = value
+        if self._injected.get(name, MISSING) is self.namespace.get(name):
+            self._injected[name] = value
         self.namespace[name] = value
 
     def drop(self, name: str, reason: str) -> None:
         """Delete a name, whoever has set it, and note why."""
-        self._supplied.pop(name, None)
+        self._injected.pop(name, None)
         self.namespace.pop(name, None)
         self._withheld[name] = reason
 

@@ -1,11 +1,11 @@
 """Values of global variables that tasks may change, such as a dictionary that they fill.
 
 All functions of a program that read a variable must see the same object on an engine, as they
-do at home. But each function is sent with a copy. So the copies have a mark that tells which
+do at home. But each function is sent with a copy. So the copies have a version that tells which
 variable they belong to, and the engine uses only the first one. If the program changes the
-value or assigns a new one, the mark changes, and the engine uses the new copy. It also does so
-if the user defines a function anew that may have changed the value there, because results that
-it has kept would be out of date.
+value or assigns a new one, the version changes, and the engine uses the new copy. It also does
+so if the user defines a function anew that may have changed the value there, because results
+that it has kept would be out of date.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ REMEMBERED_COUNT_MAX = 512
 
 
 COPY = "copy"
-"""The mark of a value of which each task gets its own copy."""
+"""The version of a value of which each task gets its own copy."""
 
 
 class Variable:
-    """The value of a global variable, and its mark.
+    """The value of a global variable, and its version.
 
     Attributes
     ----------
@@ -40,19 +40,19 @@ class Variable:
 
     def __init__(
         self,
-        mark: str,
+        version: str,
         value: object,
         members: Sequence[object] | None = None,
         needs: Sequence[object] = (),
     ) -> None:
-        self.mark = mark
+        self.version = version
         self.value = value
         self.members = members
         self.needs = needs
 
 
 def plain(values: Mapping[str, object]) -> dict[str, object]:
-    """Return the values without their marks."""
+    """Return the values without their versions."""
     return {
         name: value.value if type(value) is Variable else value
         for name, value in values.items()
@@ -78,7 +78,7 @@ class Sent:
     members: Members
     is_shared: bool  # see `Graph`
     digest: bytes  # changes if the value changes
-    mark: str = ""
+    version: str = ""
     age: int = 0  # lower for values that were first sent earlier
     writers: dict[str, object] = field(default_factory=dict)  # may have changed it on engines
 
@@ -89,7 +89,7 @@ class SentVariables:
     Parameters
     ----------
     owner
-        Distinguishes its marks from those of all other programs.
+        Distinguishes its versions from those of all other programs.
     """
 
     def __init__(self, owner: str) -> None:
@@ -97,20 +97,20 @@ class SentVariables:
         self._counter = itertools.count()
         self._sent: LRU[int, Sent] = LRU(REMEMBERED_COUNT_MAX)  # by the id of the value
 
-    def mark(self, sent: Sent, writers: Mapping[str, object]) -> str:
-        """Return the mark of a value that is being sent with functions that may change it."""
+    def version_for(self, sent: Sent, writers: Mapping[str, object]) -> str:
+        """Return the version of a value that is sent with functions that may modify it."""
         known = self._sent.pop(id(sent.value), None)
         count = next(self._counter)
-        sent.mark, sent.age = f"{self._owner}/{count}", count if known is None else known.age
+        sent.version, sent.age = f"{self._owner}/{count}", count if known is None else known.age
         if (
             known is not None
             and known.digest == sent.digest
             and all(known.writers.get(name, code) == code for name, code in writers.items())
         ):
-            sent.mark, sent.writers = known.mark, known.writers
+            sent.version, sent.writers = known.version, known.writers
         sent.writers.update(writers)
         self._sent.put(id(sent.value), sent)
-        return sent.mark
+        return sent.version
 
     def overlapping(self, values: Mapping[int, Members]) -> dict[int, Sent]:
         """Return these values as they were sent, and those that they overlap, by their ids."""
@@ -130,7 +130,7 @@ class SentVariables:
         Any thread may call this at any time.
         """
         known = self._sent.get(id(variable.value))
-        if known is None or known.mark != variable.mark:
+        if known is None or known.version != variable.version:
             return False
         with contextlib.suppress(KeyError):  # another thread is sending it
             self._sent.move_to_end(id(variable.value))

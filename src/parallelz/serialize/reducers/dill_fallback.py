@@ -48,7 +48,7 @@ def use_pickle() -> None:
     use_cloudpickle()
 
 
-def dump_otherwise(obj: object) -> bytes | None:
+def dump_with_dill(obj: object) -> bytes | None:
     """Return the object pickled by dill, or None if dill was not chosen."""
     if _dumps is None or _loads is None:
         return None

@@ -51,12 +51,12 @@ class LeftBehind:
         self.__getattr__("__iter__")
 
 
-def reduce_left(obj: object) -> tuple[object, ...]:
+def reduce_unsendable(obj: object) -> tuple[object, ...]:
     """Return how to create what takes the place of a client or view."""
     return (LeftBehind, (type(obj).__name__,))
 
 
-def reduce_method_of_left(method: Any) -> tuple[object, ...] | None:  # noqa: ANN401 - bound
+def reduce_unsendable_method(method: Any) -> tuple[object, ...] | None:  # noqa: ANN401 - bound
     """Return the same for a method such as ``view.map``; None for other methods."""
     kind = type(method.__self__)
     return (LeftBehind, (f"{kind.__name__}.{method.__name__}",)) if kind in kinds else None

@@ -14,8 +14,8 @@ from parallelz.client.wire.outgoing.definitions import Definitions
 def test_many_calls_that_look_long_for_changes_are_told_of_once(
     monkeypatch: pytest.MonkeyPatch, recwarn: pytest.WarningsRecorder
 ) -> None:
-    monkeypatch.setattr(definitions, "LOOK_S_MAX", 0.0)
-    monkeypatch.setattr(definitions, "LOOKS_S_MAX", 0.0)
+    monkeypatch.setattr(definitions, "CHECK_S_MAX", 0.0)
+    monkeypatch.setattr(definitions, "CHECKS_S_MAX", 0.0)
     main: dict[str, Any] = {"__name__": "__main__", "table": {"a": np.ones(2**23)}}
     exec("def work(): return table", main)
     sent = Definitions(lambda buffers: buffers)

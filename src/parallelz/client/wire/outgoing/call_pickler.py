@@ -162,7 +162,7 @@ class CallPickler:
             carried = [*carried, object()]
         pickled, graphs = self._splitter.dump(joint, [call, *carried], self._place, apart)
         if is_first and len(self._calls) > 1:
-            self._plan_copies(definition, call, [k for k in graphs if k.mark == COPY])
+            self._plan_copies(definition, call, [k for k in graphs if k.version == COPY])
         return pickled, graphs
 
     def _plan_copies(self, definition: Definition, call: Call, copies: list[Graph]) -> None:
@@ -201,7 +201,7 @@ class CallPickler:
         return Splitter(self._definitions.variables)
 
     def _place(self, graph: Graph) -> GraphPart | None:
-        values, is_copy = self._definitions.values, graph.mark == COPY
+        values, is_copy = self._definitions.values, graph.version == COPY
         if not (self._is_large(graph) if is_copy else graph.is_large):
             return None
         define = values.of_argument if is_copy else values.of_global

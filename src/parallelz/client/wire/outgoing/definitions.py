@@ -28,10 +28,10 @@ from parallelz.serialize.payload import Payload
 from parallelz.serialize.references import Reference
 from parallelz.system.warn_user import warn_user
 
-LOOK_S_MAX = 0.01
+CHECK_S_MAX = 0.01
 """Looking for changes in what a function reads should not take longer."""
 
-LOOKS_S_MAX = 3.0
+CHECKS_S_MAX = 3.0
 """After this time in all, the user is told."""
 
 UserFunction = Callable[..., object] | Reference
@@ -111,7 +111,7 @@ class Definitions:
             started_s = time.monotonic()
             definition = self._cache.definition_of(function)
             duration_s = time.monotonic() - started_s
-        if duration_s > LOOK_S_MAX and definition.digest in self._seen():
+        if duration_s > CHECK_S_MAX and definition.digest in self._seen():
             self._warn_of_slow_checks(definition, duration_s)
         return definition
 
@@ -134,7 +134,7 @@ class Definitions:
         """Warn if it has taken long to find out again and again that nothing has changed."""
         before_s = self._check_times_s.get(definition.digest, 0.0)
         total_s = self._check_times_s[definition.digest] = before_s + duration_s
-        if before_s <= LOOKS_S_MAX < total_s:
+        if before_s <= CHECKS_S_MAX < total_s:
             warn_user(
                 f"each call of {definition.name} takes {duration_s:.2g} s to submit, because it"
                 " reads large global values, and parallelz looks whether you have changed them."
