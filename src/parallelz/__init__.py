@@ -76,6 +76,7 @@ __all__ = [
     "NothingToDebug",
     "ParallelFunction",
     "ParallelzError",
+    "Pool",
     "QueueFull",
     "Reference",
     "RemoteError",

@@ -42,6 +42,7 @@ from parallelz.errors import (
     TaskTimeout,
     UnmetDependency,
 )
+from parallelz.pool import Pool
 from parallelz.serialize.conditions import depend, dependent, interactive, require
 from parallelz.serialize.payload import register_serializer
 from parallelz.serialize.reducers.dill_fallback import use_cloudpickle, use_dill, use_pickle
@@ -81,6 +82,7 @@ __all__ = [
     "NothingToDebug",
     "ParallelFunction",
     "ParallelzError",
+    "Pool",
     "QueueFull",
     "Reference",
     "RemoteError",

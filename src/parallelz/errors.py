@@ -527,21 +527,36 @@ def _remote_error_like(
         composite = CompositeError(*state.args)  # type: ignore[arg-type]
         composite._set_fields(ename, evalue, traceback, engine_info)
         return composite
-    derived = _derive(state.original)
-    native = derived
+    error = _instance_of(_derive(state.original), state)
+    assert isinstance(error, RemoteError)
+    error._set_fields(ename, evalue, traceback, engine_info)
+    return error
+
+
+def as_original(error: Exception) -> Exception:
+    """Return the engine's exception with its exact class, if possible, caused by `error`."""
+    original = error._original if isinstance(error, RemoteError) else None
+    if original is None or not issubclass(original, Exception):
+        return error
+    made = _instance_of(original, exception_state(error, as_class=original))
+    made.__cause__ = error  # shows the traceback on the engine
+    return made
+
+
+def _instance_of(kind: type[Exception], state: ExceptionState) -> Exception:
+    """Create an exception without calling its constructor."""
+    native = kind
     while native.__flags__ & _HEAP_TYPE:
         assert native.__base__ is not None
         native = native.__base__  # by layout: of several bases the one that has more
     needed = state.args if issubclass(native, BaseExceptionGroup) else ()
-    error = native.__new__(derived, *needed)
-    assert isinstance(error, RemoteError)
+    error = native.__new__(kind, *needed)
     error.args = state.args
     for name, value in state.attributes.items():
         try:
             setattr(error, name, value)
         except AttributeError:
             continue  # read-only: made from `args`
-    error._set_fields(ename, evalue, traceback, engine_info)
     return error
 
 

@@ -15,6 +15,7 @@ HOMES = {
     "FIRST_EXCEPTION": "concurrent.futures",
     "LoadBalancedView": "parallelz.client.views.balanced",
     "ParallelFunction": "parallelz.client.views.remote",
+    "Pool": "parallelz.pool",
     "Reference": "parallelz.serialize.references",
     "RemoteFunction": "parallelz.client.views.remote",
     "TaskFuture": "parallelz.client.views.executor",

@@ -40,6 +40,7 @@ from parallelz.client.views.broadcast import BroadcastView
 from parallelz.client.views.direct import DirectView
 from parallelz.client.views.executor import ViewExecutor
 from parallelz.client.views.imap import LazyMapIterator
+from parallelz.client.views.pool import ViewPool
 from parallelz.client.views.remote import ParallelFunction, RemoteFunction
 from parallelz.client.wire.connect import connect
 from parallelz.client.wire.limits import (
@@ -264,6 +265,15 @@ class Client:
     def executor(self, targets: Targets = None) -> ViewExecutor[LoadBalancedView]:
         """Return a new `concurrent.futures.Executor` for some engines; None: for all."""
         return self.load_balanced_view(targets).executor
+
+    def pool(
+        self,
+        *,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[object] = (),
+    ) -> ViewPool:
+        """Return all engines with the interface of `multiprocessing.Pool`; see `Pool`."""
+        return ViewPool(self.load_balanced_view(), initializer, initargs)
 
     def activate(self, targets: Targets = "all", suffix: str = "") -> DirectView:
         """Return a new blocking view, and let the magics of IPython use it.

@@ -19,8 +19,13 @@ from parallelz.serialize.payload import PLAIN, Call
 from parallelz.system.warn_user import warn_user
 
 
-def add_initializer(connection: Connection, function: UserFunction, call: Call) -> None:
-    """Call a function on all present and later engines; see `Client.add_initializer`."""
+def add_initializer(
+    connection: Connection, function: UserFunction, call: Call, *, needs_all: bool = False
+) -> int:
+    """Call a function on all present and later engines; see `Client.add_initializer`.
+
+    Return the number of its step. With `needs_all`, it is not added if it fails on any engine.
+    """
     name = connection.definitions.plain(function).name
     if CallPickler(connection.definitions, function, [call]).shares(call):
         warn_user(
@@ -33,7 +38,9 @@ def add_initializer(connection: Connection, function: UserFunction, call: Call) 
             AsyncResult(connection, trial, is_single=False).get_or_cancel()
         except BaseException as error:
             ok_ids = [each.engine_id for each in trial.answers if each and each.status == "ok"]
-            if ok_ids:
+            if needs_all:
+                connection.initializers.remove(number)
+            elif ok_ids:
                 error.add_note(
                     f"The initializer succeeded on the engines {ok_ids}. An engine on which it"
                     " failed runs no tasks of this client until you clear that engine."
@@ -43,6 +50,7 @@ def add_initializer(connection: Connection, function: UserFunction, call: Call) 
                 error.add_note("The initializer was not added, because it succeeded nowhere.")
             raise
     connection.engine_names.note_call(function, call, is_persistent=True)
+    return number
 
 
 def add_step(

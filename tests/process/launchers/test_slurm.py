@@ -18,7 +18,7 @@ from helpers_gate import wait_at
 from helpers_launchers import TIMEOUT_S, LauncherSuite, wait_until
 from helpers_slurm import CPU_COUNT, Slurm, running_slurm
 
-from parallelz import Cluster, ClusterError, EngineError
+from parallelz import Cluster, ClusterError, EngineError, Pool
 from parallelz.cli.common import DONE, FAILED
 from parallelz.cli.ipclusterz import main
 from parallelz.cluster import ClusterRunning
@@ -372,3 +372,20 @@ def test_jobs_that_a_dead_cluster_has_left_are_cancelled(tmp_path: Path) -> None
         assert cluster.engine_set.wait(TIMEOUT_S)
     finally:
         cluster.stop_cluster_sync()
+
+
+def test_a_pool_runs_in_jobs_and_leaves_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, slurm: Slurm
+) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    options = {"engines": "slurm", "launcher_options": {"walltime": "10:00"}}
+    with Pool(2, os.putenv, ("A", "b"), maxtasksperchild=2, cluster_options=options) as pool:
+        assert pool._processes == 2
+        found = pool.map(lambda _: (os.getenv("SLURM_JOB_ID"), os.getpid()), range(6))
+        with pytest.raises(EngineError):
+            pool.apply(os._exit, [1])
+    assert all(job for job, _ in found)
+    assert len({pid for _, pid in found}) >= 3
+    assert slurm.run("squeue", "-h", "-t", "pending,running") == ""
+    assert not list(tmp_path.iterdir())

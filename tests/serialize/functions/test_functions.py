@@ -550,10 +550,9 @@ def test_a_generator_that_each_engine_gets_a_copy_of_is_warned_of(code: str) -> 
     with pytest.warns(UserWarning, match="random generator 'rng'") as warned:
         client.digest_of("f")
     assert warned[0].filename == __file__
-    maker = (
-        "random.Random(seed)" if "random.Random(" in code else "numpy.random.default_rng(seed)"
-    )
-    assert f"an argument: {maker}" in str(warned[0].message)
+    instead = "the module random" if "random.Random(" in code else "parallelz.rng()"
+    assert f"{instead} in the task instead" in str(warned[0].message)
+    assert "pass seed= to map" in str(warned[0].message)
 
 
 @pytest.mark.parametrize(

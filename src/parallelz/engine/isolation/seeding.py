@@ -13,12 +13,10 @@ import os
 import random
 import sys
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from numpy.random import Generator
+from typing import Any
 
 Library = Any  # a module or an object of numpy or torch, which parallelz does not require
+Generator = Any
 
 _current: _Stream | None = None  # of the running call
 

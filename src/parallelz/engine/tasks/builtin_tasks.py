@@ -1,7 +1,8 @@
-"""The functions behind `push`, `pull`, `execute`, `clear` and completion, all bound tasks."""
+"""The functions behind `push`, `pull`, `execute`, `clear` and other built-in tasks."""
 
 from __future__ import annotations
 
+import itertools
 import linecache
 
 from parallelz.engine.debugger.breakpoints import debugging
@@ -13,6 +14,7 @@ from parallelz.engine.runtime.current_shell import (
 from parallelz.engine.runtime.namespace import Namespace
 from parallelz.serialize.execute_reply import ExecuteReply
 from parallelz.serialize.namespace.injected import current_injected_globals
+from parallelz.system.lending import lenders
 
 
 def push(namespace: Namespace, values: dict[str, object]) -> None:
@@ -24,6 +26,17 @@ def push(namespace: Namespace, values: dict[str, object]) -> None:
             names[name] = value
         else:
             exec(compile(f"{name} = _pushed", "<push>", "exec"), names, {"_pushed": value})
+
+
+def retire_after(count: int) -> None:
+    """Replace this engine when it has run `count` tasks, including the running one."""
+    numbers = itertools.count(1)
+
+    def count_task() -> None:
+        if next(numbers) >= count:
+            lenders[0]._stop("it has run its maxtasksperchild")  # type: ignore[attr-defined]
+
+    main_module().after_task.append(count_task)
 
 
 def pull(namespace: Namespace, names: str | list[str]) -> object:

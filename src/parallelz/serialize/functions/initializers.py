@@ -25,6 +25,7 @@ from parallelz.serialize.modules.bundles import NO_MODULES
 from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.references import resolve_references
+from parallelz.serialize.writable_arrays import WRITABLE, writable_call
 from parallelz.system.lending import lenders
 
 BUSY_RETRY_S = 0.1
@@ -130,6 +131,8 @@ def _run(step: Step, progress: _Progress) -> None:
             function: Callable[..., object] = defined.resolve()
             call: Any = payload.load(*step.body[1])
             args, kwargs = resolve_references(call[1], call[2], injected_globals.namespace)
+            if kwargs.pop(WRITABLE, False):
+                _, args, kwargs = writable_call(function, args, kwargs, is_joint=False)
             function(*args, **kwargs)
         if (
             type(function) is FunctionType

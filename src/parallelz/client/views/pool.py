@@ -1,0 +1,344 @@
+"""Engines with the interface of `multiprocessing.Pool`, for programs that use one."""
+
+from __future__ import annotations
+
+import operator
+import warnings
+import weakref
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from itertools import chain
+from types import TracebackType
+from typing import Any, NamedTuple, NoReturn, Self, SupportsIndex, TypeVar
+
+from parallelz.client.initializers import add_initializer
+from parallelz.client.results.outcomes import is_told_by_its_text
+from parallelz.client.results.task_group import note_cancellation
+from parallelz.client.views.balanced import LoadBalancedView
+from parallelz.client.views.imap import Chunk, are_in_memory, call_for, chunks_of
+from parallelz.client.views.partition import check_chunksize, chunks_of_columns
+from parallelz.client.views.pool_jobs import Callback, Jobs, PoolIterator, PoolResult
+from parallelz.client.views.unsendable import items_named
+from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.pending.submission import Submission
+from parallelz.errors import CompositeError, RemoteError, as_original
+from parallelz.serialize.payload import CHUNK, PLAIN, SIMPLE_TYPES, Call
+from parallelz.serialize.reducers.unsendable import stays
+from parallelz.serialize.writable_arrays import wanting_writable
+
+__tracebackhide__ = is_told_by_its_text
+
+T = TypeVar("T")
+
+CHUNKS_PER_ENGINE = 64
+"""A long map has about this many chunks per engine, unless the user gives a chunksize."""
+
+
+class Worker(NamedTuple):
+    """What programs read from the processes in ``Pool._pool``."""
+
+    name: str
+    pid: int
+
+
+@stays
+class ViewPool:
+    """The engines of a cluster as a `multiprocessing.pool.Pool`: ``rc.pool()``.
+
+    The engines keep running after `close` and `terminate`, because they belong to the cluster.
+    `Pool` starts and stops its own.
+
+    Attributes
+    ----------
+    view
+        A load-balanced view of the workers, whose maps take options such as ``seed``.
+    """
+
+    _chunks_per_engine = CHUNKS_PER_ENGINE
+
+    def __init__(
+        self,
+        view: LoadBalancedView,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[object] = (),
+        release: Callable[[], object] | None = None,
+    ) -> None:
+        check_initializer(initializer)
+        self.view = view
+        self._connection = connection = view._connection
+        step = 0 if initializer is None else _initialize(connection, initializer, initargs)
+        self._jobs = Jobs(connection, release or partial(connection.initializers.remove, step))
+        weakref.finalize(self, _close_dropped, self._jobs).atexit = False
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} state={self._state} pool_size={self.size}>"
+
+    def __reduce__(self) -> NoReturn:
+        raise NotImplementedError("pool objects cannot be passed between processes or pickled")
+
+    @property
+    def size(self) -> int:
+        """The number of workers."""
+        return len(self._connection.ledger.engines)
+
+    # Libraries and programs read these private attributes of the original.
+
+    @property
+    def _processes(self) -> int:
+        return self.size
+
+    @property
+    def _pool(self) -> list[Worker]:
+        engines = self._connection.ledger.engines
+        return [Worker(f"engine {number}", each.peer.pid) for number, each in engines.items()]
+
+    @property
+    def _state(self) -> str:
+        jobs = self._jobs
+        return "TERMINATE" if jobs.is_terminated else "CLOSE" if jobs.is_closed else "RUN"
+
+    # -- calls -----------------------------------------------------------------------------
+
+    def apply(
+        self,
+        func: Callable[..., T],
+        args: Iterable[object] = (),
+        kwds: Mapping[str, object] | None = None,
+    ) -> T:
+        """Call ``func(*args, **kwds)`` in a worker and return the result."""
+        return _get_or_cancel(self.apply_async(func, args, kwds))
+
+    def apply_async(
+        self,
+        func: Callable[..., T],
+        args: Iterable[object] = (),
+        kwds: Mapping[str, object] | None = None,
+        callback: Callback = None,
+        error_callback: Callback = None,
+    ) -> PoolResult[T]:
+        """Call ``func(*args, **kwds)`` in a worker without waiting.
+
+        Parameters
+        ----------
+        callback, error_callback
+            Called with the result, or with the error. One thread runs all callbacks.
+        """
+
+        def submit() -> list[Submission]:
+            call = wanting_writable((PLAIN, tuple(args), dict(kwds or {})))
+            return [self._connection.submit_task(func, call)]
+
+        return self._start(submit, operator.itemgetter(0), callback, error_callback)
+
+    def map(
+        self,
+        func: Callable[[Any], T],
+        iterable: Iterable[object],
+        chunksize: SupportsIndex | None = None,
+    ) -> list[T]:
+        """Call `func` on each item and return the results, or raise the first item's error."""
+        return _get_or_cancel(self.map_async(func, iterable, chunksize))
+
+    def map_async(
+        self,
+        func: Callable[[Any], T],
+        iterable: Iterable[object],
+        chunksize: SupportsIndex | None = None,
+        callback: Callback = None,
+        error_callback: Callback = None,
+    ) -> PoolResult[list[T]]:
+        """The same as `map`, without waiting; see `apply_async` for the callbacks."""
+        self._check_running()
+        items: Any = iterable if are_in_memory([iterable]) else list(iterable)
+        submit, compose = self._mapping(func, [items], chunksize)
+        return self._start(submit, compose, callback, error_callback)
+
+    def starmap(
+        self,
+        func: Callable[..., T],
+        iterable: Iterable[Iterable[object]],
+        chunksize: SupportsIndex | None = None,
+    ) -> list[T]:
+        """The same as `map`, where each item has the arguments of one call."""
+        return _get_or_cancel(self.starmap_async(func, iterable, chunksize))
+
+    def starmap_async(
+        self,
+        func: Callable[..., T],
+        iterable: Iterable[Iterable[object]],
+        chunksize: SupportsIndex | None = None,
+        callback: Callback = None,
+        error_callback: Callback = None,
+    ) -> PoolResult[list[T]]:
+        """The same as `starmap`, without waiting; see `apply_async` for the callbacks."""
+        self._check_running()
+        rows: list[Any] = list(iterable)
+        columns: Sequence[Sequence[object]] = ()
+        if {*map(type, rows)} <= {tuple, list} and len({*map(len, rows)}) == 1:
+            columns = [*zip(*rows, strict=True)]
+        if not columns:
+            func, columns = partial(call_unpacked, func), [rows]
+        submit, compose = self._mapping(func, columns, chunksize)
+        return self._start(submit, compose, callback, error_callback)
+
+    def imap(
+        self, func: Callable[[Any], T], iterable: Iterable[object], chunksize: SupportsIndex = 1
+    ) -> PoolIterator[T]:
+        """Call `func` on each item, and return an iterator over the results, in order."""
+        return self._imap(func, iterable, chunksize, ordered=True)
+
+    def imap_unordered(
+        self, func: Callable[[Any], T], iterable: Iterable[object], chunksize: SupportsIndex = 1
+    ) -> PoolIterator[T]:
+        """The same as `imap`, but the results come as soon as they are ready."""
+        return self._imap(func, iterable, chunksize, ordered=False)
+
+    def _start(
+        self,
+        submit: Callable[[], list[Submission]],
+        compose: Callable[[list[Any]], T],
+        *callbacks: Callback,
+    ) -> PoolResult[T]:
+        self._check_running()
+        submitted: list[Submission] | Exception
+        try:
+            submitted = submit()
+        except Exception as error:  # noqa: BLE001 - the result reports it, as in multiprocessing
+            submitted = error
+        return PoolResult(self, self._jobs, submitted, compose, (callbacks[0], callbacks[1]))
+
+    def _mapping(
+        self,
+        func: Callable[..., object],
+        columns: Sequence[Sequence[object]],
+        chunksize: SupportsIndex | None,
+    ) -> tuple[Callable[[], list[Submission]], Callable[[list[Any]], list[Any]]]:
+        """Return a function that submits a map, and one that joins the values of its tasks."""
+        connection, count = self._connection, len(columns[0])
+        if chunksize is None or not count:
+            size = max(1, -(-count // (self._chunks_per_engine * max(self.size, 1))))
+        else:
+            size = check_chunksize(chunksize)
+
+        def submit() -> list[Submission]:
+            calls: Iterable[Call]
+            if size > 1:
+                calls = ((CHUNK, args, {}) for args in chunks_of_columns(columns, size))
+            elif all(map(_are_simple, columns)):  # no arrays to make writable
+                return connection.submit_items(func, PLAIN, columns)
+            else:
+                calls = ((PLAIN, args, {}) for args in zip(*columns, strict=True))
+            with items_named(2 if size == 1 else 3, lambda call, at: call * size + at % size):
+                return [connection.submit_map(func, [*map(wanting_writable, calls)])]
+
+        return submit if count else list, list if size == 1 else _joined
+
+    def _imap(
+        self,
+        func: Callable[[Any], T],
+        iterable: Iterable[object],
+        chunksize: SupportsIndex,
+        *,
+        ordered: bool,
+    ) -> PoolIterator[T]:
+        self._check_running()
+        connection = self._connection
+        chunks = chunks_of(zip(iterable), chunksize)
+        fixed = connection.fixed(func)  # as it is now, and not when the thread gets to it
+
+        def submit(*group: Chunk) -> Submission:
+            calls = [
+                wanting_writable(call_for(each, is_bound=False, return_exceptions=True))
+                for each in group
+            ]
+            if len(calls) == 1:
+                return connection.submit_task(fixed, calls[0])
+            return connection.submit_map(fixed, calls)
+
+        may_group = are_in_memory([iterable])
+        return PoolIterator(
+            self, self._jobs, submit, chunks, ordered=ordered, may_group=may_group
+        )
+
+    # -- the end ---------------------------------------------------------------------------
+
+    def close(self) -> None:
+        """Refuse new calls. Those that were made go on, and then the pool ends."""
+        self._jobs.close()
+
+    def terminate(self) -> None:
+        """End the pool now. Results that are not ready raise `ClusterError`."""
+        self._jobs.terminate()
+        self._jobs.join()
+
+    def join(self) -> None:
+        """Wait until the pool has ended. Call `close` or `terminate` first."""
+        if not self._jobs.is_closed:
+            raise ValueError("Pool is still running")
+        self._jobs.join()
+
+    def __enter__(self) -> Self:
+        self._check_running()
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        """Call `terminate`."""
+        self.terminate()
+
+    def _check_running(self) -> None:
+        if self._jobs.is_closed:
+            raise ValueError("Pool not running")
+
+
+def call_unpacked(function: Callable[..., T], arguments: Iterable[object]) -> T:
+    """Make one call of a `starmap` whose items cannot be turned into columns."""
+    return function(*arguments)
+
+
+def check_initializer(initializer: object) -> None:
+    """Raise TypeError unless this is a callable or None."""
+    if initializer is not None and not callable(initializer):
+        raise TypeError("initializer must be a callable")
+
+
+def _initialize(
+    connection: Connection, initializer: Callable[..., object], initargs: Iterable[object]
+) -> int:
+    """Run an initializer on all present and later engines; return the number of its step."""
+    call = wanting_writable((PLAIN, tuple(initargs), {}))
+    try:
+        return add_initializer(connection, initializer, call, needs_all=True)
+    except RemoteError as error:
+        first = error.failures[0] if isinstance(error, CompositeError) else error
+    raise as_original(first)
+
+
+def _get_or_cancel(result: PoolResult[T]) -> T:
+    """Wait for the result of a blocking call. After Ctrl-C, nobody could get it any more."""
+    try:
+        result.wait()
+    except BaseException as error:
+        result.abandon("the call was interrupted")
+        note_cancellation(error)
+        raise
+    return result.get()
+
+
+def _are_simple(items: Sequence[object]) -> bool:
+    return type(items) is range or SIMPLE_TYPES.issuperset(map(type, items))
+
+
+def _joined(chunks: list[list[T]]) -> list[T]:
+    return [*chain.from_iterable(chunks)]
+
+
+def _close_dropped(jobs: Jobs) -> None:
+    was_running = not jobs.is_closed
+    jobs.close()
+    if was_running:
+        warnings.warn("unclosed running parallelz pool", ResourceWarning, stacklevel=1)

@@ -1,0 +1,516 @@
+"""The results and iterators that a pool returns, which behave like those of `multiprocessing`.
+
+A *job* is one call of a pool. It goes on, prints and calls its callbacks whether or not anybody
+waits for it, and it keeps its pool alive until then.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+from functools import cache, partial
+from itertools import chain, islice
+from queue import Empty, SimpleQueue
+from typing import Any, Generic, NamedTuple, Protocol, Self, TypeVar, cast
+
+from parallelz.client.results.outcomes import Failed, is_told_by_its_text, outcome_of
+from parallelz.client.results.output.headings import KINDS
+from parallelz.client.results.output.reader import OutputReader
+from parallelz.client.results.slice_values import SliceValues
+from parallelz.client.results.task_group import cancel_soon, places_of
+from parallelz.client.views.imap import OUTSTANDING_PER_ENGINE, Chunk
+from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.pending.submission import Submission
+from parallelz.errors import ClientClosed, ClusterError, RemoteError, as_original
+from parallelz.serialize.writable_arrays import with_writable_arrays
+from parallelz.system import streams
+
+__tracebackhide__ = is_told_by_its_text
+
+T = TypeVar("T")
+
+Callback = Callable[[Any], object] | None
+
+TERMINATED = "the pool was terminated before this result was ready"
+
+AHEAD_PER_ENGINE_MAX = 256  # unfinished tasks of an imap
+AHEAD_S = 0.02  # an imap submits tasks for about this long ahead
+
+_printing = threading.RLock()
+
+
+@cache
+def _timeout_class() -> type[Exception]:
+    """Return an error class that both kinds of ``except TimeoutError`` catch."""
+    import multiprocessing  # slow, and every client imports this module
+
+    bases = (multiprocessing.TimeoutError, TimeoutError)
+    return type("TimeoutError", bases, {"__module__": __name__})
+
+
+class Job(Protocol):
+    """An unfinished call of a pool."""
+
+    def abandon(self, reason: str) -> None:
+        """Cancel the tasks, and make those who wait for them raise an error."""
+
+
+class Jobs:
+    """The unfinished jobs of a pool, and a thread that releases its engines after the last one.
+
+    It does not refer to the pool, so that a pool without jobs can be garbage-collected. No
+    method but `join` waits or takes a lock, so callbacks and finalizers may call them.
+
+    Parameters
+    ----------
+    release
+        Called once, in that thread.
+    """
+
+    def __init__(self, connection: Connection, release: Callable[[], object]) -> None:
+        self.connection = connection
+        self.pending: dict[Job, object] = {}  # with the pool, to keep it alive
+        self.is_closed = self.is_terminated = False
+        self._news: SimpleQueue[None] = SimpleQueue()
+        self._thread = threading.Thread(
+            target=self._run, args=[release], name="parallelz-pool", daemon=True
+        )
+        connection.pump.end_watchers.add(self)
+        self._thread.start()
+
+    def add(self, job: Job, pool: object) -> None:
+        """Add a job whose tasks were submitted."""
+        self.pending[job] = pool
+        if self.is_terminated:  # by another thread, just now
+            job.abandon(TERMINATED)
+
+    def remove(self, job: Job) -> None:
+        """Forget a job that has finished."""
+        self.pending.pop(job, None)
+        if self.is_closed and not self.pending:
+            self._news.put(None)
+
+    def close(self) -> None:
+        """Release the engines when all jobs have finished."""
+        self.is_closed = True
+        self._news.put(None)
+
+    def terminate(self) -> None:
+        """Abandon all jobs, and release the engines."""
+        self.is_terminated = True
+        self.close()
+
+    def join(self) -> None:
+        """Wait until the engines are released. A callback cannot, because that waits for it."""
+        if not self.connection.callbacks.is_current:
+            self._thread.join()
+
+    def take_end(self, reason: str) -> None:
+        """Abandon all jobs, because the connection has ended."""
+        for job in list(self.pending):
+            job.abandon(reason)
+        if self.connection.is_closed:
+            self.close()
+
+    def _run(self, release: Callable[[], object]) -> None:
+        while not self.is_terminated and (self.pending or not self.is_closed):
+            self._news.get()
+        try:
+            self.take_end(TERMINATED)
+        finally:
+            release()
+
+
+class _Tasks:
+    """The tasks of one submission: reads their values, and prints their output as it comes."""
+
+    def __init__(self, connection: Connection, submission: Submission) -> None:
+        self._connection = connection
+        self.submission = submission
+        self.readers: dict[int, OutputReader] = {}  # of tasks that have printed
+        self._sliced = SliceValues(submission)
+
+    def watch(self, on_news: Callable[[int], object]) -> None:
+        """Call a function with the index of a task that may have ended, until `unwatch`."""
+        submission = self.submission
+
+        def look(index: int) -> None:
+            answer = (
+                submission.answer if submission.several is None else submission.several[index]
+            )
+            if answer is None or submission.live or getattr(answer, "outputs", None):
+                self._print_soon(index)
+            on_news(index)
+
+        submission.live_watchers = (look,)
+        for index in self._printing_indices():
+            self._print_soon(index)
+
+    def unwatch(self) -> None:
+        self.submission.live_watchers = ()
+
+    def cancel(self) -> None:
+        self.unwatch()
+        self.submission.see_failures()
+        with contextlib.suppress(ClientClosed, ClusterError):
+            cancel_soon(self._connection, places_of(self.submission))
+
+    def value(self, index: int) -> object:
+        """Return the value of a task that has ended, or `Failed`."""
+        if (found := self._sliced.around(index)) is not None:
+            return found[1][index - found[0]]
+        if getattr(self.submission.answers[index], "outputs", None):
+            self._print(index)  # before the caller prints anything about the result
+        return outcome_of(self._connection.ledger, self.submission, index)
+
+    def values(self) -> tuple[list[Any], list[Failed]]:
+        """Return the values of all tasks, and the failures among them."""
+        return self._sliced.all(self.submission.count, self.value)
+
+    def _printing_indices(self) -> list[int]:
+        ended = [index for index, each in self.submission.notable_answers() if each.outputs]
+        return [*ended, *(self.submission.live or ())]
+
+    def _print_soon(self, index: int) -> None:
+        self._reader(index)
+        self._connection.callbacks.call(partial(self._print, index))
+
+    def _reader(self, index: int) -> OutputReader:
+        return self.readers.setdefault(index, OutputReader((self.submission, index)))
+
+    def _print(self, index: int) -> None:
+        # The stream may be closed or unable to encode the text, but the results are worth more.
+        with _printing, contextlib.suppress(OSError, ValueError):
+            new = self._reader(index).read()
+            for kind, text in zip(KINDS, () if new is None else new.texts, strict=False):
+                if text:
+                    streams.write(kind, text)
+
+
+class PoolResult(Generic[T]):
+    """The result of `Pool.apply_async`, `Pool.map_async` or `Pool.starmap_async`.
+
+    Parameters
+    ----------
+    submitted
+        The tasks, or why they could not be submitted.
+    compose
+        Returns the result, given the values of the tasks.
+    """
+
+    def __init__(
+        self,
+        pool: object,
+        jobs: Jobs,
+        submitted: Sequence[Submission] | Exception,
+        compose: Callable[[list[Any]], T],
+        callbacks: tuple[Callback, Callback],
+    ) -> None:
+        self._jobs = jobs
+        self._compose = compose
+        self._callbacks = callbacks
+        self._called = threading.Event() if callbacks != (None, None) else None
+        self._outcome: list[T | Failed] = []  # the first one counts
+        if isinstance(submitted, Exception):
+            self._outcome.append(Failed(submitted))
+            submitted = ()
+        self._tasks = [_Tasks(jobs.connection, each) for each in submitted]
+        self._once = iter([True])  # several threads may see the end
+        jobs.add(self, pool)
+        for tasks in self._tasks:
+            tasks.watch(self._look)
+        self._look(0)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__}: {'ready' if self.ready() else 'pending'}>"
+
+    def ready(self) -> bool:
+        """Return whether the call has finished, including its callback."""
+        return self._have_ended() if self._called is None else self._called.is_set()
+
+    def successful(self) -> bool:
+        """Return whether the call has raised no error; raise ValueError if it is not ready."""
+        if not self.ready():
+            raise ValueError(f"{self!r} not ready")
+        return not isinstance(self._read(), Failed)
+
+    def wait(self, timeout: float | None = None) -> None:
+        """Wait until the result is ready, or for `timeout` seconds."""
+        if self._called is not None:
+            self._called.wait(timeout)
+            return
+        try:
+            self._jobs.connection.wait(self._have_ended, timeout and max(timeout, 0))
+        except (ClientClosed, ClusterError) as error:
+            self.abandon(TERMINATED if self._jobs.is_terminated else str(error))
+
+    def get(self, timeout: float | None = None) -> T:
+        """Wait for the result and return it, or raise the error of the first failed item.
+
+        Raises
+        ------
+        multiprocessing.TimeoutError
+            If the result is not ready after `timeout` seconds.
+        EngineError
+            If a worker has died.
+        """
+        self.wait(timeout)
+        if not self.ready():
+            raise _timeout_class()(f"the result is not ready after {timeout} s")
+        outcome = self._read()
+        if isinstance(outcome, Failed):
+            raise outcome.error.with_traceback(None)
+        return outcome
+
+    def abandon(self, reason: str) -> None:
+        """Cancel unfinished tasks, so that `get` raises an error with this reason."""
+        if self._have_ended():
+            return
+        self._outcome.append(Failed(ClusterError(reason)))
+        for tasks in self._tasks:
+            tasks.cancel()
+        self._look(0)
+
+    def _have_ended(self) -> bool:
+        for tasks in self._tasks:
+            if tasks.submission.pending_count:
+                return bool(self._outcome)
+        return True
+
+    def _look(self, _: int) -> None:
+        if self._have_ended() and next(self._once, False):
+            if self._called is not None or any(tasks.readers for tasks in self._tasks):
+                self._jobs.connection.callbacks.call(self._finish)
+            else:
+                self._finish()
+
+    def _finish(self) -> None:
+        try:
+            if self._called is not None and not self._jobs.is_terminated:
+                self._call_back(*self._callbacks)
+        finally:
+            for tasks in self._tasks:
+                tasks.unwatch()
+            if self._called is not None:
+                self._called.set()
+            self._jobs.remove(self)
+
+    def _call_back(self, callback: Callback, error_callback: Callback) -> None:
+        if error_callback is None and any(k.submission.has_failed for k in self._tasks):
+            return  # unread, so that it is logged unless the user calls `get`
+        outcome = self._read()
+        if not isinstance(outcome, Failed):
+            if callback is not None:
+                callback(outcome)
+        elif error_callback is not None:
+            error_callback(outcome.error)
+
+    def _read(self) -> T | Failed:
+        if not self._outcome:
+            found = [tasks.values() for tasks in self._tasks]
+            failure = next(chain.from_iterable(failures for _, failures in found), None)
+            if failure is None:
+                values = [*chain.from_iterable(values for values, _ in found)]
+                self._outcome.append(cast("T", with_writable_arrays(self._compose(values))))
+            else:
+                self._outcome.append(Failed(as_original(failure.error)))
+        return self._outcome[0]
+
+
+class _Entry(NamedTuple):
+    """A task of an imap."""
+
+    tasks: _Tasks
+    place: int
+    item_count: int
+
+
+class PoolIterator(Iterator[T]):
+    """The iterator that `Pool.imap` and `Pool.imap_unordered` return.
+
+    A thread reads the input as fast as the workers need it. The error of an item is raised in
+    place of its result, and you can go on iterating.
+
+    Parameters
+    ----------
+    submit
+        Submits a task for each of its arguments, all or none.
+    may_group
+        Whether reading the input never blocks, so that several tasks can leave together.
+    """
+
+    def __init__(
+        self,
+        pool: Any,  # noqa: ANN401 - a `ViewPool`
+        jobs: Jobs,
+        submit: Callable[..., Submission],
+        chunks: Iterator[Chunk],
+        *,
+        ordered: bool,
+        may_group: bool,
+    ) -> None:
+        self._jobs = jobs
+        self._is_ordered = ordered
+        self._entries: SimpleQueue[_Entry | Failed | None] = SimpleQueue()  # None: the end
+        self._next: deque[_Entry | Failed | None] = deque()  # taken from there, but not read
+        self._items: deque[object] = deque()  # of the task that was read last
+        self._taking = threading.Lock()
+        self._changed = threading.Condition()
+        self._unfinished: dict[_Tasks, dict[int, _Entry]] = {}
+        self._unfinished_count = self._low_count = 0
+        self._end = ""  # why the job was abandoned
+        jobs.add(self, pool)
+        feed = partial(self._feed, submit, chunks, max(pool.size, 1), may_group=may_group)
+        threading.Thread(target=feed, name="parallelz-imap", daemon=True).start()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def next(self, timeout: float | None = None) -> T:
+        """Wait for the next result and return it.
+
+        Raises
+        ------
+        multiprocessing.TimeoutError
+            If it has not arrived after `timeout` seconds.
+        """
+        with self._taking:
+            if not self._items:
+                self._take(None if timeout is None else time.monotonic() + timeout)
+            item = self._items.popleft()
+        if type(item) is Failed:
+            raise as_original(item.error).with_traceback(None)
+        return cast("T", item)
+
+    __next__ = next
+
+    def abandon(self, reason: str) -> None:
+        """Stop reading the input, cancel the tasks, and end the iteration with an error."""
+        with self._changed:
+            if self._end:
+                return
+            self._end = reason
+            unfinished, self._unfinished = self._unfinished, {}
+            self._changed.notify()
+        for tasks in unfinished:
+            tasks.cancel()
+        self._entries.put(Failed(ClusterError(reason)))
+        self._entries.put(None)
+        self._jobs.remove(self)
+
+    def _take(self, until_s: float | None) -> None:
+        """Put the items of the next task into `_items`."""
+        if not self._next:
+            try:
+                self._next.append(self._entries.get(timeout=_left_s(until_s)))
+            except Empty:
+                raise _timeout_class()("the next result has not arrived in time") from None
+        entry = self._next[0]
+        if entry is None:
+            raise StopIteration
+        self._items += [entry] if isinstance(entry, Failed) else self._items_of(entry, until_s)
+        self._next.clear()
+
+    def _items_of(self, entry: _Entry, until_s: float | None) -> list[object]:
+        tasks, place, count = entry
+        has_ended = partial(tasks.submission.has_ended, place)
+        try:
+            if not self._jobs.connection.wait(has_ended, _left_s(until_s)):
+                raise _timeout_class()("the next result has not arrived in time")
+        except (ClientClosed, ClusterError) as error:
+            return [Failed(ClusterError(self._end or str(error)))] * count
+        value = with_writable_arrays(tasks.value(place))
+        if count == 1 or type(value) is Failed:
+            return [value] * count
+        return [
+            Failed(k) if isinstance(k, RemoteError) else k for k in cast("list[Any]", value)
+        ]
+
+    # -- the thread that reads the input -----------------------------------------------------
+
+    def _feed(
+        self,
+        submit: Callable[..., Submission],
+        chunks: Iterator[Chunk],
+        engine_count: int,
+        *,
+        may_group: bool,
+    ) -> None:
+        ahead = OUTSTANDING_PER_ENGINE
+        try:
+            while not self._end:
+                room = ahead * engine_count - self._unfinished_count
+                if room <= 0:
+                    is_quick = self._wait_for(ahead * engine_count // 2) < AHEAD_S
+                    ahead = ahead * 2 if is_quick else ahead // 2
+                    ahead = min(max(ahead, OUTSTANDING_PER_ENGINE), AHEAD_PER_ENGINE_MAX)
+                elif group := list(islice(chunks, room if may_group else 1)):
+                    self._start(submit, group)
+                else:
+                    break
+        except BaseException as error:  # noqa: BLE001 - the user's input may raise anything
+            self._wait_for(0)
+            self._entries.put(Failed(cast("Exception", error)))
+        self._wait_for(0)
+        if not self._end:
+            self._entries.put(None)
+            self._jobs.connection.callbacks.call(
+                partial(self._jobs.remove, self)
+            )  # after output
+
+    def _wait_for(self, count: int) -> float:
+        """Wait until at most `count` tasks are unfinished; return how long that took."""
+        began_s = time.monotonic()
+        with self._changed:
+            self._low_count = count
+            self._changed.wait_for(lambda: self._end or self._unfinished_count <= count)
+        return time.monotonic() - began_s
+
+    def _start(self, submit: Callable[..., Submission], chunks: list[Chunk]) -> None:
+        try:
+            tasks = _Tasks(self._jobs.connection, submit(*chunks))
+        except (ClientClosed, ClusterError) as error:
+            self.abandon(TERMINATED if self._jobs.is_terminated else str(error))
+            return
+        except Exception as error:  # noqa: BLE001 - pickling runs the user's code
+            if len(chunks) == 1:
+                for _ in chunks[0]:
+                    self._entries.put(Failed(error))
+            else:  # only the bad ones fail
+                for chunk in chunks:
+                    self._start(submit, [chunk])
+            return
+        entries = {place: _Entry(tasks, place, len(each)) for place, each in enumerate(chunks)}
+        with self._changed:
+            self._unfinished[tasks] = entries
+            self._unfinished_count += len(entries)
+        if self._end:
+            tasks.cancel()
+            return
+        for entry in entries.values() if self._is_ordered else ():
+            self._entries.put(entry)
+        tasks.watch(partial(self._look, tasks))
+        for place in filter(tasks.submission.has_ended, range(len(chunks))):
+            self._look(tasks, place)
+
+    def _look(self, tasks: _Tasks, place: int) -> None:
+        with self._changed:
+            entries = self._unfinished.get(tasks, {})
+            if place not in entries or tasks.submission.is_pending(place):
+                return
+            entry = entries.pop(place)
+            if not self._is_ordered:
+                self._entries.put(entry)
+            if not entries:
+                del self._unfinished[tasks]
+                tasks.unwatch()
+            self._unfinished_count -= 1
+            if self._unfinished_count == self._low_count:
+                self._changed.notify()
+
+
+def _left_s(until_s: float | None) -> float | None:
+    return None if until_s is None else max(until_s - time.monotonic(), 0.0)

@@ -1,0 +1,158 @@
+"""`Pool`: a `multiprocessing.Pool` whose workers are the engines of its own cluster."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import shutil
+import tempfile
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, SupportsIndex
+
+from parallelz.client.client import Client
+from parallelz.client.initializers import add_step
+from parallelz.client.showing import counted
+from parallelz.client.views.pool import ViewPool, check_initializer
+from parallelz.client.views.pool_jobs import Jobs
+from parallelz.client.views.view import builtin_task
+from parallelz.cluster import Cluster
+from parallelz.options.values import integer_of
+from parallelz.serialize.payload import PLAIN, Call
+from parallelz.serialize.reducers.unsendable import stays
+from parallelz.system.warn_user import warn_user
+
+# Nobody can read the history of a pool, or attach a debugger to it.
+_DEFAULTS: Mapping[str, Any] = {"store": "none", "debug_memory": 0, "breakpoint_wait": 0}
+
+
+@stays
+class Pool(ViewPool):
+    """A replacement for `multiprocessing.Pool`, on this host or on a cluster.
+
+    Lambdas and functions of notebooks work, a script needs no ``__main__`` guard, and a call
+    whose worker dies raises `EngineError`.
+
+    Parameters
+    ----------
+    processes
+        How many workers to start. None: one per core, or what the launcher suggests.
+    initializer, initargs
+        Each worker calls ``initializer(*initargs)`` first. An error there is raised here.
+    maxtasksperchild
+        Replace a worker after this many tasks, where a chunk is one task. None: never.
+    context
+        Has no effect, because workers are neither forked nor spawned.
+    cluster_options
+        Arguments for `Cluster`, such as ``{"engines": "slurm"}``. With ``profile`` or
+        ``profile_dir``, the pool reads the configuration there, and leaves its logs there.
+        Otherwise it uses a temporary directory.
+    """
+
+    def __init__(
+        self,
+        processes: SupportsIndex | None = None,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[object] = (),
+        maxtasksperchild: int | None = None,
+        context: object = None,
+        *,
+        cluster_options: Mapping[str, Any] | None = None,
+    ) -> None:
+        check_initializer(initializer)
+        options = _cluster_options(processes, maxtasksperchild, cluster_options or {})
+        with ExitStack() as started:
+            client, self._size = _start(options, started)
+            connection, release = client.connection, ExitStack()
+            super().__init__(client.load_balanced_view(), initializer, initargs, release.close)
+            release.push(started.pop_all())
+        if maxtasksperchild is not None:
+            self._chunks_per_engine = 4  # as in multiprocessing, because new workers are slow
+            call: Call = (PLAIN, (maxtasksperchild,), {})
+            add_step(connection, builtin_task("retire_after"), call, [])
+        # It runs before the hook of the cluster, which would wait for all tasks.
+        at_exit = _ExitHook(self._jobs)
+        atexit.register(at_exit)
+        release.callback(atexit.unregister, at_exit)
+
+    @property
+    def size(self) -> int:
+        """The number of workers, including those that are starting."""
+        return max(self._size, super().size)
+
+
+class _ExitHook:
+    """Terminates a pool when the program exits, as multiprocessing does."""
+
+    def __init__(self, jobs: Jobs) -> None:
+        self._jobs = jobs
+        self._pid = os.getpid()
+
+    def __call__(self) -> None:
+        if os.getpid() != self._pid:
+            return  # in a forked process
+        jobs = self._jobs
+        count = 0 if jobs.is_terminated else len(jobs.connection.ledger.awaited)
+        jobs.terminate()
+        jobs.join()
+        if count:
+            warn_user(
+                f"the program exits before {counted(count, 'task')} of its pool finished. To"
+                " wait for them, call close() and join()"
+            )
+
+
+def _cluster_options(
+    processes: SupportsIndex | None, tasks_max: int | None, given: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Check the arguments of a pool, and return those for its cluster."""
+    options = {**_DEFAULTS, **given}
+    if processes is not None:
+        if (count := integer_of(processes)) is None:
+            raise TypeError(f"processes must be an int or None, not {processes!r}")
+        if options.setdefault("n", count) != count:
+            raise ValueError(
+                f"processes is {count}, but cluster_options has n={options['n']!r}"
+            )
+    if (count := integer_of(options.get("n"))) is not None and count < 1:
+        raise ValueError("Number of processes must be at least 1")
+    if tasks_max is not None:
+        if (integer_of(tasks_max) or 0) < 1:
+            raise ValueError("maxtasksperchild must be a positive int or None")
+        if options.get("restart") is False or options.get("engines") == "mpi":
+            raise ValueError("maxtasksperchild needs engines that can be replaced")
+        options["hwm"] = 1  # an engine cannot stop in the middle of a batch
+    return options
+
+
+def _start(options: dict[str, Any], started: ExitStack) -> tuple[Client, int]:
+    """Start a cluster; return a client and the number of engines. `started` ends it all."""
+    is_local = {options.get("engines"), options.get("controller")} <= {None, "local"}
+    if not (options.get("profile") or options.get("profile_dir")):
+        # Other hosts must see the connection files.
+        directory = tempfile.mkdtemp(
+            prefix=".parallelz-pool-", dir=None if is_local else Path.home()
+        )
+        started.callback(shutil.rmtree, directory, ignore_errors=True)
+        options = {**options, "profile_dir": directory}
+    cluster = Cluster(**options)
+    started.callback(cluster.stop_cluster_sync)
+    client = cluster.start_cluster_sync().connect_client_sync()
+    started.callback(client.connection.close, "the pool has ended", ends_cluster=True)
+    sets = cluster.engine_sets.values()
+    count = sum(each.n for each in sets)
+    is_queued = any(getattr(each, "runs_in_jobs", False) for each in sets)
+    has_told = False
+    while True:
+        try:
+            # Jobs may wait in the queue for hours, and some for the end of others.
+            cluster.wait_for_engines_sync(client, 1 if is_queued else count)
+        except TimeoutError as error:
+            if not is_queued or "engine_timeout" in options:
+                raise
+            if not has_told:
+                has_told = True
+                warn_user(f"the pool keeps waiting for its first worker: {error}")
+        else:
+            return client, count
