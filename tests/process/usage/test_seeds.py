@@ -14,7 +14,7 @@ from helpers_gate import wait_at
 import parallelz
 from parallelz import Client, Cluster
 from parallelz.client.views.seeds import Streams
-from parallelz.engine.isolation.seeding import seeded
+from parallelz.engine.isolation.seeding import end_streams, seeded
 
 pytestmark = [pytest.mark.process]
 
@@ -29,8 +29,15 @@ def make_draw():
     return draw
 
 
+def call_here(function, index):
+    try:
+        return seeded(function, 1)(index)
+    finally:
+        end_streams()
+
+
 draw = make_draw()  # by value, because engines cannot import the tests
-EXPECTED = [seeded(draw, 1)(index) for index in ITEMS]
+EXPECTED = [call_here(draw, index) for index in ITEMS]
 
 
 def test_streams_are_the_children_of_a_seed_sequence():
@@ -39,12 +46,12 @@ def test_streams_are_the_children_of_a_seed_sequence():
         np.random.default_rng(k).random() for k in children
     ]
     assert len({number for each in EXPECTED for number in each}) == 3 * COUNT
-    assert len(set(seeded(lambda: (random.random(), np.random.random()), 1)(0))) == 2
+    assert len(set(call_here(lambda: (random.random(), np.random.random()), 0))) == 2
 
 
 def test_a_release_does_not_change_the_numbers():
     assert EXPECTED[0] == pytest.approx(
-        (0.6990345474368357, 0.6918749162958242, 0.9616298935402018), abs=1e-12
+        (0.6990345474368357, 0.006728862673843539, -0.6851868744812937), abs=1e-12
     )
 
 
@@ -124,6 +131,14 @@ def test_tasks_without_a_seed_draw_fresh_numbers_afterwards(rc, dv):
     assert len({number for each in drawn for number in each}) == 12
 
 
+def test_seeded_and_other_calls_may_share_a_batch(lv):
+    plain = lv.with_flags(tags={"seed": 1})
+    views = [plain.with_flags(seed=Streams(1, [0] * 100)), plain] * 100
+    drawn = [result.get() for result in [view.apply_async(draw) for view in views]]
+    assert set(drawn[::2]) == {EXPECTED[0]}
+    assert len({number for each in drawn[1::2] for number in each}) == 300
+
+
 def test_a_waiting_task_keeps_its_stream(rc):
     def nest():
         before = draw()
@@ -133,7 +148,7 @@ def test_a_waiting_task_keeps_its_stream(rc):
         return [before, draw()], drawn
 
     own, drawn = rc.load_balanced_view([0]).with_flags(seed=1).apply_sync(nest)
-    assert own == seeded(lambda: [draw(), draw()], 1)(0)
+    assert own == call_here(lambda: [draw(), draw()], 0)
     assert drawn[1] == EXPECTED[0]
     assert set(drawn[0]).isdisjoint(own[1])
 

@@ -1,7 +1,8 @@
-"""Runs a call with its own random stream, which `client.views.seeds` has chosen.
+"""Runs calls with their own random streams, which `client.views.seeds` has chosen.
 
-During the call, the global generators of `random`, numpy and torch are seeded from the stream.
-Afterwards they continue from their earlier states, so tasks without a seed notice nothing.
+A seeded call borrows the global generators of `random`, numpy and torch, and seeds them. Seeded
+calls in a row keep them, because giving them back takes as long as seeding. Then `end_streams`
+lets them continue from their earlier states, so tasks without a seed notice nothing.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from typing import Any
 Library = Any  # a module or an object of numpy or torch, which parallelz does not require
 Generator = Any
 
-_current: _Stream | None = None  # of the running call
+borrowed: list[_Generators] = []
+"""Has one item from a seeded call until `end_streams`, and is empty otherwise."""
 
 
 def rng() -> Generator:
@@ -27,19 +29,28 @@ def rng() -> Generator:
     With ``seed=s``, item ``i`` gets ``default_rng(SeedSequence(s).spawn(n)[i])``. Without a
     seed, and outside tasks, each process has one generator that draws fresh numbers.
     """
-    return _unseeded(os.getpid()) if _current is None else _current.generator
+    return borrowed[0].generator() if borrowed else _unseeded(os.getpid())
+
+
+def start_stream(index: object, seed: object) -> None:
+    """Seed all generators for a call."""
+    if not borrowed:
+        borrowed.append(_Generators())
+    borrowed[0].seed(index, seed)
+
+
+def end_streams() -> None:
+    """Give the global generators back. Call this before any code that has no seed."""
+    if borrowed:
+        borrowed.pop().restore()
 
 
 def seeded(function: Callable[..., object], seed: object) -> Callable[..., object]:
     """Return a function that takes the index of its stream as a further, last argument."""
 
     def call(*args: object, **kwargs: object) -> object:
-        stream = _Stream(seed, args[-1])
-        try:
-            stream.enter()
-            return function(*args[:-1], **kwargs)
-        finally:
-            stream.leave()
+        start_stream(args[-1], seed)
+        return function(*args[:-1], **kwargs)
 
     return call
 
@@ -47,21 +58,20 @@ def seeded(function: Callable[..., object], seed: object) -> Callable[..., objec
 @contextlib.contextmanager
 def stream_suspended() -> Iterator[None]:
     """Keep the stream of a waiting task from the tasks that run in the block."""
-    stream = _current
-    if stream is None:
+    if not borrowed:
         yield
         return
-    numpy_random, torch = _numpy().random, loaded_torch()
+    stream, numpy_random, torch = borrowed[0].stream, _numpy().random, loaded_torch()
     bits, numpy_state = numpy_random.get_bit_generator(), numpy_random.get_state(legacy=False)
     python_state = random.getstate()
     torch_state = None if torch is None else torch.get_rng_state()
-    devices = _torch_devices(torch)
-    device_states = [(each, i, each.get_rng_state(i)) for each, i in devices]
-    stream.leave()
+    device_states = [(each, i, each.get_rng_state(i)) for each, i in _torch_devices(torch)]
+    end_streams()
     try:
         yield
     finally:
-        stream.enter()
+        start_stream(stream.index, stream.seed)
+        borrowed[0].stream = stream
         random.setstate(python_state)
         numpy_random.set_bit_generator(bits)
         numpy_random.set_state(numpy_state)
@@ -73,9 +83,9 @@ def stream_suspended() -> Iterator[None]:
 
 def seed_imported_torch() -> bool:
     """Seed torch, which the running call has just imported; return whether it has a stream."""
-    if _current is not None:
-        _current.seed_torch()
-    return _current is not None
+    if borrowed:
+        borrowed[0].seed_torch()
+    return bool(borrowed)
 
 
 def loaded_torch() -> Library:
@@ -85,57 +95,65 @@ def loaded_torch() -> Library:
 
 
 class _Stream:
-    """The random numbers of one call, and the states that the generators had before it."""
+    """The random numbers of one call."""
 
-    def __init__(self, seed: object, index: object) -> None:
-        key = index if type(index) is tuple else (index,)
-        self._sequence = _numpy().random.SeedSequence(seed, spawn_key=key)
-        # Each library needs other bits: `random` and numpy use the same algorithm. A hash is
-        # several times faster than `generate_state`.
-        self._bits = hashlib.blake2s(self._sequence.pool.astype("<u4")).digest()
-        self._python_before: int | None = None
-        self._numpy_before: Library = None
-        self._torch_before: Library = None
+    __slots__ = ("bits", "generator", "index", "seed")
 
-    @functools.cached_property
-    def generator(self) -> Generator:
-        numpy_random = _numpy().random
-        made: Generator = numpy_random.Generator(numpy_random.PCG64(self._sequence))
-        return made
+    def __init__(self, index: object, seed: object) -> None:
+        self.index, self.seed = index, seed
+        self.generator: Generator | None = None  # created on first use, because that is slow
+        # Each library gets other bits, because `random` and numpy use the same algorithm.
+        self.bits = hashlib.blake2s(f"{seed} {index}".encode()).digest()
 
-    def enter(self) -> None:
-        global _current
-        numpy = _numpy()
+
+class _Generators:
+    """The global generators while seeded calls use them, and their earlier states."""
+
+    stream: _Stream
+
+    def __init__(self) -> None:
+        self._numpy = _numpy()
         # To continue from a number that it has drawn is faster than to copy its state.
         self._python_before = random.getrandbits(128)
-        random.seed(int.from_bytes(self._bits[:12]))
-        self._numpy_before = numpy.random.get_bit_generator()
+        self._numpy_before = self._numpy.random.get_bit_generator()
+        self._torch_before: Library = None
+        self._seed_torch: Callable[[int], object] | None = None
+
+    def generator(self) -> Generator:
+        stream, numpy_random = self.stream, self._numpy.random
+        if stream.generator is None:
+            key = stream.index if type(stream.index) is tuple else (stream.index,)
+            sequence = numpy_random.SeedSequence(stream.seed, spawn_key=key)
+            stream.generator = numpy_random.Generator(numpy_random.PCG64(sequence))
+        return stream.generator
+
+    def seed(self, index: object, seed: object) -> None:
+        self.stream = _Stream(index, seed)
+        numpy, bits = self._numpy, self.stream.bits
+        random.seed(int.from_bytes(bits[:12]))
         numpy.random.set_bit_generator(_spare_bit_generator())
-        numpy.random.seed(numpy.frombuffer(self._bits, "<u4", 3, 12))
-        _current = self
-        self.seed_torch()
+        numpy.random.seed(numpy.frombuffer(bits, "<u4", 3, 12))
+        if "torch" in sys.modules:
+            self.seed_torch()
 
     def seed_torch(self) -> None:
-        if (torch := loaded_torch()) is not None:
-            if self._torch_before is None:
-                self._torch_before = torch.default_generator.get_state()
+        if self._seed_torch is None:
+            if (torch := loaded_torch()) is None:
+                return
+            self._torch_before = torch.default_generator.get_state()
             # `torch.manual_seed` takes 0.15 ms, even without a GPU.
             target = torch if _torch_devices(torch) else torch.default_generator
-            target.manual_seed(int.from_bytes(self._bits[24:]))
+            self._seed_torch = target.manual_seed
+        self._seed_torch(int.from_bytes(self.stream.bits[24:]))
 
-    def leave(self) -> None:
-        global _current
-        _current = None
-        if self._python_before is not None:
-            random.seed(self._python_before)
-        if self._numpy_before is not None:
-            _numpy().random.set_bit_generator(self._numpy_before)
+    def restore(self) -> None:
+        random.seed(self._python_before)
+        self._numpy.random.set_bit_generator(self._numpy_before)
         if self._torch_before is not None:
             torch = loaded_torch()
             if _torch_devices(torch):
                 torch.seed()
             torch.default_generator.set_state(self._torch_before)
-            self._torch_before = None
 
 
 @functools.cache

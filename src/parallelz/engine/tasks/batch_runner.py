@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 from parallelz.engine.crash_log.log import CrashLog, slot_of
 from parallelz.engine.crash_log.plain_result import PlainResult
+from parallelz.engine.isolation.seeding import borrowed, end_streams, start_stream
 from parallelz.engine.runtime.output import output
 from parallelz.engine.tasks import flush_interval
 from parallelz.engine.tasks.flush_interval import PERIOD_S
@@ -33,7 +34,7 @@ from parallelz.serialize.item_pickler import (
     pack_float,
     pack_int32,
 )
-from parallelz.serialize.payload import PLAIN, Call
+from parallelz.serialize.payload import PLAIN, SEEDED, Call
 from parallelz.serialize.writable_arrays import WRITABLE
 
 
@@ -107,6 +108,7 @@ class BatchRunner:
         output.is_touched = output.is_used
         began_s = time.monotonic()
         number, outcome = self._run_each(batch, task, places, results, period_s)
+        end_streams()
         self._pickler.release()
         self._task_s = (time.monotonic() - began_s) / max(number - before_count, 1)
         if outcome is None:
@@ -214,7 +216,10 @@ class BatchRunner:
             if loaded is None:
                 return general(place)
             kind, args, kwargs = loaded
-            if kind != PLAIN or WRITABLE in kwargs:
+            if kind != PLAIN or WRITABLE in kwargs or borrowed:
+                if kind == PLAIN | SEEDED and not kwargs:
+                    start_stream(args[-2], args[-1])
+                    return function(*args[:-2])
                 return general(place, loaded)
             return function(*args, **kwargs)
 

@@ -15,7 +15,7 @@ import msgspec
 from parallelz.engine.crash_log.plain_result import PlainResult
 from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.engine.isolation import forked
-from parallelz.engine.isolation.seeding import seeded, stream_suspended
+from parallelz.engine.isolation.seeding import borrowed, end_streams, seeded, stream_suspended
 from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.hints import add_hint
 from parallelz.engine.runtime.namespace import Main
@@ -107,6 +107,9 @@ class Runner:
             return self.succeed(task, value, started_s)
         except BaseException as error:  # noqa: BLE001 - an interrupt hit our own code
             return self.give_up(task, error, started_s)
+        finally:
+            if borrowed:
+                end_streams()
 
     def succeed(self, task: QueuedTask, value: object, started_s: float) -> Outcome:
         """Return the outcome of a task whose function has returned."""
@@ -260,6 +263,8 @@ class Runner:
             function, args, kwargs = writable_call(function, args, kwargs, is_joint=is_joint)
         if kind >= SEEDED:
             kind, function, args = kind - SEEDED, seeded(function, args[-1]), args[:-1]
+        elif borrowed:
+            end_streams()
         if task.inputs:  # results bring classes and variables as they were when their task ran
             task.function.inject()
         may_refer = (
