@@ -1,4 +1,4 @@
-"""Dependencies and conditions, by the name that this module has in older programs."""
+"""Dependencies and conditions, under the module name that older programs import."""
 
 from __future__ import annotations
 

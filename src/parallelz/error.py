@@ -1,4 +1,4 @@
-"""The errors, by the name that this module has in older programs: see `parallelz.errors`."""
+"""The errors, under the module name that older programs import; see `parallelz.errors`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Names that older programs use and that do not exist any more, and what to use today.
+"""Removed names that older programs use, and their replacements.
 
 They come from IPython's parallel computing of 2011 and from ipyparallel.
 """

@@ -1,9 +1,9 @@
-"""``ipclusterz demo``: a cluster at work on Python's own library, with a report.
+"""``ipclusterz demo``: analyses Python's standard library on a cluster, and prints a report.
 
-It starts a cluster in a profile directory of its own, does the four things below, each checked
-against a computation without a cluster, and stops what it started, whatever happens. What it
-leaves are two files in the output directory: a picture and the database. The report goes to
-stdout; progress bars go to stderr, and only to a terminal.
+It starts a cluster in a separate profile directory, runs the four steps below, checks each
+against a serial computation, and always stops what it started. It leaves two files in the
+output directory: a picture and the database. The report goes to stdout; progress bars go to
+stderr, and only to a terminal.
 """
 
 from __future__ import annotations

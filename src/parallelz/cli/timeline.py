@@ -1,4 +1,4 @@
-"""``ipclusterz timeline``: writes what ran when in a run of a cluster, which may be over."""
+"""``ipclusterz timeline``: writes a trace of the current or an earlier run of a cluster."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 It uses curses from the standard library, which knows the type and size of the terminal and
 restores it at the end. Without a terminal, or if that cannot move its cursor, it prints one
-text after another.
+screen after another.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Asks regularly how busy a cluster is, even while its controller is away."""
+"""Polls the load of a cluster, and tolerates an unreachable controller."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""How clients and views show themselves at a prompt and in notebooks.
+"""The reprs of clients and views, at a prompt and in notebooks.
 
 They show what the client knows already. Nothing here asks the controller, waits or raises, so a
-cluster that is stuck or gone can still be looked at.
+cluster that is stuck or gone can still be displayed.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Detects tasks that wait for tasks for which no engine is free, and warns their users.
 
-A task that waits in its main thread lends its engine (see `waiting`). A task that waits in
+A task that waits in its main thread lends its engine (`system.lending`). A task that waits in
 another way, such as in a coroutine, cannot. If every engine runs such a task, nothing moves.
 """
 

@@ -1,4 +1,4 @@
-"""The CPU and memory of engines, which their supervisors measure while somebody looks."""
+"""The CPU and memory use of engines, which their supervisors measure on demand."""
 
 from __future__ import annotations
 

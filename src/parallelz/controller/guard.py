@@ -1,6 +1,6 @@
-"""Watches over a controller that was started from another host through SSH.
+"""Supervises a controller that was started from another host through SSH.
 
-The guard stands between the login and the controller. Its standard input comes from a keeper on
+The guard sits between the login and the controller. Its standard input comes from a keeper on
 the other host (`launch.ssh.controller_login`). If the keeper is silent or gone, the controller
 continues for a while, because the keeper may return with a new login: then a new guard replaces
 this one, and its controller restores everything that is recorded. If the keeper does not

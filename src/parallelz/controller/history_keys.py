@@ -1,4 +1,4 @@
-"""What identifies a profile in a database that others can write, too: its keys and its name."""
+"""The keys and the name that identify a profile in a shared database."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Everything a controller is told when it starts."""
+"""The options with which a controller starts."""
 
 from __future__ import annotations
 

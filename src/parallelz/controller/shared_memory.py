@@ -1,4 +1,4 @@
-"""The controller's part in shared memory.
+"""The controller's role in shared memory.
 
 The controller forwards references to buffers, and reads the buffers only for peers on other
 hosts. Until it has forwarded a buffer, it keeps the memory, even if the owner dies.

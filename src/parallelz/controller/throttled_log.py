@@ -1,4 +1,4 @@
-"""Log lines about invalid messages, limited so that no peer can flood the log."""
+"""Logs invalid messages at a limited rate, so that no peer can flood the log."""
 
 from __future__ import annotations
 

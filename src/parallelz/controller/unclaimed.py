@@ -1,4 +1,4 @@
-"""Large results that no client is there to receive.
+"""Large results whose client is not connected.
 
 The history keeps only the size of a large result, because its client has it. If the client has
 left, the history gets the whole result. Such results are written one after another: their

@@ -1,4 +1,4 @@
-"""Decides how many engines a cluster needs, if it may choose."""
+"""Decides how many engines an autoscaling cluster needs."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """All tasks that have not ended, in batches.
 
-Whoever wants to do something to some tasks gets batches that consist of exactly these tasks.
+A caller that names some tasks gets batches that consist of exactly those tasks.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Ready tasks that no engine can run now: whom to warn, and when to give the tasks up."""
+"""Ready tasks that no engine can run now: whom to warn, and when to fail the tasks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds out whether a client's tasks wait for engines that are not there."""
+"""Finds out whether a client's tasks wait for engines that do not exist."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
-"""Who may see the dashboard: those who know its token.
+"""Authentication: only those who know the dashboard's token may see it.
 
-Every question carries the token in a header that the pages of other sites cannot add. There
-are no cookies, so no other page can act in the name of this one. Names of hosts are checked as
-well: a page whose name suddenly means this host would otherwise reach the server. Programs that
-collect metrics send the token in their own ways.
+Every request carries the token in a header that pages of other sites cannot add. There are no
+cookies, so no other page can forge a request. Host names are checked as well, to prevent DNS
+rebinding. Metrics scrapers send the token in their own ways.
 """
 
 from __future__ import annotations

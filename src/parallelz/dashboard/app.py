@@ -1,4 +1,4 @@
-"""The web application: the pages, and answers to their questions as JSON."""
+"""The web application: the pages, and the JSON endpoints that they use."""
 
 from __future__ import annotations
 

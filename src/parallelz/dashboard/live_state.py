@@ -1,8 +1,8 @@
-"""The present state of a cluster: who is there, what runs, and what waits why.
+"""The current state of a cluster: its peers, the running tasks, and why others wait.
 
-The controller is asked when a page asks, and at most once per `PERIOD_S`, however many pages
-are open. Without a page it is asked once per `IDLE_PERIOD_S`, so that a page that opens can
-show the last minutes. If there is no cluster, this looks for a new one from time to time.
+The controller is polled on request, at most once per `PERIOD_S`, however many pages are open.
+With no page open, it is polled once per `IDLE_PERIOD_S`, so that a new page can show the last
+minutes. If there is no cluster, this module checks for a new one from time to time.
 """
 
 from __future__ import annotations

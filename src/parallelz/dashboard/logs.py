@@ -1,4 +1,4 @@
-"""The logs of the processes of a cluster, as far as they are on this host."""
+"""The logs of those processes of a cluster that run on this host."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The ended tasks of a run as columns of numbers, which a browser draws without parsing them.
 
-The page asks for what is new since its last question, so that a task travels once. The answer
-is a header and then one array for each column::
+The page asks only for what is new since its last request, so that each task is sent once. The
+answer is a header and then one array for each column::
 
     length of the header (4 bytes), the header (JSON, padded to a multiple of 8)
     began (float64, Unix time) · ran (float32, s) · waited (float32, s)

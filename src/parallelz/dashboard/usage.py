@@ -1,4 +1,4 @@
-"""How the engines were used in the last minutes, in a size that does not grow with them."""
+"""Engine utilization in the last minutes, in a size independent of the number of engines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The engine process: it runs tasks in its main thread and obeys the controller in another.
+"""The engine process: its main thread runs tasks, and another handles control messages.
 
 `process` starts a `supervisor`, which starts an `engine` per core. Read `engine` first, then
 `tasks`.

@@ -1,7 +1,7 @@
 """Gives each engine of a cluster a number on its host, and its own GPUs.
 
-Several supervisors may start engines on one host without knowing of each other. So each locks
-one range of bytes in a common, empty file for each thing that it takes. The kernel drops these
+Several supervisors may start engines on one host without knowing of each other. So each locks a
+byte range in a shared, empty file for each resource that it claims. The kernel drops these
 locks when the supervisor ends, even if it is killed, and forked engines do not inherit them.
 """
 

@@ -4,7 +4,7 @@ On a signal, the engine's `faulthandler` writes the stack of its main thread to 
 processes share. This needs neither the GIL nor the right to trace processes. Nothing else is
 read, because the stacks of other threads might change meanwhile.
 
-The second signal marks the end of what the first has caused: its handler runs afterwards.
+A second signal marks the end of the dump, because its handler runs afterwards.
 """
 
 from __future__ import annotations

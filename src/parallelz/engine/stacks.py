@@ -1,9 +1,8 @@
 """Finds out what the threads of an engine are doing, without any change to the user's code.
 
 A thread of the engine reads the stacks of the others, once or a hundred times per second. It
-needs the GIL for that. If a call holds the GIL, the samples that are missing count for the one
-that follows. If it holds the GIL for longer, the supervisor looks from outside; see
-`stack_dump`.
+needs the GIL for that. If a call holds the GIL, the missed samples are credited to the next
+one. If it holds the GIL for longer, the supervisor looks from outside; see `stack_dump`.
 """
 
 from __future__ import annotations

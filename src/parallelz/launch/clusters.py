@@ -1,4 +1,4 @@
-"""Finds the clusters of a profile, and removes what ended ones left behind."""
+"""Finds the clusters of a profile, and removes the leftovers of dead ones."""
 
 from __future__ import annotations
 

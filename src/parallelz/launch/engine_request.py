@@ -1,4 +1,4 @@
-"""What is decided about a set of engines before it starts: how many, and whether they fit."""
+"""Decides how many engines a set gets, and checks that they fit, before it starts."""
 
 from __future__ import annotations
 

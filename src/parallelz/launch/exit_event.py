@@ -1,4 +1,4 @@
-"""The end of a launched process, for which others can wait."""
+"""An event that is set when a launched process exits."""
 
 from __future__ import annotations
 

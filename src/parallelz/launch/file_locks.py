@@ -1,9 +1,9 @@
-"""File locks that hold between hosts which share a directory, and end with their process.
+"""File locks that work across hosts sharing a directory, and are released at exit.
 
-They are `fcntl` locks on regular files, because network file systems keep other kinds to one
-host: NFS those on directories, and GPFS those of `flock`. On Linux they belong to the open file
-("open file description locks"), so they also hold between the threads of a process. On macOS,
-`flock` has both properties.
+They are `fcntl` locks on regular files, because network file systems keep other kinds local to
+a host: NFS those on directories, and GPFS those of `flock`. On Linux they belong to the open
+file ("open file description locks"), so they also hold between the threads of a process. On
+macOS, `flock` has both properties.
 """
 
 from __future__ import annotations

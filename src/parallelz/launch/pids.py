@@ -1,4 +1,4 @@
-"""Tells whether a process still runs, even if its pid has been reused."""
+"""Checks whether a process is still running, even if its pid has been reused."""
 
 from __future__ import annotations
 

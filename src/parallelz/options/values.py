@@ -1,6 +1,6 @@
 """Converts the values of options and arguments, and suggests names for misspelt ones.
 
-Numbers may be texts, as on a command line, or numpy numbers.
+Numbers may be strings, as on a command line, or numpy numbers.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Buffers that are not one block of bytes: they lie in shared memory, or in pieces.
+"""Buffers that are not one block of bytes: they are in shared memory, or in pieces.
 
 In lists of buffers, a `SharedBuffer` represents bytes in memory that the processes of a host
 share. On the wire, a `SharedRef` in the envelope represents them, and no frame is sent.

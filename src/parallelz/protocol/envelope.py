@@ -2,7 +2,7 @@
 
 One envelope carries all messages that were waiting. Its first frame is msgpack. The other
 frames are the large buffers of its messages, in order. Buffers in shared memory have no frames:
-the envelope says which ones they are and where they lie.
+the envelope says which ones they are and where to find them.
 
 Theory of operation
 -------------------

@@ -1,4 +1,4 @@
-"""Tells both ends of a connection which definitions of functions the receiver has.
+"""Tracks, at both ends of a connection, which function definitions the receiver has.
 
 The sender (`SentDefinitions`) and the receiver (`KnownDefinitions`) use digests in the same
 order, that of the tasks on their connection. So both forget the same definitions, and the

@@ -1,4 +1,4 @@
-"""Safe texts for objects of users, whose `str` and `repr` may fail or be endless."""
+"""Safe strings for users' objects, whose `str` and `repr` may fail or be endless."""
 
 from __future__ import annotations
 

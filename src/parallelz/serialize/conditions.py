@@ -9,8 +9,8 @@ A `dependent` function travels as a `GuardedFunction`, which holds three separat
 condition, its arguments and the function. So the engine checks the condition *before* it
 unpickles the function. This order matters: if the function needs a module that the engine
 lacks, unpickling it would fail, and the task would end with an error instead of moving to
-another engine. The condition and the function are ordinary definitions, so `functions` caches
-both, and sending a function again costs two lookups.
+another engine. The condition and the function are ordinary definitions, so both are cached, and
+sending a function again costs two lookups.
 """
 
 from __future__ import annotations

@@ -237,5 +237,5 @@ def _state_by_name(error: ErrorInfo) -> ExceptionState | None:
     if not isinstance(found, type) or not issubclass(found, Exception):
         return None
     if issubclass(found, RemoteError | UnicodeError | ExceptionGroup):
-        return None  # these need more than a text
+        return None  # these need more than a message
     return ExceptionState(found, (error.evalue,), {})

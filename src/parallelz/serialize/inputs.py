@@ -3,7 +3,7 @@
 If an argument is a result that is not ready, the client pickles a `TaskInput` in its place,
 which names inputs of the task by number. The values come with the task. Each is pickled
 separately, and only the engine unpickles it. When the engine unpickles the arguments inside
-`providing`, each `TaskInput` becomes its value, wherever it stands in the arguments.
+`providing`, each `TaskInput` becomes its value, wherever it occurs in the arguments.
 
 Only one thread may do this at a time: the main thread of an engine.
 """
@@ -73,7 +73,7 @@ _current = _Inputs(())
 
 @contextlib.contextmanager
 def providing(pickled: Sequence[PickledInput]) -> Iterator[None]:
-    """Let `take` find these inputs in the block; each is unpickled at most once."""
+    """Make these inputs available to `take` in the block; each is unpickled at most once."""
     global _current  # pickle cannot pass an argument to `take`
     before, _current = _current, _Inputs(pickled)
     try:

@@ -1,4 +1,4 @@
-"""The start of a pickle that puts classes and functions into the memo, for the rest to use."""
+"""A pickle prefix that preloads classes and functions into the memo."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds the *members* of a value: the objects in it that can change, so their identity matters.
+"""Finds the *members* of a value: the mutable objects in it, whose identity matters.
 
 Two values *overlap* if they have a member in common. The memo of the pickler that has just read
 a value lists all of its objects, so finding the members runs no code of the user.

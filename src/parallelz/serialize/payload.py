@@ -1,7 +1,7 @@
 """Converts Python objects to buffers and back.
 
 This uses pickle protocol 5, which does not copy the memory of arrays. Objects that pickle does
-not support use cloudpickle and the rules for functions in `pickling`.
+not support use cloudpickle and the rules for functions in `by_value.pickler`.
 
 Small buffers travel as `data` inside the envelope, and large ones in separate frames. `data`
 (or the first frame, if that is large) is the pickle itself. If there are buffers that are too
@@ -11,9 +11,9 @@ small for a frame or must be writable on arrival, it is a *block*::
     the small buffers, each at a multiple of 16
     the pickle
 
-Buffers that are writable when they are pickled are writable on arrival, which CHANGEABLE in
-their length marks. The receiver gives them separate memory, and shares the memory of others.
-`arrays` decides which arrays are writable.
+Buffers that are writable when they are pickled are writable on arrival, which the CHANGEABLE
+bit of their length indicates. The receiver gives them separate memory, and shares the memory of
+others. `arrays` decides which arrays are writable.
 """
 
 from __future__ import annotations
@@ -573,7 +573,7 @@ def _explained(obj: object, error: Exception) -> SerializationError:
 
 
 def describe_unpicklable(path: tuple[str, ...], reason: str) -> str:
-    """Return a text for the path to a part that cannot be pickled."""
+    """Return a description of the path to a part that cannot be pickled."""
     if not path:
         return reason
     where = path[0]

@@ -1,9 +1,9 @@
 """Describes pickled values without running any of their code.
 
-A pickle names functions to call while it is opened, so opening one that a stranger wrote runs
-the stranger's code. Here every name in a pickle becomes a `Thing`, which only remembers how it
-was called. Numbers, texts and containers look as usual, other objects are shown by the name of
-their class, and no module of the user is imported.
+A pickle names functions to call while it is loaded, so loading an untrusted one runs untrusted
+code. Here every name in a pickle becomes a `Thing`, which only records how it was called.
+Numbers, strings and containers look as usual, other objects are shown by class name, and none
+of the user's modules is imported.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ TEXT_LENGTH_MAX = 500  # of each text
 LENGTH_MAX = 4000  # of a description
 DEPTH_MAX = 6
 
-_PLAIN = {  # what cannot do harm, whatever its arguments are
+_PLAIN = {  # harmless, whatever their arguments are
     ("builtins", "complex"): complex,
     ("builtins", "range"): range,
     ("builtins", "slice"): slice,
@@ -38,7 +38,7 @@ _PLAIN = {  # what cannot do harm, whatever its arguments are
 
 
 class Thing:
-    """Stands for a function, a class or an object in a pickle.
+    """A placeholder for a function, a class or an object in a pickle.
 
     Attributes
     ----------

@@ -1,4 +1,4 @@
-"""References stand, in a call, for objects in the namespace of the engine."""
+"""A `Reference` is an argument that names an object in the engine's namespace."""
 
 from __future__ import annotations
 

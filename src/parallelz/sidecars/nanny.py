@@ -1,7 +1,7 @@
 """The nanny of a sidecar: starts it, and ends it with all of its processes.
 
-It is a process of its own, because only that can end a sidecar whatever the sidecar is doing. A
-thread inside would have to wait for code that holds the GIL.
+It is a separate process, so that it can kill a sidecar whatever that is doing. A thread in the
+sidecar would have to wait for code that holds the GIL.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Files for arguments that are too large for the database, beside it.
+"""Files next to the database, for arguments that are too large for it.
 
-A thread writes them, because a disk may be slow and the controller must not wait. It copies the
-bytes from where they lie, such as shared memory, so that they take no further memory. A file
-gets its name when it is complete, so a crash leaves nothing that looks complete and is not.
+A thread writes them, because a disk may be slow and the controller must not wait. It writes
+straight from the buffers, such as shared memory, without a copy. A file is renamed into place
+when it is complete, so a crash leaves no partial file under that name.
 """
 
 from __future__ import annotations

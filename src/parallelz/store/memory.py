@@ -1,4 +1,4 @@
-"""A store in memory, which forgets everything at its end and the oldest tasks when it is full.
+"""An in-memory store, which evicts the oldest tasks when it is full and keeps nothing at exit.
 
 It never exceeds its limits: if all tasks are pending, it forgets pending ones.
 """

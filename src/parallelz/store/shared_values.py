@@ -1,7 +1,7 @@
 """Stores long values once, however many tasks have them.
 
 Each task of a map that waits for another map names all tasks of that one, which would take
-quadratic room. So long dependencies and options are in the table `shared_values`, and the rows
+quadratic space. So long dependencies and options are in the table `shared_values`, and the rows
 of tasks contain their keys. A key is the digest of its value, after a byte that no msgpack
 starts with.
 """

@@ -1,7 +1,7 @@
-"""Tags: what users say of their tasks, and how they are kept. Pure.
+"""Tags: the user's key-value pairs on tasks, and how they are stored. Does no I/O.
 
-They are kept as JSON, in which every database can look; what may be in them is what all of them
-can hold and compare alike.
+They are stored as JSON, which every database can query. Only values that all databases store
+and compare in the same way are allowed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Limits the time of an answer, because a pattern such as ``(a+)+$`` can take for ever.
+"""Limits the time of a query, because a pattern such as ``(a+)+$`` can take forever.
 
 A system timer sends signals to the main thread. `re` handles signals while it searches. SQLite
 does so while it runs a statement, because it regularly calls a progress handler in Python.

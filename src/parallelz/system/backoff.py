@@ -1,4 +1,4 @@
-"""Pauses before a killed process is started again."""
+"""Backoff: the growing delay before a killed process is restarted."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """System calls that some systems or Pythons lack.
 
-The Python of conda is built for older systems than those on which it runs.
+conda's Python is built for older systems than the ones it runs on.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ def collection_paused() -> Iterator[None]:
     """
     was_enabled = gc.isenabled()
     try:
-        if was_enabled:  # another thread may enable it right now, and must not do so in vain
+        if was_enabled:  # another thread may be enabling it; do not undo that
             pauses.count += 1
             gc.disable()
         yield

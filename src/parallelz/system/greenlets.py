@@ -1,4 +1,4 @@
-"""Refuses to start where threads are not what they should be."""
+"""Refuses to start if threads have been replaced with greenlets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The logs of processes that you start yourself, which also log to your terminal."""
+"""Copies the log of a foreground process to a file, in addition to the terminal."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class _LogCopy(logging.StreamHandler[TextIO]):
 
 
 def copy_log(path: Path, *names: str) -> None:
-    """Write what these loggers say to a file, too; without a name, what all of them say.
+    """Copy the records of these loggers to a file; without a name, those of all loggers.
 
     If the file cannot be written, this logs a warning, and the process can run all the same.
     """

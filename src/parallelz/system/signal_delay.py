@@ -1,9 +1,8 @@
-"""Delays signal handlers, so that what a client does with its messages is done as a whole.
+"""Defers signal handlers, so that a client handles each message atomically.
 
-Python runs a handler between any two instructions of the main thread, and the handler may raise
-an exception, as that of Ctrl-C does, or one that limits the time of a call with `signal.alarm`.
-In the middle of a message, that would lose a result or leave tasks that are awaited and never
-sent.
+Python runs a handler between any two instructions of the main thread, and the handler may
+raise: Ctrl-C does, and so does a timeout set with `signal.alarm`. In the middle of a message,
+that would lose a result, or leave tasks that are awaited but never sent.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ class SignalDelay:
         self._arrived: list[int] = []
         self._wake: Callable[[], object] = _do_nothing
         self._is_on = False
-        self._seen: tuple[object, ...] = ()  # all handlers at the last look
+        self._seen: tuple[object, ...] = ()  # all handlers at the last check
         self._delayed: dict[int, Handler] = {}  # the program's, by number of the signal
         self._note = self._take_signal  # one object, so that it can be recognized
 

@@ -1,8 +1,7 @@
-"""Tells what the handler of a signal raised from the errors of the code that it interrupted.
+"""Distinguishes exceptions of signal handlers from those of the interrupted code.
 
 A program may limit the time of a call with `signal.alarm` and a handler that raises an
-exception. Code that turns the errors of what it calls into others, or tries another way, must
-pass such an exception on.
+exception. Code that wraps exceptions, or falls back after one, must re-raise it.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ import sys
 
 
 def write(kind: str, text: str) -> None:
-    """Write a text to "stdout" or "stderr" at once, if the program has this stream."""
+    """Write a string to "stdout" or "stderr" and flush it, if the program has this stream."""
     stream = sys.stderr if kind == "stderr" else sys.stdout
     if stream is not None:
         stream.write(text)

@@ -1,4 +1,4 @@
-"""What a terminal shows of text that overwrites itself, as progress bars do."""
+"""Computes what a terminal shows for text that overwrites itself, as progress bars do."""
 
 from __future__ import annotations
 

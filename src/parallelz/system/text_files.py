@@ -8,7 +8,7 @@ import os
 import tokenize
 from pathlib import Path
 
-# UTF-32 comes first, because its mark begins with that of UTF-16.
+# UTF-32 comes first, because its BOM begins with that of UTF-16.
 _MARKS = {
     codecs.BOM_UTF32_LE: "utf-32",
     codecs.BOM_UTF32_BE: "utf-32",
@@ -54,7 +54,7 @@ def _encoding_of(content: bytes) -> str:
     for mark, encoding in _MARKS.items():
         if content.startswith(mark):
             return encoding
-    if content[:2].count(0) == 1:  # UTF-16 without a mark, beginning with an ASCII character
+    if content[:2].count(0) == 1:  # UTF-16 without a BOM, beginning with an ASCII character
         return "utf-16-le" if content[0] else "utf-16-be"
     # Latin-1 accepts any byte, such as one beside the comment.
     head = _with_newlines(content[:4096].decode("latin-1")).encode("ascii", "replace")

@@ -1,8 +1,8 @@
 """Decides which address of a controller a peer tries, for how long, and when to give up.
 
 Some addresses of a controller may be unreachable from here, or belong to another machine. The
-keys show whether the right controller answers. The first address at which it does is kept for
-good, because a controller that restarts uses the same address.
+keys show whether the right controller answers. The first address at which it does is kept
+permanently, because a controller that restarts uses the same address.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""All connections of a controller: plain ones with its own host, and those by ZeroMQ."""
+"""All connections of a controller: Unix sockets on its own host, and ZeroMQ for others."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Finds the messages in a stream of bytes.
 
-On a plain socket, a message is a header, the sizes of its frames, and the frames themselves. A
-frame beside the first one gets memory of its own. So numpy finds its data aligned, and a buffer
+On a Unix socket, a message is a header, the sizes of its frames, and the frames themselves.
+Each frame after the first gets its own memory. So numpy finds its data aligned, and a buffer
 that somebody keeps does not keep the rest of its message. Does no I/O.
 """
 

@@ -1,8 +1,7 @@
 """Memory that the processes on one host share: where it is, and how it is freed.
 
-Each cluster has a directory in a file system that lies in memory. Each process that shares
-something has a *pool* there, which is a directory, and each pool has *segments*, which are
-files::
+Each cluster has a directory in an in-memory file system. Each process that shares something has
+a *pool* there, which is a directory, and each pool has *segments*, which are files::
 
     /dev/shm/parallelz-<cluster>/<session>/<segment>
 

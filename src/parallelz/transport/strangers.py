@@ -1,4 +1,4 @@
-"""Connections whose peers have not shown a valid token, and how much memory they may take.
+"""Connections whose peers have not authenticated, and how much memory they may use.
 
 libzmq hands over a message only when it is complete, and keeps the pieces until then. So a
 process that has keys but no token, or never ends its message, could fill the memory. The kernel

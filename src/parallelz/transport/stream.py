@@ -1,4 +1,4 @@
-"""A connected plain Unix socket that carries messages of several frames."""
+"""A connected Unix socket that carries messages of several frames."""
 
 from __future__ import annotations
 

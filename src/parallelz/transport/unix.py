@@ -1,14 +1,14 @@
-"""Plain Unix sockets between the processes of one host, beside ZeroMQ.
+"""Plain Unix sockets between the processes of one host, in addition to ZeroMQ.
 
-A message by ZeroMQ passes two more threads on its way, which costs more than the rest of the
-way. So the controller also listens on a plain socket, and peers on its host use that. Other
-hosts and tunnels use ZeroMQ. What ZeroMQ does in its threads is done here as follows:
+A ZeroMQ message passes through two extra threads, which costs more than the rest of its trip.
+So the controller also listens on a plain socket, and peers on its host use that. Other hosts
+and tunnels use ZeroMQ. What ZeroMQ does in its threads is done here as follows:
 
 * A *dead* process is noticed by its process descriptor, because a connection stays open while a
   forked process has inherited it.
-* A *frozen* process is noticed by looking at its state regularly. Heartbeats would need a
-  thread of Python, which cannot run while a task holds the interpreter's lock.
-* What the system does not take at once, `unix_client` sends in a thread that exists only then.
+* A *frozen* process is noticed by polling its state. Heartbeats would need a Python thread,
+  which cannot run while a task holds the GIL.
+* If a send would block, `unix_client` sends the rest from a temporary thread.
 
 Systems that lack any of this use ZeroMQ's own socket file instead; `is_supported` decides.
 """

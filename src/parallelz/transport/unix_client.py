@@ -1,4 +1,4 @@
-"""A peer's connection to the controller by a plain Unix socket."""
+"""A peer's connection to the controller through a Unix socket."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The controller's end of all plain connections: who is on them, and what has arrived."""
+"""The controller's end of all Unix sockets: their peers, and the messages that have arrived."""
 
 from __future__ import annotations
 

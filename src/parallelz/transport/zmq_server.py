@@ -1,4 +1,4 @@
-"""The controller's end of all connections by ZeroMQ: a ROUTER socket, and who is on its lines.
+"""The controller's end of all ZeroMQ connections: a ROUTER socket, and the peer of each line.
 
 Over TCP, frames from strangers never reach a decoder, because CURVE only admits peers with a
 known key. Each frame comes with what libzmq knows about its line (file descriptor and key). A

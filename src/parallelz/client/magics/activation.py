@@ -1,4 +1,4 @@
-"""Register the magics in the IPython shell that runs here, if there is one."""
+"""Registers the magics in the running IPython shell, if there is one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Send every cell to the engines, for ``%autopx``."""
+"""Sends every cell to the engines, for ``%autopx``."""
 
 from __future__ import annotations
 

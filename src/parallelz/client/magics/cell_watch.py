@@ -1,4 +1,4 @@
-"""Wait for a cell that runs on engines: show its output and errors, and pass on interrupts."""
+"""Waits for a cell on engines, shows its output and errors, and forwards interrupts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Complete code for the engines with the names that they have."""
+"""Completes code for the engines from the names in their namespaces."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Show errors in IPython with the lines of the user, and none of parallelz.
+"""Shows errors in IPython with the user's frames, and none of parallelz.
 
-Most errors of parallelz say themselves how IPython should show them. This module handles those
-from engines, and those of Python that a call raises when it takes too long or is interrupted.
+Most errors of parallelz define their own IPython traceback. This module handles remote errors,
+and the built-in ones that a call raises when it times out or is interrupted.
 """
 
 from __future__ import annotations

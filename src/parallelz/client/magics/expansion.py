@@ -1,4 +1,4 @@
-"""Insert local values into the code of a ``%px`` line."""
+"""Inserts local values into the code of a ``%px`` line."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Show errors of engines: each different one once, with the engines that raised it."""
+"""Shows each distinct error of engines once, with the engines that raised it."""
 
 from __future__ import annotations
 

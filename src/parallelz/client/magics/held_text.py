@@ -1,4 +1,4 @@
-"""Hold back what engines print for a moment, to show once what all of them print."""
+"""Buffers the output of engines briefly, so that identical lines are shown once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Show in a terminal what engines print while they run a cell."""
+"""Shows in a terminal what engines print while they run a cell."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A flame graph as HTML without a library: a box for each call, as wide as its time is long.
+"""A flame graph in plain HTML: a box for each call, with a width proportional to its time.
 
 All positions are shares of the width, so the browser fits it to any window. A click enlarges a
 box; without scripts, as in a notebook that is not trusted, the graph is still there.

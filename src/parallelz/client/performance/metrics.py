@@ -1,8 +1,8 @@
 """The state of a cluster as metrics, in the text format of Prometheus.
 
 Every figure comes from one `Overview`, so a scrape costs the controller some microseconds for
-each engine, however many tasks there are. Labels only have values of which there are few, such
-as hosts and states, and never names of functions or ids.
+each engine, however many tasks there are. Labels have low cardinality, such as hosts and
+states, and never names of functions or ids.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A page of HTML that needs no other file, in the colours of the reader's system."""
+"""A self-contained HTML page in the colour scheme of the reader's system."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When engines were part of the cluster, which is the time in which they could be busy."""
+"""The periods in which engines were part of the cluster, and so could be busy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A report about a run: one page of HTML that needs no other file, to send to a colleague."""
+"""A report about a run: one self-contained HTML page, to send to a colleague."""
 
 from __future__ import annotations
 

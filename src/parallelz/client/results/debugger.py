@@ -1,4 +1,4 @@
-"""The debuggers of tasks, at the prompt or in the notebook where the user sits."""
+"""Connects the debuggers of tasks to the user's prompt or notebook."""
 
 from __future__ import annotations
 

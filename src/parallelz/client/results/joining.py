@@ -1,8 +1,8 @@
-"""How the parts of a sequence are put together again; `views.partition` cuts it. Pure.
+"""Joins the parts of a sequence that `views.partition` has split. Does no I/O.
 
-There are two ways to distribute a sequence. ``"b"`` (blocks) gives each part a run of
-neighbours, and the first parts one item more if the items do not divide evenly. ``"r"``
-(round-robin) deals the items out like cards.
+There are two ways to distribute a sequence. ``"b"`` (blocks) gives each part consecutive items,
+and the first parts one item more if the items do not divide evenly. ``"r"`` (round-robin) deals
+the items out like cards.
 """
 
 from __future__ import annotations

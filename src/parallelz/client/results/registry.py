@@ -1,4 +1,4 @@
-"""Results of tasks by id, as long as somebody holds their AsyncResults."""
+"""Results of tasks by id, for as long as their AsyncResults are alive."""
 
 from __future__ import annotations
 

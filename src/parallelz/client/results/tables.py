@@ -1,6 +1,6 @@
-"""Cuts and joins frames, series, tables, tensors, labelled arrays and `array.array`. Pure.
+"""Splits and joins frames, series, tables, tensors, labelled arrays and `array.array`.
 
-The libraries are not imported here, because whoever has one of their objects has done so.
+The libraries are not imported here: a program that has one of their objects has loaded them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Functions for the tasks of a result: which have ended, and giving them up.
+"""Functions for the tasks of a result: finding out which have ended, and cancelling them.
 
 A result holds its tasks as *places*: the submission that a task belongs to, and the index of
 the task in it.

@@ -1,4 +1,4 @@
-"""Explains why a map or reduce method does not support a keyword of the others."""
+"""Explains why a map or reduce method rejects a keyword that similar methods accept."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The debuggers of this client's tasks: which tasks have stopped, and what they say."""
+"""The debuggers of this client's tasks: which tasks have stopped, and their output."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Waiting inside a task, whose engine runs the awaited tasks meanwhile; see `waiting`."""
+"""Waiting inside a task, whose engine runs other tasks meanwhile; see `system.lending`."""
 
 from __future__ import annotations
 

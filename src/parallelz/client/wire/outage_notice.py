@@ -1,4 +1,4 @@
-"""Tells the user when the controller has been away for a while."""
+"""Warns the user when the controller has been unreachable for a while."""
 
 from __future__ import annotations
 

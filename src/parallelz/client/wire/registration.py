@@ -1,4 +1,4 @@
-"""Registers the tasks of a call as a whole, also when a signal arrives."""
+"""Registers the tasks of a call atomically, even if a signal arrives."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
 """Saves what an engine has started, and its results, where they survive a crash.
 
-The `log` lies in shared memory. If the engine dies, its supervisor delivers what it holds.
+The `log` is in shared memory. If the engine dies, its supervisor delivers the contents.
 """

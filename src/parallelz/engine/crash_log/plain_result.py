@@ -1,4 +1,4 @@
-"""The result of a usual task."""
+"""The result of an ordinary task."""
 
 from __future__ import annotations
 

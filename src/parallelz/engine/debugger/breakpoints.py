@@ -1,4 +1,4 @@
-"""Stops tasks at breakpoints, and opens failed tasks, for a user who sits at a client.
+"""Stops tasks at breakpoints, and opens failed tasks, for a user at a client.
 
 The debugger runs in the thread of the task. It reads and writes through a `RemoteIO`, which
 uses the connection of the engine. IPython is imported when the first task is debugged.

@@ -1,4 +1,4 @@
-"""Estimates what the frames of a failed task keep alive: memory, and things that are open."""
+"""Estimates what the frames of a failed task keep alive: memory and open resources."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Keeps the errors of failed tasks for a while, so that users can look at their frames.
+"""Keeps the exceptions of failed tasks for a while, so that users can inspect their frames.
 
-Frames keep everything alive that their functions had: arrays, but also open files and database
-connections, whose locks would stop other tasks. So an error is kept only if its frames hold
-little data and nothing that is open.
+Frames keep their local variables alive: arrays, but also open files and database connections,
+whose locks would block other tasks. So an exception is kept only if its frames hold little data
+and no open resources.
 """
 
 from __future__ import annotations

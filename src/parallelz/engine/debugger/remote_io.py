@@ -1,4 +1,4 @@
-"""The conversation between the debugger of a task and the user, who sits at a client."""
+"""Connects the input and output of a task's debugger to the user at a client."""
 
 from __future__ import annotations
 

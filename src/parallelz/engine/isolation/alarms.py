@@ -1,7 +1,7 @@
 """Keeps the timer that a task has set with `signal.alarm` from interrupting other tasks.
 
 The handler of such a timer usually raises an exception, to limit the time of a call. If the
-call fails, many programs forget to stop the timer. Periodic timers go on, because their
+call fails, many programs forget to stop the timer. Periodic timers keep running, because their
 handlers are meant to outlast the task.
 """
 

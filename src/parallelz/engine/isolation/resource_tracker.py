@@ -1,8 +1,8 @@
 """Keeps the `SharedMemory` blocks of the user's program when an engine ends.
 
-Python removes each block that a process has opened when that process ends, also if another one
-has created it. In a pool, that is the end of the program, but engines end earlier. So on them,
-only blocks that they have created are removed.
+When a process exits, Python unlinks each block that it opened, even one that another process
+created. In a pool, that happens when the program exits, but engines exit earlier. So engines
+unlink only the blocks that they created.
 """
 
 from __future__ import annotations

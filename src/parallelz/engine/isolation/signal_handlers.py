@@ -1,7 +1,7 @@
-"""Keeps errors of signal handlers that tasks have left behind out of the engine's own code.
+"""Shields the engine's own code from signal handlers that tasks have left installed.
 
 Python runs a handler between any two instructions of the main thread. Many handlers raise an
-exception, as for a limit of time. In the middle of a message, that would end the engine.
+exception, for example on a timeout. In the middle of a message, that would end the engine.
 """
 
 from __future__ import annotations

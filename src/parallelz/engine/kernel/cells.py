@@ -1,4 +1,4 @@
-"""What a notebook or console that is attached to an engine asks of its main thread."""
+"""Requests of an attached notebook or console, which run in the engine's main thread."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a cell of an attached notebook or console has shown."""
+"""Collects the output of a cell from an attached notebook or console."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keeps the beginning and the end of a text that may be too long to keep whole."""
+"""Keeps the head and the tail of a string that may be too long to keep whole."""
 
 from __future__ import annotations
 

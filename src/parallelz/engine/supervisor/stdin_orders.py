@@ -1,4 +1,4 @@
-"""Orders that a process of engines reads from standard input.
+"""Orders that a supervisor or engine reads from standard input.
 
 They come from a launcher on another host, or from the supervisor of a replaced engine.
 

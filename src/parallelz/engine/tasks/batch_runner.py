@@ -1,4 +1,4 @@
-"""Runs the tasks of a batch one after another, with as little as possible around each.
+"""Runs the tasks of a batch one after another, with minimal overhead per task.
 
 A task of a map may take less than a microsecond, and what `Engine` and `Runner` do around a
 single task takes several. So the first task of each turn goes through `Runner`, which prepares

@@ -1,4 +1,4 @@
-"""Prepares for what engines import later, above all for IPython, matplotlib and widgets.
+"""Sets up IPython, matplotlib and widgets when a task imports them.
 
 From then on tasks can display rich output, and matplotlib draws its figures for that. Engines
 do not import these libraries at their start, because that would take longer than all the rest.

@@ -1,4 +1,4 @@
-"""Remembers which runs of tasks an engine has started lately."""
+"""Remembers which runs of tasks an engine has started recently."""
 
 from __future__ import annotations
 

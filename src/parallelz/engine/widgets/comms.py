@@ -1,7 +1,7 @@
-"""Connects widgets that tasks make to the notebooks of their clients.
+"""Connects the widgets that tasks create to the notebooks of their clients.
 
-Jupyter's library `comm` lets each kind of kernel say how its widgets reach their views. Engines
-import this module after a task has imported that library.
+Jupyter's library `comm` lets each kind of kernel define how its widgets reach their views.
+Engines import this module after a task has imported that library.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Combines what widgets say until the client is ready for more."""
+"""Merges the messages of widgets until the client is ready for more."""
 
 from __future__ import annotations
 

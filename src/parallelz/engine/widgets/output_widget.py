@@ -1,4 +1,4 @@
-"""What is shown in the `with` block of an `Output` widget."""
+"""Captures the output of the `with` block of an `Output` widget."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
 """A controller as a job of a batch system.
 
-The job makes the connection files in the profile directory, which all hosts share, once it
-knows on which host it is. Clients and engines reach it there, always encrypted. In the job a
-controller that dies is started again (`controller_job`). If the job ends, so does the cluster:
-another job would be on another host, where nobody looks for it.
+The job writes the connection files to the profile directory, which all hosts share, once it
+knows its host. Clients and engines connect to it there, always encrypted. A controller that
+dies is restarted within the job (`controller_job`). If the job ends, so does the cluster:
+another job would run on another host, where peers would not find it.
 """
 
 from __future__ import annotations

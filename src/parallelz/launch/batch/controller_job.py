@@ -2,7 +2,7 @@
 
 It writes the connection files, because only the job knows its host. A restarted controller runs
 on the same host with the same files, so nothing is lost. When the job is cancelled or its owner
-is gone, the controller is stopped in order, and the files of the cluster are removed.
+is gone, the controller is stopped gracefully, and the files of the cluster are removed.
 """
 
 from __future__ import annotations

@@ -3,8 +3,7 @@
 Grid Engine, PBS and HTCondor show the variables of a job to every user, and other systems store
 them. So jobs are submitted only with variables that say where programs are and how they run.
 Variables that the user names, and those that a controller needs for its database, are written
-to a file beside the connection files. Only its owner can read it, and the script of the job
-does.
+to a file beside the connection files. Only its owner can read it. The job's script loads it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What one job of a batch system is asked for, and its script; no I/O but for templates."""
+"""The resources and the script of one batch job. Does no I/O, except for reading templates."""
 
 from __future__ import annotations
 

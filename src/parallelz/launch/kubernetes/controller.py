@@ -1,9 +1,9 @@
 """A controller in a pod of Kubernetes.
 
-This host makes the secrets, and hands them to the pod in its Secret. When the pod is ready, the
-connection files are written here, with the address of the pod. Engines in other pods reach it
-there. Outside of Kubernetes nobody does, so a port of this host is forwarded to it. In the pod,
-a controller that dies is started again (`batch.controller_job`). If the pod is lost, so is the
+This host creates the secrets, and passes them to the pod in its Secret. When the pod is ready,
+the connection files are written here, with the pod's address, which engines in other pods use.
+That address is unreachable outside Kubernetes, so a local port is forwarded to it. A controller
+that dies is restarted within the pod (`batch.controller_job`). If the pod is lost, so is the
 cluster, because the history is in the pod.
 """
 

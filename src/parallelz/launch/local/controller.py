@@ -1,4 +1,4 @@
-"""A controller on this host, which is started again if it dies unasked.
+"""A controller on this host, which is restarted if it dies unexpectedly.
 
 The thread that waits for its end restarts it with the same files and ``--resume``, under the
 lock of the cluster file. So a command that stops the cluster at that moment either finds the

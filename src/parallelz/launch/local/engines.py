@@ -1,11 +1,11 @@
-"""Processes of this host, and engines as such; controllers are in `controller`.
+"""Local processes, and engines on this host; controllers are in `controller`.
 
-Each is started in a session of its own, so that the Ctrl-C of a terminal reaches only the
-process that started them, which then stops them in order; and its process group is what gets
-killed when asking does not help. One thread per process waits for its end.
+Each process gets its own session, so that Ctrl-C in a terminal reaches only the parent, which
+then stops them gracefully. If that fails, the whole process group is killed. One thread per
+process waits for it to exit.
 
-A signal that arrives while a process is being started is held back until it is known, so
-that an interrupt at any moment leaves none behind.
+A signal that arrives while a process is being spawned is deferred until its pid is recorded, so
+that an interrupt never leaves an orphan.
 """
 
 from __future__ import annotations

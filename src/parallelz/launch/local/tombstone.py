@@ -1,6 +1,6 @@
-"""Answers in place of a controller that is not started again.
+"""Answers in place of a controller that will not be restarted.
 
-Its engines and clients would wait for it for ever. They keep trying to connect, so it is enough
+Its engines and clients would wait for it forever. They keep trying to connect, so it is enough
 to listen at its address and tell them why it is gone.
 """
 

@@ -1,6 +1,6 @@
 """A controller on another host, started through one login with the system's ssh.
 
-On this host, a keeper (`ssh_controller_keeper`) holds the login. On the other host, a guard
+On this host, a keeper (`controller_login`) holds the login. On the other host, a guard
 (`controller.guard`) holds the controller. The login forwards one socket file, so processes on
 this host connect as if the controller ran here. Everything that dies is replaced: the keeper by
 this launcher, the login by the keeper, and the controller by both, from the history.

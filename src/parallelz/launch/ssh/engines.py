@@ -1,11 +1,11 @@
-"""Engines on other hosts, each host by one login with the system's ssh.
+"""Engines on other hosts, started through one login per host with the system's ssh.
 
-A keeper (`ssh_keeper`), a process of this host, holds the logins of a set. On each host a
-supervisor starts the engines; its standard input leads to the keeper, and it ends them when
-that closes. So nothing stays behind there, whatever ends here.
+A local keeper process (`engines_login`) holds the logins of a set. On each host, a supervisor
+starts the engines, and stops them when its standard input, which leads to the keeper, closes.
+So no process is left there, whichever one dies here.
 
 The keeper logs in again when a login breaks or a supervisor is killed. A keeper that is killed
-is replaced as the supervisor of local engines is.
+is replaced, like the supervisor of local engines.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Pickles a class of a program once, and not again with each of its objects.
+"""Pickles a user's class once, instead of with each of its instances.
 
-Results come with the pickles of their classes, and functions with those of their arguments. The
-sender keeps such a pickle while nothing changes to which the class refers. The receiver
+A result includes the pickles of its classes, and a function those of its arguments' classes.
+The sender caches such a pickle until something that the class refers to changes. The receiver
 unpickles it only if it is new.
 """
 
@@ -46,7 +46,8 @@ class PickledClass(NamedTuple):
 
 
 Classes = dict[int, PickledClass]
-"""The classes that arguments need, by their ids in this process. The function brings them."""
+"""The classes that arguments need, by their ids in this process. They travel with the
+function."""
 
 
 class _Kept(NamedTuple):
@@ -137,7 +138,7 @@ def bring(digest: Digest, data: bytes) -> BroughtClass:
 
 
 def head_of(classes: Classes) -> bytes:
-    """Return the beginning of a pickle that brings these classes for the rest of it.
+    """Return a pickle prefix that loads these classes for the rest of the pickle.
 
     It leaves them at the bottom of pickle's stack, and adds nothing to its memo.
     """
@@ -149,7 +150,7 @@ def head_of(classes: Classes) -> bytes:
 
 
 def load_head(head: bytes) -> object:
-    """Bring the classes of a head while the caller keeps the returned object."""
+    """Load the classes of a prefix, and keep them while the returned object is alive."""
     return pickle.loads(head + pickle.STOP) if head else None
 
 

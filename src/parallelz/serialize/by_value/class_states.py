@@ -1,11 +1,11 @@
-"""Keeps the attributes of classes that travel by value.
+"""Preserves the attributes of classes that are pickled by value.
 
-cloudpickle sets all attributes of a class again whenever it arrives. So a program that received
-an object of its own class got the engine's class variables, and methods that it had replaced
-since came back. And the functions of a program reset what others had set on the engine.
+cloudpickle resets all attributes of a class each time it arrives. Without this module, a result
+would overwrite the client's class attributes and undo its monkeypatches, and a function would
+reset what other tasks had set on the engine.
 
-It also makes an empty class each time, and drops it if it has the class already. By then, a
-base class or metaclass that registers its subclasses may have kept the empty one.
+cloudpickle also creates an empty class each time, and drops it if the class is already known.
+By then, a base class or metaclass that registers its subclasses may have kept the empty one.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class _State(NamedTuple):
 
 
 _arrived: WeakKeyDictionary[Class, _State] = WeakKeyDictionary()
-"""The classes that have come from other processes, and their latest states."""
+"""The classes received from other processes, and their latest states."""
 
 _sent: WeakKeyDictionary[Class, None] = WeakKeyDictionary()
 """The classes of this process that were sent."""
@@ -60,7 +60,7 @@ def class_with(tracker_id: str) -> Class | None:
 
 
 def is_of_this_process(kind: Class) -> bool:
-    """Return whether a class was sent from here, and did not come from elsewhere."""
+    """Return whether a class originated in this process."""
     return kind in _sent
 
 
@@ -128,7 +128,7 @@ def with_version(kind: Class, found: object, digest: Digest, *, is_in_function: 
             _by_id[tracker_id] = kind
             _ids[kind] = tracker_id
             if kind in _arrived:
-                version = _arrived[kind].version  # what tasks have changed stays here
+                version = _arrived[kind].version  # keep the changes of tasks
             else:
                 version = _version_of(kind, digest)
                 _sent[kind] = None
@@ -148,9 +148,9 @@ def _make(tracker_id: str, make: Callable[..., Class], made_of: tuple[object, ..
 
 
 def _set_state(kind: Class, sent: _SentState) -> None:
-    """Set the state of a class, now and whenever what came with it is used again.
+    """Set the state of a class, now and whenever the function that shipped it runs again.
 
-    Meanwhile, another function may bring a later state, or an earlier one.
+    Meanwhile, another function may ship a later or an earlier state.
     """
     if kind not in _sent:
         restore = partial(_restore, kind, *sent)

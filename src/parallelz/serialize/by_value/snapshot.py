@@ -1,11 +1,10 @@
-"""Notices whether anything has changed that a function or class refers to.
+"""Detects whether anything that a function or class refers to has changed.
 
-Whoever sends code again must know that. Pickling it each time is a hundred times slower.
+The sender must know that before it reuses a pickle. Pickling again is a hundred times slower.
 
-Objects that never change are compared by identity, also the items of lists and dictionaries
-that have no others. Whatever else can change in place, such as a DataFrame, is pickled, which
-takes microseconds, and the pickles are compared. The data of arrays are compared where they
-are, because a copy takes ten times as long.
+Immutable objects are compared by identity; lists and dicts of them, item by item. Other mutable
+objects, such as a DataFrame, are pickled, which takes microseconds, and the pickles are
+compared. Array data is compared in place, because a copy takes ten times as long.
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ class Snapshot:
     watched
         Is sent by value. Its own parts are not watched if it is a function.
     nbytes_max
-        The most memory for comparing what can change in place.
+        The memory limit for comparing mutable objects.
 
     Attributes
     ----------
@@ -134,7 +133,7 @@ class Snapshot:
         self._parts.append((read, owner, read(owner)))
 
     def _add_data(self, survey: Survey, value: object) -> Iterable[object]:
-        """Watch an object that can change in place; return the code in it."""
+        """Add a mutable object; return the code in it."""
         if not self.is_complete or is_constant(value):
             return ()
         code: Iterable[object] = ()
@@ -183,7 +182,7 @@ def are_same(now: list[object], before: list[object]) -> bool:
 
 
 class _Items:
-    """What is in a list or dictionary, which only contains what never changes."""
+    """The items of a list or dictionary that contains only immutable objects."""
 
     __slots__ = ("_items", "_value")
 
@@ -204,7 +203,7 @@ class _Items:
         return len(self._items) * _REFERENCE_BYTES
 
     def is_unchanged(self) -> bool:
-        """Return whether the same items are there, in the same order."""
+        """Return whether it still has the same items, in the same order."""
         return are_same(_items_of(self._value), self._items)
 
 

@@ -1,7 +1,7 @@
-"""Finds the functions that may change global variables in place, and their helpers.
+"""Finds the functions that may mutate global variables, and their helpers.
 
-What they have left in a variable on an engine, such as a table of results, is out of date as
-soon as the user defines one of them anew.
+The state that they leave in a variable on an engine, such as a table of results, becomes stale
+as soon as the user redefines one of them.
 """
 
 from __future__ import annotations

@@ -212,7 +212,7 @@ class DefinitionCache:
     Attributes
     ----------
     variables
-        Marks the global values.
+        Assigns versions to the global values.
     """
 
     def __init__(
@@ -399,7 +399,7 @@ class DefinitionCache:
 
 
 def _key_of(function: object) -> tuple[int, ...]:
-    """Return what is the same for the same object, and for the same method of it."""
+    """Return a key that identifies an object, or one method of an object."""
     if type(function) is MethodType:
         return (id(function.__self__), id(function.__func__))
     return (id(function),)
@@ -674,7 +674,7 @@ class DefinedFunction:
 
     def _load(self, pickled: Payload, *, is_function: bool = False) -> None:
         with self._loading(self._globals):
-            # What may be unpickled again must keep its memory as it is.
+            # A definition that may be unpickled again must not modify its buffers.
             loaded = payload.load(*pickled, are_ours=not is_function and self._inner is None)
             if type(loaded) is _WithClasses:
                 self._classes = [bring(*each) for each in loaded.classes]
@@ -727,7 +727,7 @@ class DefinedFunction:
 
 
 def _overlaps(function: object, values: Collection[object]) -> bool:
-    """Return whether what a function carries overlaps global values, or closures of helpers."""
+    """Return whether a function's carried objects overlap globals or closures of helpers."""
     if any(type(each) is Variable and each.version == COPY for each in values):
         return True
     helpers = tuple(each for each in values if type(each) is FunctionType)

@@ -77,7 +77,7 @@ class WithSteps(NamedTuple):
 
 
 class _Progress:
-    """How far this engine has come with the steps of one client."""
+    """This engine's progress through the steps of one client."""
 
     def __init__(self) -> None:
         self.number = 0  # of the last step that succeeded

@@ -1,8 +1,8 @@
 """Large values that are sent separately from the functions and calls that need them.
 
-Each is a separate definition, which is sent first and once per engine. Nothing tells whether a
-value has changed, so it is read each time it is needed. Comparing it with the copy that was
-sent takes a tenth of the time of a digest.
+Each is a separate definition, which is sent first and once per engine. A value may change at
+any time, so it is read each time it is needed. Comparing it with the copy that was sent takes a
+tenth of the time of a digest.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Lets the tasks of a map over the items of a global value use one copy of it per engine.
+"""Shares one copy of a global value per engine among the tasks of a map over its items.
 
-A joint call (`graphs`) gets its own copy of the global values that its arguments overlap, which
-takes quadratic time in such a map. But most tasks only read them. So an engine *lends* one copy
-to task after task, and goes back to a copy for each as soon as it sees that one was changed.
+A joint call (`object_graph`) gets a private copy of the globals that its arguments overlap,
+which takes quadratic time in such a map. But most tasks only read them. So an engine *lends*
+one copy to task after task, and goes back to a copy per task once it detects a modification.
 
 It compares the arguments before and after each task, so these always arrive as they were sent.
 It compares the rest at doubling intervals; as with any global value, a task may see what an

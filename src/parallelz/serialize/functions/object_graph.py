@@ -1,4 +1,4 @@
-"""Pickles the values of a function or call separately, without changing the graph of objects.
+"""Pickles the values of a function or call separately, while preserving shared references.
 
 Global values are pickled one by one, so that an engine can keep each for all functions that
 read it. So are large arguments, which are sent only once. But an optimizer must still refer to
@@ -61,7 +61,7 @@ Place = Callable[["Graph"], Placed | None]
 
 
 class Graph(Variable):
-    """A value that is pickled by itself; it arrives as a `Variable`.
+    """A value that is pickled separately; it arrives as a `Variable`.
 
     Parameters
     ----------
@@ -179,7 +179,7 @@ class Splitter:
     Parameters
     ----------
     variables
-        Marks the global values.
+        Assigns versions to the global values.
 
     Attributes
     ----------
@@ -191,7 +191,7 @@ class Splitter:
         self.members: list[Members] = []
         self._variables = variables
         self._made: dict[tuple[object, ...], Graph] = {}
-        self._values: dict[int, Graph] = {}  # each by itself
+        self._values: dict[int, Graph] = {}  # pickled separately
         self._of_main: set[int] = set()
         self._functions: dict[FunctionType, None] = {}
         self._final: dict[int, Graph] | None = None  # None: still collecting the values
@@ -204,7 +204,7 @@ class Splitter:
         Parameters
         ----------
         carried
-            What each task gets its own copy of.
+            The objects that are copied for each task.
         apart
             Large values in `carried` that are worth a graph.
         """
@@ -237,7 +237,7 @@ class Splitter:
         return is_new
 
     def value(self, value: object, *, is_of_main: bool) -> object:
-        """Return what stands for a global value; raise an error if it cannot be pickled."""
+        """Return the stand-in for a global value; raise if it cannot be pickled."""
         if self._final is not None and id(value) in self._final:
             return self._final[id(value)]
         graph = self._values.get(id(value)) or self.graph_of(value)

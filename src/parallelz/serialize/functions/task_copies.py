@@ -1,7 +1,7 @@
 """Lets an engine copy the object of a method for each task without unpickling its class again.
 
-Unpickling code that goes by value takes many times as long as unpickling a small object. So a
-callable object is sent together with a second pickle, which refers to the code in the first.
+Unpickling by-value code takes many times as long as unpickling a small object. So a callable
+object is sent together with a second pickle, which refers to the code in the first.
 """
 
 from __future__ import annotations

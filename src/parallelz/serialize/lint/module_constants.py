@@ -1,8 +1,8 @@
-"""Finds what the source of a module sets its variables to, if nothing in the source changes it.
+"""Finds the values that a module's source assigns to variables and never changes.
 
-So a module that another process imports has the same value. This covers numbers and texts,
-lists and dictionaries of these, attributes of classes, objects that only hold such values, and
-the module's own functions.
+Another process that imports the module gets the same values. This covers numbers and strings,
+lists and dicts of these, class attributes, objects that hold only such values, and the module's
+own functions.
 """
 
 from __future__ import annotations
@@ -193,7 +193,7 @@ def settings_in(text: str) -> Mapping[str, Setting]:
     for name, constant in _constants_of(rest.body, counts, ""):
         direct = {each for each, node in functions.items() if name in _set_by(node)}
         setters = _with_callers(direct, functions)
-        # Nobody can tell whether a task calls what is behind a decorator.
+        # It is impossible to know whether a task calls a decorated function.
         is_hidden = any(functions[each].decorator_list for each in setters)
         if isinstance(constant, Literal) and setters and name not in changed and not is_hidden:
             found[name] = Setting(constant.value, setters)

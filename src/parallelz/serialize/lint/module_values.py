@@ -197,7 +197,7 @@ def warn_of_assignments(function_name: str, constants: Iterable[ModuleConstant])
 
 
 def cheap_to_check(constants: Iterable[ModuleConstant]) -> list[ModuleConstant]:
-    """Return those to look at before each call, which must not take long."""
+    """Return those that are cheap enough to check before each call."""
     literals = {
         (each.read.module, each.read.name): each
         for each in constants

@@ -1,7 +1,7 @@
 """Warns about random generators that the user's modules create with a fixed seed.
 
 Each engine that imports such a module creates the same generator, so all draw the same numbers.
-The names that a function and its helpers use tell whether it uses such a generator.
+Whether a function uses one is judged by the names in its code and in its helpers.
 """
 
 from __future__ import annotations

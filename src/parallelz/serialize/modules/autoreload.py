@@ -1,4 +1,4 @@
-"""Replaces what an engine's variables hold of modules that have changed.
+"""Updates an engine's variables after the user's modules have changed.
 
 The variables may hold the modules themselves, their functions and classes, and instances of
 these. All of them get their new versions, as with IPython's autoreload.

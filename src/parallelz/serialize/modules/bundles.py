@@ -1,8 +1,8 @@
-"""What engines get of the user's own modules: bundles.
+"""Bundles: the form in which the user's modules are shipped to engines.
 
-A *bundle* is a top-level module or package of a client, with all modules inside it, in one
-state. Its digest also covers the bundles that it uses, so a module whose helper has changed is
-another bundle. `Modules` are the bundles that a function may need, and travel with it.
+A *bundle* is a top-level module or package of a client, with all its submodules, in one
+version. Its digest also covers the bundles that it uses, so a module whose helper has changed
+is another bundle. `Modules` are the bundles that a function may need, and travel with it.
 """
 
 from __future__ import annotations

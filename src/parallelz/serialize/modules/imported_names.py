@@ -1,4 +1,4 @@
-"""Finds out which modules a text or a function imports, without running it."""
+"""Finds the modules that source code or a function imports, without running it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def has_late_imports(text: str) -> bool:
 
 @functools.lru_cache(maxsize=4096)
 def imports_in(text: str, package: str = "") -> tuple[str, ...]:
-    """Return the modules that a text may import, each after its parents.
+    """Return the modules that source code may import, each after its parents.
 
     Parameters
     ----------
@@ -39,7 +39,7 @@ def imports_in(text: str, package: str = "") -> tuple[str, ...]:
         for line in _IMPORT.findall(text):
             try:
                 found += _imports_of(ast.parse(line.strip()), package)
-            except SyntaxError:  # a line of a longer statement, or of a text
+            except SyntaxError:  # a line of a longer statement, or of a string
                 continue
     return tuple(dict.fromkeys(each for name in found for each in _with_parents(name)))
 

@@ -1,13 +1,13 @@
-"""Lets an engine import the own modules of the client whose task it is running.
+"""Lets an engine import the user's modules that came with the running task.
 
-Before an engine runs a task, it puts the task's `bundles` into `sys.modules`, beside those that
-earlier tasks of the same program have brought, and takes out all others. So each task runs the
-code that its client had when it submitted the task, even if the client has reloaded a module
-since then, or if another client has a different module with the same name. A bundle keeps its
-imported modules while it is out, and with them their variables.
+Before an engine runs a task, it puts the task's `bundles` into `sys.modules`, along with those
+from earlier tasks of the same program, and removes all others. So each task runs the code that
+its client had when it submitted the task, even if the client has reloaded a module since then,
+or if another client has a different module with the same name. A bundle keeps its imported
+modules and their variables while it is removed.
 
-A module is imported from a file of the engine if that has the same text, because then its data
-files and compiled neighbours are there, too. Otherwise the engine runs the text that was sent.
+A module is imported from the engine's own file if that has the same source, because then its
+data files and extension modules are available, too. Otherwise the shipped source is run.
 """
 
 from __future__ import annotations
@@ -43,16 +43,16 @@ class Importable:
     placed
         The bundles that are in `sys.modules`, by name.
     started_s
-        Unix time when this engine started. If a file has changed since then, nothing tells
-        which state of it the engine has imported. None: this process is no engine, so it keeps
-        its own modules.
+        Unix time when this engine started. If a file has changed since then, it is unknown
+        which version the engine imported. None: this process is no engine, so it keeps its own
+        modules.
     """
 
     def __init__(self) -> None:
         self.modules: Modules | None = NO_MODULES
         self.placed: dict[str, Bundle] = {}
         self.started_s: float | None = None
-        # What the engine has imported by itself under the names of bundles.
+        # The modules that the engine itself imported under the names of bundles.
         self._own: dict[str, Imported] = {}
         self._brought: LRU[str, Mapping[str, Bundle]] = LRU(PROGRAMS_COUNT_MAX)  # by program
         self._latest: dict[str, Bundle] = {}  # to which the engine's variables refer
@@ -168,10 +168,10 @@ class _Finder(MetaPathFinder):
         if not source.filename:
             return found or ModuleSpec(fullname, None, is_package=True)
         if found is not None:
-            is_reload = target is not None  # somebody wants the present file
+            is_reload = target is not None  # the caller wants the current file
             if is_reload or source.is_in(found.origin):
                 return found
-        # An uploaded file has changed since then, but its neighbours are there.
+        # An uploaded file has changed since then, but the files next to it exist.
         file = found.origin if found and found.origin and upload else source.filename
         return importlib.util.spec_from_file_location(
             fullname,
@@ -185,7 +185,7 @@ _finder = _Finder()
 
 
 class _Loader(SourceFileLoader):
-    """Runs a text that a client has sent. Data files come from the client's directory."""
+    """Runs source that a client has sent. Data files come from the client's directory."""
 
     def __init__(self, name: str, path: str, text: str | None) -> None:
         super().__init__(name, path)

@@ -1,10 +1,9 @@
-"""What a program has set for its whole process, and engines must share to get equal results.
+"""Process-wide settings of a program, which engines must share to get the same results.
 
-Examples are the precision of `decimal` and mpmath, and the type of new tensors. With the usual
-values, engines would return other results, and nobody would notice. So functions are sent with
-all settings of their program that are not the usual ones, and an engine uses these while it
-runs tasks of the program. The arguments of the command line belong to them, because modules may
-read these when they are imported.
+Examples are the precision of `decimal` and mpmath, and the default dtype of tensors. With the
+defaults, engines would silently return different results. So functions are shipped with all
+non-default settings of their program, which an engine applies while it runs that program's
+tasks. Command-line arguments are included, because modules may read them on import.
 """
 
 from __future__ import annotations
@@ -136,7 +135,7 @@ class ProgramSettings:
         return False
 
     def current(self) -> Settings:
-        """Return all settings that are not the usual ones."""
+        """Return all settings that differ from their defaults."""
         seen: list[tuple[Callable[[], object], object]] = []
         found: dict[str, object] = {}
         for name, setting in _SETTINGS.items():
@@ -150,7 +149,7 @@ class ProgramSettings:
                 continue
             if value != setting.usual:
                 found[name] = value
-        self._seen = seen  # at once, because other threads read it
+        self._seen = seen  # atomically, because other threads read it
         return found
 
 
@@ -166,7 +165,7 @@ def _read(name: str) -> tuple[str, object]:
 
 
 class EngineSettings:
-    """The settings that this engine uses now, and what it had before."""
+    """The current settings of this engine, and its previous ones."""
 
     def __init__(self) -> None:
         self._now: Settings = {}

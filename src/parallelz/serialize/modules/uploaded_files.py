@@ -1,11 +1,11 @@
-"""Where the files are that clients have uploaded to this host.
+"""Stores the files that clients have uploaded to this host.
 
 The engines of a host share one directory per upload. On the controller's host, these are in the
 private directory of the cluster, which is removed with the cluster.
 
 On other hosts, they are among the temporary files. Each engine holds a lock on those that it
-may need, and the kernel drops the lock if the engine dies. Whoever ends removes all directories
-that nobody has locked. Only one process at a time creates or removes any.
+may need, and the kernel drops the lock if the engine dies. A process that exits removes all
+unlocked directories. Only one process at a time creates or removes any.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Knows the user's own modules, which are not installed packages, and what functions need.
+"""Tracks the user's own modules, which are not installed, and which ones a function needs.
 
-Engines may have been started in another directory, or may have imported another state of a
-module. So each function is sent with the sources of the own modules that it may need, and
+Engines may have been started in another directory, or may have imported another version of a
+module. So each function is sent with the sources of the user's modules that it may need, and
 engines run these (`importer`).
 
 A module runs the code that its file had when it was imported, whatever the user has written

@@ -1,12 +1,11 @@
-"""The names in an engine's namespace that came with functions, and those that users have set.
+"""Tracks which of an engine's globals came with functions, and which ones users have set.
 
 Functions of ``__main__`` use the namespace as their globals. The names that came with them are
 *injected*: assigned there, unless the user has set them.
 
-Several programs may use the same engine, also one after the other. What another program has
-set there must not replace the values of the program that calls a function. So these *cover* it
-while functions of this program run. The same holds for names of IPython, such as ``_`` and
-``exit``.
+Several programs may use one engine, at once or in turn. A name set by another program must not
+replace a value of the calling program. So the caller's values *shadow* it while the caller's
+functions run. The same applies to IPython's names, such as ``_`` and ``exit``.
 """
 
 from __future__ import annotations
@@ -35,13 +34,13 @@ class Globals(NamedTuple):
 
 
 class Restored(NamedTuple):
-    """What a function needs besides variables, such as the state of a class."""
+    """A callback that restores other state that a function needs, such as that of a class."""
 
     restore: Callable[[], None]
 
 
 class _Owned(NamedTuple):
-    program: str  # "": it was there before the first program
+    program: str  # "": it predates the first program
     value: object
 
 
@@ -59,7 +58,7 @@ class InjectedGlobals:
         self._withheld: dict[str, str] = {}
         self._program = ""  # whose tasks run now
         self._owned: dict[str, _Owned] = {}  # names that users had set when `_program` began
-        self._shadowed: dict[str, object] = {}  # values that injected or withheld ones cover
+        self._shadowed: dict[str, object] = {}  # values hidden by injected or withheld ones
 
     def serve(self, program: str) -> None:
         """Prepare for tasks of another program."""
@@ -76,7 +75,7 @@ class InjectedGlobals:
         self._program = program
 
     def uncover(self) -> None:
-        """Show the names that users have set, instead of values that cover them."""
+        """Restore the values that users have set and that are shadowed."""
         for name, value in self._shadowed.items():
             # Otherwise a task has assigned to the name.
             if self.namespace.get(name, MISSING) is self._injected.get(name, MISSING):
@@ -85,14 +84,14 @@ class InjectedGlobals:
         self._shadowed.clear()
 
     def claim(self, names: Iterable[str]) -> None:
-        """Note that the present program has set these names."""
+        """Record that the current program has set these names."""
         for name in names:
             self._injected.pop(name, None)
             self._owned.pop(name, None)
             self._shadowed.pop(name, None)
 
     def forget(self) -> None:
-        """Note that the namespace is about to be cleared."""
+        """Forget all names, because the namespace is about to be cleared."""
         self.loans.clear()
         self._injected.clear()
         self._required.clear()
@@ -185,13 +184,13 @@ class InjectedGlobals:
         self._withheld.update(reasons)
 
     def renew(self, name: str, value: object) -> None:
-        """Replace a value by its newer version, whoever has set the name."""
+        """Replace a value with its newer version, even if the user has set it."""
         if self._injected.get(name, MISSING) is self.namespace.get(name):
             self._injected[name] = value
         self.namespace[name] = value
 
     def drop(self, name: str, reason: str) -> None:
-        """Delete a name, whoever has set it, and note why."""
+        """Delete a name, even if the user has set it, and record why."""
         self._injected.pop(name, None)
         self.namespace.pop(name, None)
         self._withheld[name] = reason
@@ -206,7 +205,7 @@ _current = InjectedGlobals(sys.modules["__main__"].__dict__)
 
 
 def current_injected_globals() -> InjectedGlobals:
-    """Return the supplies of the namespace that functions of ``__main__`` use here."""
+    """Return the tracker of the namespace that functions of ``__main__`` use here."""
     return _current
 
 
@@ -218,7 +217,7 @@ def set_namespace(namespace: dict[str, object]) -> InjectedGlobals:
 
 
 def use_injected_globals(injected_globals: InjectedGlobals) -> InjectedGlobals:
-    """Use these supplies for functions of ``__main__``; return the previous ones."""
+    """Use this tracker for functions of ``__main__``; return the previous one."""
     global _current
     before, _current = _current, injected_globals
     return before

@@ -12,16 +12,16 @@ from typing import Protocol
 
 
 class Observer(Protocol):
-    """Is told about each function of ``__main__`` that is pickled."""
+    """Is notified of each function of ``__main__`` that is pickled."""
 
     def note_reader(self, function: FunctionType, names: Sequence[str]) -> None:
-        """Note that this function reads these global names."""
+        """Record that this function reads these global names."""
 
 
 observers: weakref.WeakSet[Observer] = weakref.WeakSet()
 
 
 def note_shipped(function: FunctionType, names: Sequence[str]) -> None:
-    """Note that a function of ``__main__`` is being pickled, which reads these global names."""
+    """Report that a function of ``__main__`` that reads these globals is being pickled."""
     for observer in list(observers):
         observer.note_reader(function, names)

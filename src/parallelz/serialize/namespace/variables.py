@@ -1,11 +1,10 @@
-"""Values of global variables that tasks may change, such as a dictionary that they fill.
+"""Global variables that tasks may mutate, such as a dictionary that they fill.
 
 All functions of a program that read a variable must see the same object on an engine, as they
-do at home. But each function is sent with a copy. So the copies have a version that tells which
-variable they belong to, and the engine uses only the first one. If the program changes the
-value or assigns a new one, the version changes, and the engine uses the new copy. It also does
-so if the user defines a function anew that may have changed the value there, because results
-that it has kept would be out of date.
+do locally. But each function is shipped with a copy. So the copies carry a *version*, and the
+engine keeps only the first copy of each version. The version changes when the program mutates
+or rebinds the variable. It also changes when the user redefines a function that may have
+mutated the value on the engine, because the results stored in it would be stale.
 """
 
 from __future__ import annotations
@@ -62,8 +61,8 @@ def plain(values: Mapping[str, object]) -> dict[str, object]:
 def can_change(value: object) -> bool:
     """Return whether functions are supposed to change objects of this kind.
 
-    Those that have a hash of their content, such as texts and dates, are not. Arrays are
-    read-only on engines.
+    Values that are hashed by content, such as strings and dates, are not. Arrays are read-only
+    on engines.
     """
     kind = type(value)
     is_by_identity = kind.__hash__ in (None, object.__hash__)
@@ -84,7 +83,7 @@ class Sent:
 
 
 class SentVariables:
-    """Marks the variables of a program.
+    """Assigns versions to the variables of a program.
 
     Parameters
     ----------

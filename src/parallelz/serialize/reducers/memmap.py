@@ -1,9 +1,9 @@
 """Pickles arrays that map a file (`numpy.memmap`).
 
-If the program may write to the file through the array, tasks must, too: their results would be
-lost in a copy, without a word. So such an argument is sent as the name of its file. All other
-mapped arrays are copied, because the receiver may be on another host, or a task may delete the
-file before the client has its result.
+If the program may write to the file through the array, tasks must, too: their writes to a copy
+would be lost silently. So such an argument is sent as the name of its file. All other mapped
+arrays are copied, because the receiver may be on another host, or a task may delete the file
+before the client has its result.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Keeps objects the same that code only compares by identity, as in ``MISSING = object()``.
+"""Preserves the identity of sentinels, as in ``MISSING = object()``.
 
-Each function, class and argument that refers to such an object is pickled by itself. With a new
-object each time, ``x is MISSING`` would be false if `x` and `MISSING` had arrived separately.
+Each function, class and argument that refers to such an object is pickled separately. With a
+new object each time, ``x is MISSING`` would be false if `x` and `MISSING` had arrived
+separately.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """How to pickle types for which pickle's own way is wrong or slow.
 
-* numpy arrays use `arrays`, and types of users what they have registered.
+* numpy arrays use `arrays`, and users' types the reducers that were registered.
 * Methods that can be imported are pickled by name. For example, ``random.gauss`` is a method of
   a hidden generator. pickle would copy this generator, and all engines would draw equal
   numbers.

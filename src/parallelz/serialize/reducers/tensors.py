@@ -36,7 +36,8 @@ def _reduce_tensor(tensor: Tensor) -> object:
             .requires_grad_(tensor.requires_grad)
             .__reduce_ex__(5)
         )
-    # The axes in the order in which they lie in memory, so that a dense tensor is not copied.
+    # The axes in the order in which they are laid out in memory, so that a dense tensor is not
+    # copied.
     axes = sorted(range(tensor.ndim), key=lambda axis: -tensor.stride(axis))
     values = values.permute(axes).contiguous()
     memory = values.as_strided([values.numel()], [1]).view(torch.uint8).numpy()

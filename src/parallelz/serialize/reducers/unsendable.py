@@ -1,4 +1,4 @@
-"""Clients and their views stay in their program when an object that holds them is sent.
+"""Replaces clients and views with placeholders when an object that holds them is pickled.
 
 So an object can submit its own methods: ``self.view.map(self.simulate, seeds)``.
 """
@@ -52,7 +52,7 @@ class LeftBehind:
 
 
 def reduce_unsendable(obj: object) -> tuple[object, ...]:
-    """Return how to create what takes the place of a client or view."""
+    """Return the reduce tuple of the placeholder for a client or view."""
     return (LeftBehind, (type(obj).__name__,))
 
 

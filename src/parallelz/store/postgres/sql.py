@@ -1,7 +1,7 @@
 """Translates queries into the SQL of PostgreSQL.
 
 Numbers are compared exactly, as in Python, even integers with fractions and times with large
-integers. Texts are compared by code point, because their columns have the collation "C".
+integers. Strings are compared by code point, because their columns have the collation "C".
 `$regex` uses the patterns of Python's `re`, which PostgreSQL does not support. So the SQL query
 is `widened`, and the store checks the rows that it finds with `query.predicate`.
 """

@@ -1,9 +1,9 @@
 """A store for many clusters: a database on a PostgreSQL server.
 
 It has the same rows as the SQLite store. They are signed, because other people may write to the
-same tables (`postgres_signing`). A batch is one transaction, and its tasks are one statement:
-an INSERT of whole rows, which also ends pending tasks. Large batches are copied to the server
-first, which takes half the time.
+same tables (`signing`). A batch is one transaction, and its tasks are one statement: an INSERT
+of whole rows, which also ends pending tasks. Large batches are copied to the server first,
+which takes half the time.
 
 After any error the connection is closed, and the next call opens a new one. So every call ends,
 whatever the server does: with its result or with a `StoreError`. If it is unknown whether

@@ -1,7 +1,7 @@
 """Reads the SQLite history without disturbing the recorder that writes it.
 
-Every question opens the file again. So no lock and no old version of the file is held between
-two questions, and the file may be replaced at any time. Nothing is unpickled here.
+Every query reopens the file. So no lock or old snapshot is held between queries, and the file
+may be replaced at any time. Nothing is unpickled here.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The statements that write tasks into SQLite, with a short one for usual tasks.
+"""The statements that write tasks into SQLite, with a short one for typical tasks.
 
 Most tasks have no label, tags, dependencies, error or output. Passing these empty columns would
 double the cost of a row. So there are two statements for each kind of row, and the short one is

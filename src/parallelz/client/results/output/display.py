@@ -1,4 +1,4 @@
-"""Show what tasks printed and displayed: rich output in IPython, text elsewhere."""
+"""Shows what tasks printed and displayed: rich output in IPython, text elsewhere."""
 
 from __future__ import annotations
 

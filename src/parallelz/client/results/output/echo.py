@@ -1,4 +1,4 @@
-"""Repeat here what tasks have printed, for callers that get only their values."""
+"""Echoes what tasks have printed, for callers that get only their values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Write the output of several engines below headings that name the stream and the engines."""
+"""Writes the output of several engines below headings that name the stream and engines."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Show the progress bars of running tasks while a call waits for their results."""
+"""Shows the progress bars of running tasks while a call waits for their results."""
 
 from __future__ import annotations
 

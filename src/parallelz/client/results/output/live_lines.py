@@ -1,4 +1,4 @@
-"""Lines below all other output that change, such as the progress bars of tasks."""
+"""Lines that are redrawn below all other output, such as the progress bars of tasks."""
 
 from __future__ import annotations
 

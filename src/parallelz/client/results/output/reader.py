@@ -1,4 +1,4 @@
-"""Read piece by piece what a task has printed and displayed, even while it is running."""
+"""Reads the output of a task incrementally, even while it is running."""
 
 from __future__ import annotations
 

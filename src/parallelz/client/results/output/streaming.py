@@ -1,4 +1,4 @@
-"""Show what tasks print and display while they run."""
+"""Shows what tasks print and display while they run."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Shows how far a result is, and estimates when it will be complete."""
+"""Shows the progress of a result, and estimates when it will be complete."""

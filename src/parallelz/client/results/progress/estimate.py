@@ -1,4 +1,4 @@
-"""Predicts when tasks will have ended, from how long those took that have."""
+"""Predicts when tasks will finish, from the durations of those that have finished."""
 
 from __future__ import annotations
 

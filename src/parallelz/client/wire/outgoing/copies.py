@@ -5,7 +5,8 @@ if there is any. All others would still be read when the client sends them. A pr
 one image after another into the same array would then send the last one again and again.
 
 While many copies wait, arrays that are sent for the first time are not copied: a program that
-has large arrays could run out of memory. But memory that was sent before holds something new.
+has large arrays could run out of memory. A buffer that is sent again is still copied, because
+it may be refilled.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""What waits to be sent. Tasks that were submitted one by one leave as one message.
+"""The queue of unsent messages. Tasks that were submitted one by one leave as one message.
 
-A task costs everybody less as an item of a map than alone. So tasks that wait together and
-call the same function are sent as one map. Those that have the same options, too, even stay
-together from then on. So a long series of them is a map of its own.
+A task is cheaper as an item of a map than alone. So queued tasks that call the same function
+are sent as one map. If they also have the same options, they stay together from then on, so a
+long series of them becomes a map of its own.
 
 When the controller accepts no more tasks from this client, questions and results that tasks
 need overtake the waiting submissions. Room appears only when tasks end, and these tasks may

@@ -1,4 +1,4 @@
-"""Tells when the user may change the memory of arguments again."""
+"""Tracks when the user may modify the buffers of arguments again."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Logs failures that nobody has looked at when their result is dropped."""
+"""Logs failures that were never retrieved, when their result is garbage collected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a kernel knows of a widget that lives on an engine."""
+"""The kernel's copy of the state of a widget that lives on an engine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Shows widgets of tasks in the notebook that runs this client, and tells them of its user.
+"""Shows the widgets of tasks in this client's notebook, and forwards the user's input.
 
 The kernel of the notebook opens a comm for each widget, with the id that the widget has on its
 engine. To the browser, it looks like one of its own.
