@@ -76,11 +76,16 @@ class Folding:
         """Whether the journal has reached its limit."""
         return self._record_count > JOURNAL_COUNT_MAX or self._bytes > JOURNAL_BYTES_MAX
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether much has arrived since the journal was last empty."""
+        return self._bytes >= BUSY_BYTES_MIN
+
     def due_s(self) -> float:
         """Return when to fold entries if nothing arrives until then."""
         if not self._entries:
             return math.inf
         if self.is_full:
             return -math.inf
-        age_s = AGE_S if self._bytes < BUSY_BYTES_MIN else BUSY_AGE_S
+        age_s = BUSY_AGE_S if self.is_busy else AGE_S
         return min(self._entries[0].since_s + age_s, self._entries[-1].since_s + QUIET_S)

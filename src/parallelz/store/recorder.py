@@ -284,7 +284,7 @@ class Recorder:
                 self._keep(self._store, self._kept[:count], now_s)
                 del self._kept[:count]
             if as_rows:
-                self._fold_all(self._store)
+                self._catch_up(self._store, now_s)
             elif now_s >= self._folding.due_s():
                 self._fold(self._store)
             elif now_s >= self._rest_s:
@@ -305,13 +305,22 @@ class Recorder:
                 self._folding.appended(count, sum(map(len, raws[:count])), now_s)
                 raws = raws[count:]
             return
+        self._hurry(store, now_s)
         self._fold_all(store)  # to keep the order
-        if store.has_journal:
-            self._rest_s = now_s + REST_S
-            store.hurry()
         bad: list[Exception] = []
         _apply(store.apply, _decoded(records, bad, as_views=store.accepts_views), bad)
         self._lose(bad)
+
+    def _catch_up(self, store: Store, now_s: float) -> None:
+        """Turn the whole journal into rows for a question that is waiting."""
+        if self._folding.is_busy:
+            self._hurry(store, now_s)
+        self._fold_all(store)
+
+    def _hurry(self, store: Store, now_s: float) -> None:
+        if store.has_journal:
+            self._rest_s = now_s + REST_S
+            store.hurry()
 
     def _fold_all(self, store: Store) -> None:
         while self._folding and self._fold(store, URGENT_BYTES_MAX):

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import sqlite3
+import threading
 from contextlib import closing
 from pathlib import Path
 
@@ -12,7 +13,7 @@ from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import StoreError
 from parallelz.store.query import KEYS
 from parallelz.store.record import FunctionRecord
-from parallelz.store.sqlite import limits, statements
+from parallelz.store.sqlite import checkpoint, limits, statements
 from parallelz.store.sqlite.store import SqliteStore
 
 
@@ -189,3 +190,19 @@ def test_looking_for_what_to_forget_or_restore_uses_an_index(tmp_path: Path) -> 
         for plan in plans:
             steps = db.execute(f"EXPLAIN QUERY PLAN {plan}").fetchall()
             assert not any(step[3] == "SCAN tasks" for step in steps), plan
+
+
+def test_recording_and_queries_continue_during_a_checkpoint(tmp_path, monkeypatch) -> None:
+    disk, run = threading.Event(), checkpoint._run
+    monkeypatch.setattr(checkpoint, "_run", lambda db: disk.wait(60) and run(db))
+    with closing(SqliteStore(tmp_path / "db")) as store:
+        store.hurry()
+        store.apply([submission(1)])
+        before_bytes = (tmp_path / "db").stat().st_size
+        store.rest()
+        store.apply([FunctionRecord(F, "f", bytes(1_000_000)), end(1)])
+        assert store.status([tid(1)]) == {tid(1): "ok"}
+        assert (tmp_path / "db").stat().st_size == before_bytes
+        disk.set()
+        store._checkpointer.wait()
+        assert (tmp_path / "db").stat().st_size > 1_000_000

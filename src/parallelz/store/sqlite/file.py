@@ -27,6 +27,11 @@ def open_for_writing(path: Path) -> sqlite3.Connection:
     return db
 
 
+def open_for_checkpoint(path: Path) -> sqlite3.Connection:
+    """Connect to a history on a local file system, for another thread to use."""
+    return _connect(path, "mode=rw", is_for_this_thread=False)
+
+
 def open_for_reading(path: Path) -> sqlite3.Connection:
     """Connect to a history; on a network file system, its recorder must have ended."""
     if not mount_of(path).is_network:
@@ -39,6 +44,14 @@ def open_for_reading(path: Path) -> sqlite3.Connection:
     return _connect(path, "immutable=1")
 
 
-def _connect(path: Path, parameters: str) -> sqlite3.Connection:
+def _connect(
+    path: Path, parameters: str, *, is_for_this_thread: bool = True
+) -> sqlite3.Connection:
     address = f"{path.absolute().as_uri()}?{parameters}"
-    return sqlite3.connect(address, uri=True, timeout=BUSY_TIMEOUT_S, isolation_level=None)
+    return sqlite3.connect(
+        address,
+        uri=True,
+        timeout=BUSY_TIMEOUT_S,
+        isolation_level=None,
+        check_same_thread=is_for_this_thread,
+    )

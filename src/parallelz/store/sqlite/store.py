@@ -52,6 +52,7 @@ from parallelz.store.rows import (
 )
 from parallelz.store.sqlite import old_journal, schema
 from parallelz.store.sqlite import select as sqlite_select
+from parallelz.store.sqlite.checkpoint import Checkpointer
 from parallelz.store.sqlite.file import open_for_writing
 from parallelz.store.sqlite.limits import (
     Pruning,
@@ -147,6 +148,7 @@ class SqliteStore(Store):
         self._run: tuple[Run, float] | None = None  # and its start
         self._run_number = 0
         self._culling = Pruning()
+        self._checkpointer = Checkpointer(path)
         with self._failures():
             self._connected()
 
@@ -219,6 +221,7 @@ class SqliteStore(Store):
         )
 
     def _disconnect(self) -> None:
+        self._checkpointer.wait()
         if self._db is not None:
             db, self._db = self._db, None
             db.close()
@@ -354,10 +357,10 @@ class SqliteStore(Store):
             _limit_log(self._connected(), HURRIED_LOG_BYTES)
 
     def rest(self) -> None:
-        """Move the write-ahead log into the file."""
+        """Begin to move the write-ahead log into the file."""
         with self._failures():
             _limit_log(self._connected(), LOG_BYTES)
-            self._connected().execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
+            self._checkpointer.start(self._connected())
 
     # -- finding ---------------------------------------------------------------------------
 
@@ -443,6 +446,7 @@ class SqliteStore(Store):
             count = db.execute(statement, values).rowcount + sum(int(n) for _, n in whole)
             delete_unused_values(db)
         with self._failures():
+            self._checkpointer.wait()
             _give_back(self._connected())
         return count
 

@@ -6,7 +6,7 @@ import sqlite3
 from collections.abc import Sequence
 from itertools import groupby
 
-from parallelz.ids import task_id_of
+from parallelz.ids import TaskId, parse_task_id, task_id_of
 from parallelz.protocol.messages import SubmitMap
 from parallelz.store import shared_values
 from parallelz.store.record import BatchEndRecord, EndRecord, Record, SubmissionRecord
@@ -72,8 +72,11 @@ def write(db: sqlite3.Connection, records: Sequence[Record], run: int) -> None:
 
 def _has_ended_some(batch: Batch, record: SubmissionRecord) -> bool:
     """Return whether the end of a task of a map has arrived before the map."""
-    numbers = range(*_numbers_of(record)) if batch.ends else ()
-    return any(task_id_of(record.client, number) in batch.ends for number in numbers)
+    client, numbers = record.client, range(*_numbers_of(record))
+    if len(batch.ends) * 4 < len(numbers):  # parsing an id takes longer than making one
+        parsed = filter(None, map(parse_task_id, map(TaskId, batch.ends)))
+        return any(number in numbers for each, number in parsed if each == client)
+    return any(task_id_of(client, number) in batch.ends for number in numbers)
 
 
 def _numbers_of(record: SubmissionRecord) -> tuple[int, int]:
