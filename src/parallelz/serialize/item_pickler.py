@@ -54,8 +54,8 @@ class ItemPickler:
     Parameters
     ----------
     has_head
-        Whether the items are results, which bring their classes. Otherwise they are calls
-        without keywords, and the function must bring the classes.
+        Whether the items are results, which bring their classes. Otherwise they are calls,
+        and the function must bring the classes.
     watched
         Ids of objects; see `has_watched`.
 
@@ -223,7 +223,8 @@ class _Rules:
     def _has_only_bare_arrays(self) -> bool:
         """Return whether the item is a bare array, or a call with only these and numbers."""
         array: Any = array_type()
-        for each in self.item[1] if self._are_calls else (self.item,):
+        item = self.item
+        for each in (*item[1], *item[2].values()) if self._are_calls else (item,):
             kind = type(each)
             if kind not in SIMPLE_TYPES and (kind is not array or each.dtype.hasobject):
                 return False

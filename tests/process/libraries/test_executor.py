@@ -396,3 +396,61 @@ def test_the_arguments_of_a_partial_reach_each_chunk_once(rc: Client) -> None:
     lv = rc.load_balanced_view()
     for call_each in (lv.executor.map, lv.imap):
         assert list(call_each(function, range(3), chunksize=2)) == [(1, 0), (1, 1), (1, 2)]
+
+
+# -- long maps, whose tasks travel in slices ----------------------------------------------
+
+
+def test_a_long_map_keeps_values_output_and_errors_in_their_places(
+    executor: ViewExecutor, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def work(x: int) -> int:
+        if x in (300, 900):
+            print("at", x)
+        return 1 // (x - 700) * 0 + x
+
+    results = executor.map(work, range(1000))
+    assert [*itertools.islice(results, 700)] == [*range(700)]
+    with pytest.raises(ZeroDivisionError):
+        next(results)
+    shown = capsys.readouterr().out
+    assert (shown.count("at 300"), shown.count("at 900")) == (1, 0)
+
+
+def test_a_long_map_has_writable_arrays(executor: ViewExecutor) -> None:
+    np = pytest.importorskip("numpy")
+
+    def bump(array):
+        array += 1
+        return array
+
+    results = [*executor.map(bump, [np.zeros(3)] * 500)]
+    assert [each.tolist() for each in results] == [[1.0] * 3] * 500
+    assert all(each.flags.writeable for each in results)
+
+
+def test_shutdown_waits_for_a_map_that_nobody_reads_and_shows_its_output(
+    lv: LoadBalancedView, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def touch(path: str) -> None:
+        Path(path).touch()
+        if path.endswith("/255"):
+            print("the last one")
+
+    with lv.executor as executor:
+        executor.map(touch, [str(tmp_path / str(number)) for number in range(256)])
+    assert len([*tmp_path.iterdir()]) == 256
+    assert capsys.readouterr().out.count("the last one") == 1
+
+
+def test_shutdown_can_abort_the_rest_of_a_long_map(
+    lv: LoadBalancedView, tmp_path: Path
+) -> None:
+    executor = lv.executor
+    results = executor.map(partial(hold, str(tmp_path)), range(500))
+    executor.shutdown(wait=False, cancel_futures=True)
+    (tmp_path / "go").touch()
+    executor.shutdown()
+    assert len([*tmp_path.glob("started-*")]) < 50
+    with pytest.raises(CancelledError):
+        list(results)

@@ -17,7 +17,15 @@ from parallelz.client.results.outcomes import Failed, outcome_of
 from parallelz.client.results.output.echo import OutputEcho, echo_outputs
 from parallelz.client.results.task_group import cancel_soon
 from parallelz.client.state import are_running
-from parallelz.client.views.imap import Chunk, call_for, chunks_of, rows_of, submitter_of
+from parallelz.client.views.executor_maps import ExecutorMaps, Group, group_size_for
+from parallelz.client.views.imap import (
+    Chunk,
+    are_in_memory,
+    call_for,
+    chunks_of,
+    rows_of,
+    submitter_of,
+)
 from parallelz.client.views.partition import check_iterable
 from parallelz.client.views.seeds import Streams
 from parallelz.client.views.unread_output import UnreadOutput
@@ -230,11 +238,13 @@ class ViewExecutor(Executor, Generic[V]):
     Parameters
     ----------
     submit
-        Submits one task.
+        Submits a task for each call.
     abort
         Aborts tasks that have not started.
     streams
         The random streams of the view, if it has a seed.
+    takes_several
+        Whether `submit` accepts more than one call.
 
     Attributes
     ----------
@@ -251,10 +261,12 @@ class ViewExecutor(Executor, Generic[V]):
     def __init__(
         self,
         connection: Connection,
-        submit: Callable[[Function, Call], Submission],
+        submit: Callable[..., Submission],
         abort: Callable[[list[TaskId]], None],
         view: V,
         streams: Streams | None = None,
+        *,
+        takes_several: bool = False,
     ) -> None:
         self.connection = connection
         self.view = view
@@ -264,6 +276,8 @@ class ViewExecutor(Executor, Generic[V]):
         self._submit = submit
         self._abort = abort
         self._streams = streams
+        self._takes_several = takes_several
+        self._maps = ExecutorMaps(connection, abort, self.unread, self.lock)
         # Futures without a result, by task id. One that has its result is removed, so that the
         # result can be freed as soon as the user drops the future.
         self._pending: dict[TaskId, TaskFuture[Any]] = {}
@@ -291,21 +305,23 @@ class ViewExecutor(Executor, Generic[V]):
             Something in the call cannot be pickled.
         """
         call, streams = (PLAIN, args, kwargs), self._streams
-        return self._start(fn, call if streams is None else streams.seeded_next(call))
-
-    def _start(self, fn: Function, call: Call) -> TaskFuture[Any]:
-        if self.is_shut_down:
-            raise RuntimeError("cannot schedule new futures after shutdown")
-        try:
-            submission = self._submit(fn, wanting_writable(call))
-        except ClientClosed as error:
-            raise BrokenExecutor(str(error)) from error
+        submission = self._submit_calls(
+            fn, call if streams is None else streams.seeded_next(call)
+        )
         future: TaskFuture[Any] = TaskFuture(self, submission)
         self._pending[future.msg_id] = future
         submission.watch(partial(self._answered, future.msg_id))
         if future.done():
             self._answered(future.msg_id, 0)
         return future
+
+    def _submit_calls(self, fn: Function, *calls: Call) -> Submission:
+        if self.is_shut_down:
+            raise RuntimeError("cannot schedule new futures after shutdown")
+        try:
+            return self._submit(fn, *map(wanting_writable, calls))
+        except ClientClosed as error:
+            raise BrokenExecutor(str(error)) from error
 
     def _answered(self, task_id: TaskId, _: int) -> None:
         """Let the thread for callbacks set the result, because this one may be the driver."""
@@ -363,36 +379,24 @@ class ViewExecutor(Executor, Generic[V]):
             raise ValueError(f"buffersize must be None or 1 or more, not {buffersize!r}")
         check_iterable(iterables)
         until_s = None if timeout is None else time.monotonic() + timeout
-        start = submitter_of(self.connection, fn, self._start)
+        count = 1
+        if self._takes_several and size is None and chunksize == 1 and are_in_memory(iterables):
+            count = group_size_for(min(map(len, cast("list[Sized]", iterables)), default=0))
         streams = self._streams if iterables else None
-        call_of = partial(call_for, is_bound=False, return_exceptions=False, streams=streams)
         chunks = chunks_of(rows_of(iterables, streams), chunksize)
-        futures = ((start(call_of(chunk)), chunk) for chunk in chunks)
-        return self._results(futures, size, until_s)
+        return self._maps.results(self._groups(fn, chunks, count, streams), size, until_s)
 
-    def _results(
-        self,
-        tasks: Iterator[tuple[TaskFuture[Any], Chunk]],
-        buffersize: int | None,
-        until_s: float | None,
-    ) -> Iterator[Any]:
-        pending = deque(islice(tasks, buffersize))
-        echo = OutputEcho(has_headings=True)
-
-        def results() -> Iterator[Any]:
-            try:
-                while pending:
-                    left_s = None if until_s is None else max(until_s - time.monotonic(), 0.0)
-                    pending[0][0].take(left_s, echo)
-                    items = _items_of(*pending.popleft())
-                    pending.extend(islice(tasks, 1))
-                    while items:
-                        yield items.pop()
-            finally:
-                echo.finish()
-                self.give_up([future for future, _ in pending])
-
-        return results()
+    def _groups(
+        self, fn: Function, chunks: Iterator[Chunk], count: int, streams: Streams | None
+    ) -> Iterator[Group]:
+        """Submit `count` tasks whenever the next group is asked for."""
+        submit = submitter_of(self.connection, fn, self._submit_calls)
+        while taken := [*islice(chunks, count)]:
+            calls = (
+                call_for(chunk, is_bound=False, return_exceptions=False, streams=streams)
+                for chunk in taken
+            )
+            yield self._maps.add(submit(*calls), is_chunk=len(taken[0]) > 1)
 
     def __exit__(
         self,
@@ -402,7 +406,7 @@ class ViewExecutor(Executor, Generic[V]):
     ) -> bool | None:
         """Wait for all tasks; after Ctrl-C, cancel them first."""
         if isinstance(error, KeyboardInterrupt):
-            self.cancel_soon(list(self._pending.values()))
+            self._cancel_all()
             error.add_note("The tasks of this executor were cancelled.")
         return super().__exit__(kind, error, trace)
 
@@ -419,9 +423,11 @@ class ViewExecutor(Executor, Generic[V]):
         """
         self.is_shut_down = True
         if cancel_futures:
+            self._maps.abort()
             self.give_up(list(self._pending.values()))
         if wait:
             self.wait_for(list(self._pending.values()), None)
+            self._maps.wait()
             self.unread.show()
 
     def terminate_workers(self) -> None:
@@ -431,9 +437,13 @@ class ViewExecutor(Executor, Generic[V]):
         the cluster. Running tasks are interrupted. `kill_workers` does the same.
         """
         self.is_shut_down = True
-        self.cancel_soon(list(self._pending.values()))
+        self._cancel_all()
 
     kill_workers = terminate_workers
+
+    def _cancel_all(self) -> None:
+        self.cancel_soon(list(self._pending.values()))
+        self._maps.cancel_soon()
 
     def give_up(self, futures: list[TaskFuture[Any]]) -> None:
         """Abort those of the tasks that have not started."""
@@ -475,12 +485,3 @@ class ViewExecutor(Executor, Generic[V]):
         for future in list(self._pending.values()):
             if not future.done():
                 future.fail(BrokenExecutor(reason))
-
-
-def _items_of(future: TaskFuture[Any], chunk: Chunk) -> list[Any]:
-    """Return the results of a task that has ended, the last one first.
-
-    Nothing else refers to them, so each is freed when the caller has taken and dropped it.
-    """
-    result = future.result()
-    return [result] if len(chunk) == 1 else result[::-1]

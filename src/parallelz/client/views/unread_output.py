@@ -19,21 +19,23 @@ class UnreadOutput:
         self._left_out: TaskId | None = None  # the latest one that was only counted
         self._left_out_count = 0
 
-    def add(self, submission: Submission) -> None:
-        """Keep the output of a submission that is one task, if it has printed anything."""
-        outputs = _printed(submission)
-        answer = submission.answers[0]
+    def add(self, submission: Submission, index: int = 0) -> None:
+        """Keep the output of a task, if it has printed anything."""
+        outputs = _printed(submission, index)
+        answer = submission.answers[index]
         if outputs is None or answer is None:
             return
         if len(self._kept) < LINES_MAX:
-            self._kept[submission.task_id(0)] = (answer.engine_id, outputs)
+            self._kept[submission.task_id(index)] = (answer.engine_id, outputs)
         else:
-            self._left_out = submission.task_id(0)
+            self._left_out = submission.task_id(index)
             self._left_out_count += 1
 
-    def drop(self, submission: Submission) -> None:
+    def drop(self, submission: Submission, index: int = 0) -> None:
         """Forget the output of a task, because its reader shows it."""
-        if self._kept.pop(submission.task_id(0), None) is None and _printed(submission):
+        if self._kept.pop(submission.task_id(index), None) is None and _printed(
+            submission, index
+        ):
             self._left_out_count -= 1
 
     def show(self) -> None:
@@ -48,7 +50,7 @@ class UnreadOutput:
         echo.finish()
 
 
-def _printed(submission: Submission) -> Outputs | None:
-    answer = submission.answers[0]
+def _printed(submission: Submission, index: int) -> Outputs | None:
+    answer = submission.answers[index]
     outputs = None if answer is None else answer.outputs
     return outputs if outputs is not None and (outputs.stdout or outputs.stderr) else None

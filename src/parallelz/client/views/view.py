@@ -747,7 +747,10 @@ class View(ABC):
         Each call is one task on one engine. The engines of a DirectView take turns.
         """
         abort = functools.partial(tasks.abort, self._connection)
-        return ViewExecutor(self._connection, self._submitter(), abort, self, self._streams)
+        submit, several = self._submitter(), self._is_balanced()
+        return ViewExecutor(
+            self._connection, submit, abort, self, self._streams, takes_several=several
+        )
 
     # -- tasks and control -----------------------------------------------------------------
 

@@ -38,7 +38,7 @@ from parallelz.client.wire.outgoing.name_conflicts import NameConflicts
 from parallelz.client.wire.outgoing.outbox import FOLLOWING, Unsent, unsent_of
 from parallelz.client.wire.outgoing.resubmitted import Resubmitted
 from parallelz.client.wire.outgoing.rng_warning import SentGenerators
-from parallelz.client.wire.outgoing.slicing import Slicer, range_slices
+from parallelz.client.wire.outgoing.slicing import Slicer, calls_of, range_slices
 from parallelz.client.wire.outgoing.tracing import API, with_trace
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Submission
@@ -434,26 +434,43 @@ class Connection:
             if (ranges := range_slices(kind, sequences)) is not None:
                 self._add_to_map(sent, [(definition, each) for each in ranges])
                 return sent.submissions
-            joint = CallPickler(self.definitions, function, ())
-            slicer = Slicer(kind, sequences, self._sharing.pack, joint)
-            while slicer.read():
-                if sent.submissions:
-                    self.spin()  # the engines can begin
-                items, _ = pickling(None, slicer.pickled)
-                if items is None or joint.is_separated_by(slicer.classes):
-                    rest = slicer.calls()
-                    with collection_paused():
-                        made = self._dumped(function, definition, rest, sent.count)
-                        self._add_to_map(sent, slices_of(made))
-                    break
-                if copied_generators:
-                    self.generators.check(
-                        definition.name, slicer.calls(len(items)), function=function
-                    )
-                brings = self.definitions.with_classes(definition, slicer.classes)
-                self._add_to_map(sent, [(brings, items)])
-                del slicer.rows[: len(items)]
+            calls = calls_of(kind, sequences)
+            for parts in self._sliced(function, definition, calls):
+                self._add_to_map(sent, parts)
         return sent.submissions
+
+    def submit_alike(
+        self, function: Function, calls: Sequence[Call], options: TaskOptions | None = None
+    ) -> Submission:
+        """The same as `submit_map`, but faster for many small calls that are alike."""
+        self._check_room()
+        with self._open_map(options) as sent:
+            slices = self._sliced(function, self.definitions.of(function), iter(calls))
+            self._add_to_map(sent, [part for parts in slices for part in parts])
+        return sent.submissions[0]
+
+    def _sliced(
+        self, function: Function, definition: Definition, calls: Iterator[Call]
+    ) -> Iterator[list[tuple[Definition, Part]]]:
+        """Pickle calls; yield each slice, or all that are left once one fits into no slice."""
+        joint = CallPickler(self.definitions, function, ())
+        slicer, count = Slicer(calls, self._sharing.pack, joint), 0
+        while slicer.read():
+            if count:
+                self.spin()  # the engines can begin
+            items, _ = pickling(None, slicer.pickled)
+            if items is None or joint.is_separated_by(slicer.classes):
+                with collection_paused():
+                    made = self._dumped(function, definition, [*slicer.calls, *calls], count)
+                    parts = slices_of(made)
+                yield parts
+                return
+            if copied_generators:
+                taken = slicer.calls[: len(items)]
+                self.generators.check(definition.name, taken, function=function)
+            yield [(self.definitions.with_classes(definition, slicer.classes), items)]
+            del slicer.calls[: len(items)]
+            count += len(items)
 
     @contextlib.contextmanager
     def _open_map(self, options: TaskOptions | None) -> Iterator[OpenMap]:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain, islice
+from itertools import chain, islice, repeat
+from operator import itemgetter
 
 from parallelz.client.wire.outgoing.call_pickler import CallPickler
 from parallelz.client.wire.outgoing.copies import BYTES_MAX
@@ -22,7 +23,13 @@ from parallelz.serialize.payload import (
 
 SLICE_BYTES = 2 * 1024 * 1024  # a slice of this size gets no more items
 
-Row = tuple[object, ...]
+_args_of, _kwargs_of = itemgetter(1), itemgetter(2)
+
+
+def calls_of(kind: int, sequences: Sequence[Iterable[object]]) -> Iterator[Call]:
+    """Return the call for each item of a map, without reading the sequences yet."""
+    kwargs: dict[str, object] = {}
+    return zip(repeat(kind), zip(*sequences, strict=False), repeat(kwargs))
 
 
 def range_slices(kind: int, sequences: Sequence[Iterable[object]]) -> list[RangeCalls] | None:
@@ -37,12 +44,10 @@ def range_slices(kind: int, sequences: Sequence[Iterable[object]]) -> list[Range
 
 
 class Slicer:
-    """Reads the items of a map as far as they are needed, and pickles one slice at a time.
+    """Reads the calls of a map as far as they are needed, and pickles one slice at a time.
 
     Parameters
     ----------
-    kind
-        Of each call; see `payload.Call`.
     pack
         Turns an item that is too large for a message into a frame.
     joint
@@ -50,51 +55,42 @@ class Slicer:
 
     Attributes
     ----------
-    rows
-        The arguments of the calls that were read and are in no slice yet.
+    calls
+        The calls that were read and are in no slice yet.
     classes
         The classes of the program that the slices need.
     """
 
     def __init__(
         self,
-        kind: int,
-        sequences: Sequence[Iterable[object]],
+        unread: Iterator[Call],
         pack: Callable[[memoryview], Buffer],
         joint: CallPickler,
     ) -> None:
-        self._kind = kind
-        self._unread: Iterator[Row] = zip(*sequences, strict=False)
+        self._unread = unread
         self._pack = pack
         self._joint = joint
         self._pickler: ItemPickler | None = None
         self._framed_bytes = 0
-        self.rows: list[Row] = []
+        self.calls: list[Call] = []
         self.classes: Classes = {}
 
     def read(self) -> bool:
-        """Fill `rows`; return whether there are any."""
-        if not self.rows:
-            self.rows = list(islice(self._unread, SLICE_COUNT_MAX))
-        return bool(self.rows)
-
-    def calls(self, count: int | None = None) -> list[Call]:
-        """Return the calls for the first `count` rows. None: for all, also the unread ones."""
-        rows = chain(self.rows, self._unread) if count is None else self.rows[:count]
-        kwargs: dict[str, object] = {}
-        return [(self._kind, args, kwargs) for args in rows]
+        """Fill `calls`; return whether there are any."""
+        if not self.calls:
+            self.calls = list(islice(self._unread, SLICE_COUNT_MAX))
+        return bool(self.calls)
 
     def pickled(self) -> list[Buffer] | None:
-        """Return a slice of the first rows, or None if one of them needs `payload.dump`.
+        """Return a slice of the first calls, or None if one of them needs `payload.dump`.
 
         That is also so once the frames of the map take `BYTES_MAX`, because `Copies` knows when
         it can avoid further copies.
         """
-        kind, rows = self._kind, self.rows
-        kwargs: dict[str, object] = {}
-        types = set(map(type, chain.from_iterable(rows)))
-        if types <= NUMBER_TYPES:
-            numbers = [pickle.dumps((kind, args, kwargs), PLAIN_PROTOCOL) for args in rows]
+        calls = self.calls
+        types = set(map(type, chain.from_iterable(map(_args_of, calls))))
+        if types <= NUMBER_TYPES and not any(map(_kwargs_of, calls)):
+            numbers = [*map(pickle.dumps, calls, repeat(PLAIN_PROTOCOL))]
             return [*numbers] if max(map(len, numbers)) < INLINE_BYTES_MAX else None
         if self._framed_bytes > BYTES_MAX:
             return None
@@ -102,24 +98,23 @@ class Slicer:
             self._pickler = ItemPickler(watched=self._joint.ids)
             self.classes = self._pickler.classes
         dump, items, nbytes = self._pickler.dump, list[Buffer](), 0
-        for args in rows:
-            item = dump((kind, args, kwargs))
+        for item in map(dump, calls):
             if item is None:
                 return None
             nbytes += len(item)
-            if isinstance(item, bytes):
+            if type(item) is bytes:
                 items.append(item)
             else:
                 self._framed_bytes += len(item)
-                items.append(self._pack(item))
+                items.append(self._pack(memoryview(item)))
             if nbytes >= SLICE_BYTES:
                 break
         may_share, self._pickler.has_watched = self._pickler.has_watched, False
-        taken = rows[: len(items)]
+        taken = calls[: len(items)]
         if (may_share and self._joint.shares(taken)) or self._overlaps_classes(taken):
             return None
         return items
 
-    def _overlaps_classes(self, rows: list[Row]) -> bool:
+    def _overlaps_classes(self, calls: list[Call]) -> bool:
         ids = members_of_classes(self.classes)
-        return bool(ids) and not ids.isdisjoint(members_of(rows, is_carried=True))
+        return bool(ids) and not ids.isdisjoint(members_of(calls, is_carried=True))
