@@ -275,7 +275,7 @@ class Cluster:
         self._controller: LaunchedController | None = None
         self._engine_sets = EngineSets(self._changing_facts)
         self._client: Client | None = None  # the client of the `with` block
-        # Of the clients made here, even if the program has dropped them: their tasks go on.
+        # Of the clients made here, even if the program has dropped them: their tasks continue.
         self._connections: list[Connection] = []
 
     @classmethod
@@ -810,7 +810,7 @@ class Cluster:
         return self._controller
 
     def _mention_earlier_clusters(self) -> None:
-        """Tell the user which clusters of this process go on, because a cell may run twice."""
+        """Tell the user which clusters of this process still run, in case a cell ran twice."""
         running = {
             each.cluster_id: sum(one.n for one in each.engine_sets.values())
             for each in list(_started.values())
@@ -905,7 +905,7 @@ class Cluster:
 
 
 def _report_loss(controller: LaunchedController, of_client: weakref.ref[Connection]) -> None:
-    """Tell a client that the controller is lost, if nobody on its host is left to do that."""
+    """Tell a client that the controller is lost, if no process on its host can do so."""
     connection = of_client()
     if connection is not None and controller.pid == 0 and controller.has_failed:
         connection.pump.abandon(f"the controller has ended: {controller.explain_end()}")

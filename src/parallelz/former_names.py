@@ -47,14 +47,14 @@ _INSTEAD = {
 
 
 def advice_on(name: str) -> str:
-    """Return what to use today in the place of a name of older programs; "" for other names."""
+    """Return what to use instead of a name from older programs; "" for other names."""
     if name in _TODAY:
         return f"{name} is called {_TODAY[name]} today"
     return _INSTEAD.get(name, "")
 
 
 def advising(cls: type[T]) -> type[T]:
-    """Give a class errors that say what to use in the place of attributes of older programs.
+    """Make a class's AttributeErrors name the replacements of attributes from older programs.
 
     A decorator, because type checkers accept any attribute of a class with `__getattr__`.
     """
@@ -62,7 +62,7 @@ def advising(cls: type[T]) -> type[T]:
     def look_again(self: object, name: str) -> object:
         if advice := advice_on(name):
             raise AttributeError(advice)
-        # This fails again with a message of its own, which may be that of a property.
+        # This fails again with its own message, which may be that of a property.
         return object.__getattribute__(self, name)
 
     cls.__getattr__ = look_again  # type: ignore[attr-defined]

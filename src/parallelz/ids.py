@@ -36,7 +36,7 @@ def digest_of(parts: Iterable[bytes | memoryview]) -> Digest:
 
 
 def program_of(session_id: SessionId) -> str:
-    """Return what tells the program of a client, to which the clients in its tasks belong.
+    """Return the id of a client's program, which the clients in its tasks share.
 
     Two programs rarely have the same, so use it only where confusing them does no harm.
     """

@@ -52,7 +52,7 @@ class Parser(argparse.ArgumentParser):
 
 
 def new_parser(prog: str, description: str, epilog: str) -> Parser:
-    """Return a parser that does not rewrap texts, with the option ``--version``."""
+    """Return a parser that does not rewrap help text, with the option ``--version``."""
     parser = Parser(
         prog=prog,
         description=description,
@@ -149,7 +149,7 @@ def ignore_signals() -> None:
 
 
 def say(text: str = "", *, end: str = "\n", file: TextIO | None = None) -> None:
-    """Print at once, with control characters escaped, because names and logs may have some."""
+    """Print and flush, escaping control characters, which names and logs may contain."""
     print(printable(text), end=end, file=file, flush=True)
 
 

@@ -50,7 +50,7 @@ COUNTED = ("definitions", "names", "lines")
 
 
 class DemoError(ParallelzError):
-    """A result is not what it is without a cluster, or a package is not installed."""
+    """A result differs from the serial one, or a package is not installed."""
 
 
 def main(args: argparse.Namespace) -> int:
@@ -268,7 +268,7 @@ def _keep_database(profile_dir: Path, output_dir: Path) -> None:
 
 
 def sql_command(path: Path, sql: str) -> str:
-    """Return a shell command that prints what a query gives, with what is installed here."""
+    """Return a shell command that prints the result of a query, using an installed tool."""
     if shutil.which("sqlite3"):
         return f'sqlite3 {path} "{sql}"'
     return (

@@ -111,8 +111,8 @@ def _run_launched(args: argparse.Namespace, profile_dir: Path, options: str) -> 
         has_crashed = False
         return status
     finally:
-        # After a crash the file is what engines that are left are found by, unless they
-        # end like us because the launcher is gone.
+        # After a crash, the file is needed to find the remaining engines, unless they exit like
+        # us because the launcher is gone.
         if not has_crashed or args.parent_pid not in (None, os.getppid()):
             cluster_file.release(profile_dir, args.cluster_id, **which)
 

@@ -19,7 +19,7 @@ from parallelz.client.performance.metrics import CONTENT_TYPE, metrics_text
 from parallelz.client.performance.sampling import Meter, memory_by_role
 from parallelz.errors import ClusterError
 
-ANSWER_TIMEOUT_S = 5.0  # half of what Prometheus waits
+ANSWER_TIMEOUT_S = 5.0  # half of Prometheus's timeout
 READ_TIMEOUT_S = 5.0  # for a request to arrive
 PATH = "/metrics"
 
@@ -40,7 +40,7 @@ class Scraper:
         ClusterError
             If the cluster was stopped.
         """
-        with self._lock, warnings.catch_warnings(action="ignore"):  # about a controller away
+        with self._lock, warnings.catch_warnings(action="ignore"):  # about a controller outage
             overview = self._poller.poll(ANSWER_TIMEOUT_S)
             if overview is None:
                 return metrics_text(None, {})

@@ -32,7 +32,7 @@ from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file
 from parallelz.protocol.safe_strings import span_text
 
-ANSWER_TIMEOUT_S = 0.5  # short, so that keys work while the controller is away
+ANSWER_TIMEOUT_S = 0.5  # short, so that keys work while the controller is unreachable
 FIRST_PERIOD_S = 0.5  # short, because rates need two samples
 QUIT_KEYS = {ord("q"), ord("Q")}
 
@@ -49,7 +49,7 @@ class Sampler:
     client
         A client of the cluster.
     path
-        Its cluster file, which tells whether it exists while the controller does not answer.
+        Its cluster file, which shows whether it exists while the controller does not answer.
     """
 
     def __init__(self, client: Client, path: Path) -> None:
@@ -58,7 +58,7 @@ class Sampler:
         self._meter = Meter()
         self.before: Moment | None = None
         self.now: Moment | None = None
-        self.silent_since_s: float | None = None  # not None: the controller is away
+        self.silent_since_s: float | None = None  # not None: the controller is unreachable
 
     def sample(self) -> None:
         """Take a new sample.

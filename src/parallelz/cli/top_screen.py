@@ -214,5 +214,5 @@ def _listed(parts: Iterable[str]) -> str:
 
 
 def _printable(line: str) -> str:
-    """Replace control characters, so that texts of users cannot move the cursor."""
+    """Replace control characters, so that users' strings cannot move the cursor."""
     return "".join(c if c.isprintable() else "?" for c in line)

@@ -285,7 +285,7 @@ class Client:
         targets
             The engines; see `view`.
         suffix
-            What the names of these magics end with: ``"_gpu"`` makes ``%px_gpu``.
+            The suffix of the names of these magics: ``"_gpu"`` makes ``%px_gpu``.
         """
         view = self.direct_view(targets, block=True)
         view.activate(suffix)
@@ -353,7 +353,7 @@ class Client:
             Seconds. None or a negative number: no limit.
         block
             False: do not wait, but return a `concurrent.futures.Future` that is done when the
-            engines are there.
+            engines have joined.
         interactive
             Whether to show a progress bar. None: only in a notebook, if it takes a while.
 
@@ -865,7 +865,7 @@ class Client:
         return stacks_now(self.connection, targets)
 
     def profile(self, targets: Targets = "all", seconds: float = 5.0) -> Profile:
-        """Watch running tasks for some seconds, and return where they spend their time.
+        """Sample running tasks for a few seconds, and return where they spend their time.
 
         A hundred times per second, each engine notes at which line it is. Your code does not
         change, and slows down by about 1 %.
@@ -929,7 +929,7 @@ class Client:
     def dashboard(self, port: int | None = None, *, browser: bool = True) -> Dashboard:
         """Open web pages that show what the cluster does and did.
 
-        A process of its own serves them on this computer, until you call ``close()`` of the
+        A separate process serves them on this computer, until you call ``close()`` of the
         returned object or close this client. ``ipclusterz dashboard`` does the same from a
         terminal, and for as long as you like.
 
@@ -1019,9 +1019,9 @@ class Client:
     ) -> Value:
         """Start dask on the hosts of engines, and return a client of it.
 
-        Each engine gets a worker, a process of its own beside it. So you can go on using the
-        engines, and dask does not notice if one dies. It ends when you call `stop_dask`, when
-        you close this client, when your program ends, or with the cluster.
+        Each engine gets a worker in a separate process. So you can keep using the engines, and
+        dask does not notice if one dies. It ends when you call `stop_dask`, when you close this
+        client, when your program ends, or with the cluster.
 
         Parameters
         ----------
@@ -1068,8 +1068,8 @@ class Client:
     def become_ray(self, targets: Targets = "all", **init_args: object) -> Value:
         """Start Ray on the hosts of engines, and connect this program to it.
 
-        Each host becomes one node of Ray. Its processes run beside the engines, which you can
-        go on using. Ray ends when you call `stop_ray`, when you close this client, when your
+        Each host becomes one node of Ray. Its processes run alongside the engines, which you
+        can keep using. Ray ends when you call `stop_ray`, when you close this client, when your
         program ends, or with the cluster.
 
         Parameters

@@ -22,7 +22,7 @@ END_TIMEOUT_S = 5.0
 
 
 class Order(msgspec.Struct):
-    """What the process of a dashboard is told first."""
+    """The first message to the process of a dashboard."""
 
     connection: ConnectionInfo | None
     profile_dir: str = ""
@@ -32,7 +32,7 @@ class Order(msgspec.Struct):
 
 
 class Opened(msgspec.Struct):
-    """What that process answers."""
+    """The reply of that process."""
 
     url: str
     port: int
@@ -46,7 +46,7 @@ class Dashboard:
     Attributes
     ----------
     url
-        Its address, which holds a secret: whoever knows it can read all tasks and logs.
+        Its address, which holds a secret: anyone who knows it can read all tasks and logs.
     """
 
     def __init__(self, order: Order) -> None:

@@ -44,7 +44,7 @@ class LastTasks:
         self._notice_s = time.monotonic() + NOTICE_S
 
     def wait(self) -> None:
-        """Wait for the tasks. After a while, tell the user why the program does not go on."""
+        """Wait for the tasks. After a while, tell the user why the program is still waiting."""
         while not self._have_ended():
             self._notify()
 

@@ -22,16 +22,16 @@ from parallelz.protocol.safe_strings import span_text
 PERIOD_S = 1.0
 ANSWER_TIMEOUT_S = 3.0
 RESEND_POLLS_COUNT = 5
-"""After so many looks, send what has not changed, because a browser that is still loading the
-table, or that was opened again, may have missed it."""
+"""After this many polls, send the state even if it is unchanged, because a browser that is
+still loading the table, or that was opened again, may have missed it."""
 
 ENGINES_COUNT_MAX = 50
 
 
 class LiveTable(anywidget.AnyWidget):  # type: ignore[misc]
-    """Shows who is there, what runs and what waits, until it or its client is closed.
+    """Shows the engines and the running and waiting tasks, until it or its client is closed.
 
-    A thread of its own asks the controller and obeys the buttons, because the kernel's main
+    A separate thread polls the controller and handles the buttons, because the kernel's main
     thread may be running a cell.
     """
 
@@ -77,7 +77,7 @@ class LiveTable(anywidget.AnyWidget):  # type: ignore[misc]
             trouble = self._obey(order)
 
     def _obey(self, order: dict[str, Any]) -> str:
-        """Do what a button says; return what to add to the text if that fails."""
+        """Perform the action of a button; return a note for the table if that fails."""
         targets = [int(order["engine"])]
         try:
             if order["action"] == "interrupt":

@@ -14,8 +14,8 @@ from parallelz.protocol.messages import AskState
 class OverviewPoller:
     """Asks how busy a cluster is, without ever waiting for long.
 
-    There is only one open request at a time, so that a controller that was away does not have
-    to answer many old ones.
+    There is only one open request at a time, so that a controller that was unreachable does not
+    have to answer many old ones.
     """
 
     def __init__(self, connection: Connection) -> None:

@@ -19,17 +19,17 @@ TEXT = (
 
 
 class DeadlockDetector:
-    """Looks for a deadlock from time to time."""
+    """Checks for a deadlock from time to time."""
 
     def __init__(self, scheduler: Scheduler, sessions: Sessions) -> None:
         self._roster = scheduler.roster
         self._sessions = sessions
         self._checked_s = 0.0
-        self._ended_count = -1  # at the last look, if nothing seemed to move; otherwise -1
+        self._ended_count = -1  # at the last check, if nothing seemed to move; otherwise -1
         self._has_warned = False
 
     def check_timers(self, now_s: float) -> None:
-        """Look if it is time; warn users if two looks in a row find the same standstill."""
+        """Check if that is due; warn users if two checks in a row find the same deadlock."""
         if now_s < self._checked_s + PERIOD_S:
             return
         self._checked_s = now_s

@@ -13,7 +13,7 @@ PERIOD_S = 5.0
 
 
 class EngineUsage:
-    """What was measured last."""
+    """The latest measurements."""
 
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
@@ -21,9 +21,9 @@ class EngineUsage:
         self._by_supervisor: dict[SessionId, Mapping[SessionId, Usage]] = {}
 
     def latest(self, now_s: float) -> dict[EngineId, Usage]:
-        """Return what is known, and ask for more if that is old.
+        """Return the latest measurements, and request new ones if they are old.
 
-        So the first one who looks for a while gets nothing, and nobody waits.
+        So the first caller after a pause gets nothing, but no caller waits.
         """
         if now_s >= self._asked_s + PERIOD_S:
             if now_s > self._asked_s + 2 * PERIOD_S:
@@ -41,5 +41,5 @@ class EngineUsage:
         }
 
     def take(self, supervisor: Session, usage: Mapping[SessionId, Usage]) -> None:
-        """Note what a supervisor has measured."""
+        """Store the measurements of a supervisor."""
         self._by_supervisor[supervisor.id] = usage

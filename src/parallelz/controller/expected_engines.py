@@ -8,7 +8,7 @@ from parallelz.core.events import EnginesMissed
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import SessionId
 
-POLL_PERIOD_S = 0.8  # the core warns users at the second look
+POLL_PERIOD_S = 0.8  # the core warns users at the second poll
 FAILED_GRACE_S = 3.0  # for other supervisors to join
 
 
@@ -20,7 +20,7 @@ class ExpectedEngines:
         self._sessions = sessions
         self._tasks = tasks
         self._check_s = 0.0
-        self._is_short = False  # whether tasks lacked engines at the last look
+        self._is_short = False  # whether tasks lacked engines at the last poll
         self._failed_s: float | None = None
 
     def engines_failed(self, now_s: float) -> None:

@@ -75,7 +75,7 @@ class LookUps:
     def ask(self, task_ids: list[TaskId], now_s: float) -> EndsFound | None:
         """Start to find out how these tasks ended.
 
-        Return what is known at once, if anything.
+        Return the answer if it is known already; otherwise None.
         """
 
         def take(reply: Reply, buffers: Sequence[Buffer], now_s: float) -> None:

@@ -31,7 +31,7 @@ class Outbox:
         self.ack_by_s = self._ack_check_s = 0.0
 
     def flush(self, now_s: float) -> None:
-        """Send what waits, and acknowledgements if they are due."""
+        """Send the queued messages, and acknowledgements if they are due."""
         if self._dirty:
             links = list(self._dirty)
             self._dirty.clear()

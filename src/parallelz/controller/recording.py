@@ -73,7 +73,7 @@ BACKLOG_BYTES_MAX = 256 * 1024 * 1024  # for one client; engines keep the rest
 
 
 class RecorderProcess(Protocol):
-    """What is needed of a recorder's `subprocess.Popen`."""
+    """The part of a recorder's `subprocess.Popen` that is used here."""
 
     pid: int
 
@@ -239,7 +239,7 @@ class Recording:
                 )
                 return
             if buffers and not stays:
-                item = item.encode()  # while their memory is there
+                item = item.encode()  # while their memory is still valid
         self._add_end(item, [message.task_id], engine, client if stays else None)
 
     def batch_ended(
@@ -265,7 +265,7 @@ class Recording:
         self._add_end(item, task_ids, engine, client if is_behind else None)
 
     def _keep_unclaimed(self, session_id: SessionId, nbytes: int) -> None:
-        """Note that only the history has a result, because its client is not there."""
+        """Record that only the history has a result, because its client is not connected."""
         if self._start is None:
             return
         if session_id not in self._absent:
@@ -461,7 +461,7 @@ class Recording:
         self._pending_acks.until_ended(link, task_ids)
 
     def end_not_expected(self, task_id: TaskId) -> None:
-        """Let engines and supervisors forget what they had said of a task.
+        """Release the envelopes in which engines and supervisors reported on a task.
 
         Its end need not be awaited for them, because its client has sent everything again.
         """
@@ -671,7 +671,7 @@ class Recording:
     def next_deadline_s(self) -> float | None:
         """Return when `check_timers` has something to do."""
         if self._flush_by_s is not None:
-            return self._flush_by_s  # soon, and the rest is looked at then
+            return self._flush_by_s  # soon, and the other timers are checked then
         if (due_s := self.spilled.next_deadline_s()) is not None:
             return due_s  # likewise
         return self._given_up_s if self._pending_acks.awaits_records else None

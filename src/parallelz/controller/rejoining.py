@@ -113,7 +113,7 @@ class _Resume:
         self._to_ask: Iterator[TaskId] = iter(())
 
     def begin(self) -> None:
-        """Note that everything which the client sent again is in the backlog."""
+        """Record that everything that the client sent again is in the backlog."""
         self.has_begun = True
         sent_again = {
             task_id: None
@@ -207,7 +207,7 @@ class Rejoining:
         buffers: Sequence[Buffer],
         now_s: float,
     ) -> None:
-        """Handle what an engine says about tasks, or keep it until its task is known."""
+        """Handle an engine's report about tasks, or keep it until its task is known."""
         if not isinstance(message, BatchFinished):
             if not self._keeps(link, engine, message, buffers, now_s):
                 self._tasks.handle(message, engine, now_s, buffers, places=False)
@@ -311,7 +311,7 @@ class Rejoining:
             self._tasks.handle(lost, death.session_id, now_s)
 
     def _drop_strays(self, client: SessionId) -> None:
-        """Drop what was kept for a client that sends no more tasks from before the restart."""
+        """Drop the strays of a client that sends no more tasks from before the restart."""
         for task_id in [*self._strays.pop(client, ()), *self._unheard.pop(client, ())]:
             self._recording.end_not_expected(task_id)
         for loss in self._losses:
@@ -340,7 +340,7 @@ class Rejoining:
             self._match(client, task_id, now_s)
 
     def _match(self, client: SessionId, task_id: TaskId, now_s: float) -> None:
-        """Handle what was kept for a task that is known now."""
+        """Handle the strays of a task that is known now."""
         for stray in self._strays.get(client, {}).pop(task_id, ()):
             if not self._keeps_back(stray):
                 self._tasks.handle(stray.message, stray.engine, now_s, stray.buffers)
@@ -409,7 +409,7 @@ class Rejoining:
         self._resumes[session.id] = _Resume(session, message)
 
     def received(self, link: Link, number: int, now_s: float) -> None:
-        """Note that an envelope of a returning peer is in its backlog."""
+        """Record that an envelope of a returning peer is in its backlog."""
         resume = self._resumes.get(link.session.id)
         if resume is None or resume.has_begun or link is not link.session.bulk:
             return
@@ -451,7 +451,7 @@ class Rejoining:
         self._ask(resume, now_s)
 
     def handled(self, link: Link, number: int, now_s: float) -> None:
-        """Note that an envelope was handled; it may be the last one that was sent again."""
+        """Record that an envelope was handled; it may be the last one that was sent again."""
         resume = self._resumes.get(link.session.id)
         if resume is not None and link is link.session.bulk and number >= resume.last_number:
             del self._resumes[link.session.id]

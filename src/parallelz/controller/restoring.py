@@ -116,7 +116,7 @@ class Restoring:
             return
         if self._tasks.restore(task, definition, now_s):
             self._count += 1
-        else:  # the client has the missing parts, and sends them again if it is there
+        else:  # the client has the missing parts, and sends them again if it returns
             self._rejoining.await_task(task)
 
     def _begin_with(self, page: Restored, now_s: float) -> None:
@@ -166,7 +166,7 @@ class Restoring:
 
     def _wait_for_peers(self, now_s: float, until_s: float) -> None:
         is_due = now_s >= until_s
-        # One that is back has a grace period of its own, and may have any task.
+        # One that has returned has its own grace period, and may have any task.
         is_over = is_due and not self._sessions.has_unexpected_returns()
         if self._is_holding and (is_over or self._have_all_reported()):
             self._is_holding = False

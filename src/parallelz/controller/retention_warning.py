@@ -8,7 +8,7 @@ FULL_PART = 2  # warn when they take half of the room
 
 
 class RetentionWarning:
-    """Counts the results that no client was there to receive.
+    """Counts the results whose client was not connected.
 
     Parameters
     ----------

@@ -62,6 +62,6 @@ class SharedMemory:
             self._sweeper.sweep()
 
     def close(self) -> None:
-        """Remove everything. Processes that read a buffer can go on reading it."""
+        """Remove everything. Processes that read a buffer can keep reading it."""
         if self._sweeper is not None:
             self._sweeper.close()

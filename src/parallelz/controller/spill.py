@@ -52,7 +52,7 @@ class StoredValue(msgspec.Struct, array_like=True):
 
 
 class Head(msgspec.Struct, array_like=True):
-    """What a file contains."""
+    """The table of contents of a file."""
 
     sizes: list[int] = []  # of each blob
     works: list[StoredWork] = []
@@ -90,7 +90,7 @@ class _Draft:
         self._places: dict[int, int] = {}
 
     def place(self, blobs: Sequence[Buffer]) -> list[int]:
-        """Add blobs, unless they are there already; return their places."""
+        """Add blobs that are not in the file yet; return the positions of all of them."""
         places = []
         for blob in blobs:
             place = self._places.setdefault(id(blob), len(self.blobs))
@@ -124,7 +124,7 @@ class _SpilledWork(NamedTuple):
 
 
 class SpilledArguments:
-    """Stores what only the controller has of the tasks of clients that leave.
+    """Spills to disk the data that only the controller has, when a client leaves.
 
     Parameters
     ----------
@@ -145,7 +145,8 @@ class SpilledArguments:
         self._store = files
         self._bytes_max = bytes_max
         self._when_recorded = when_recorded
-        # What only clients and the controller have, by client and number of the first task.
+        # Data that only clients and the controller have, by client and number of the first
+        # task.
         self._works: dict[SessionId, dict[int, Work]] = {}
         self._files: dict[int, _File] = {}
         self._next_number = 1
@@ -156,7 +157,7 @@ class SpilledArguments:
         self._calls: deque[tuple[int, SessionId, Callable[[str], None]]] = deque()
         self._throttled_log: dict[SessionId, str] = {}
         self._check_s = 0.0
-        # What an earlier controller has stored, until all tasks are restored.
+        # The files of an earlier controller, until all tasks are restored.
         self._earlier_files: list[int] = []
         self._earlier_works: dict[SessionId, dict[int, _SpilledWork]] = {}
         self._earlier_firsts: dict[SessionId, list[int]] = {}  # their numbers, sorted
@@ -171,13 +172,13 @@ class SpilledArguments:
     # -- live tasks ------------------------------------------------------------------------
 
     def add(self, client: SessionId, first_number: int, work: Work) -> None:
-        """Note that only the client and the controller have a part of these tasks."""
+        """Record that only the client and the controller have a part of these tasks."""
         if self._store is not None and not work.files:
             work.is_large = True
             self._works.setdefault(client, {})[first_number] = work
 
     def ended(self, client: SessionId, first_number: int, work: Work) -> None:
-        """Note that the tasks of a large `work` have ended."""
+        """Record that the tasks of a large `work` have ended."""
         works = self._works.get(client, {})
         if works.pop(first_number, None) is not None and not works:
             del self._works[client]
@@ -191,7 +192,7 @@ class SpilledArguments:
                 self._unneeded.append(number)
 
     def keep(self, client: SessionId, results: Mapping[TaskId, KeptResult]) -> None:
-        """Store what the history lacks of the tasks of a client that leaves.
+        """Spill the data that the history lacks for the tasks of a departing client.
 
         Parameters
         ----------
@@ -274,9 +275,9 @@ class SpilledArguments:
         self._put_count += 1
 
     def when_stored(self, client: SessionId, act: Callable[[str], None]) -> None:
-        """Call `act` when everything that is to be kept is written.
+        """Call `act` when all pending files are written.
 
-        Its argument says why some of what this client leaves is not; "": all of it is.
+        Its argument says why some of this client's data was not stored; "": all of it was.
         """
         self._calls.append((self._put_count, client, act))
         self._call()
@@ -291,7 +292,7 @@ class SpilledArguments:
         return self._check_s if self._written_count < self._put_count else None
 
     def check_timers(self, now_s: float) -> None:
-        """Note what was written, and remove what no task needs any more."""
+        """Process completed writes, and remove files that no task needs any more."""
         if self._store is None or now_s < self._check_s:
             return
         self._check_s = now_s + POLL_PERIOD_S
@@ -328,14 +329,14 @@ class SpilledArguments:
             self._store.clear()
 
     def close(self) -> None:
-        """Stop writing; the next controller may need what is stored."""
+        """Stop writing; the next controller may need the files."""
         if self._store is not None:
             self._store.close()
 
     # -- after a restart -------------------------------------------------------------------
 
     def load(self) -> None:
-        """Find what an earlier controller has stored."""
+        """Find the files of an earlier controller."""
         for number, raw, body in () if self._store is None else self._store.stored():
             head = _decode(raw)
             ends = list(accumulate(head.sizes, initial=0))
@@ -421,7 +422,7 @@ class SpilledArguments:
         return known
 
     def loaded(self) -> None:
-        """Note that all tasks are restored, and remove what none of them needs."""
+        """Record that all tasks are restored, and remove files that none of them needs."""
         self._earlier_works.clear()
         self._earlier_firsts.clear()
         self._earlier_values.clear()

@@ -23,7 +23,7 @@ class Demand:
     """Compares how busy a cluster is now with how busy it was.
 
     More engines are needed if tasks wait while no engine is idle. How many depends on how fast
-    tasks have found an engine since the last look, because nobody knows how long they will run.
+    tasks have found an engine since the last sample, because their durations are unknown.
 
     Parameters
     ----------
@@ -45,16 +45,17 @@ class Demand:
         self._idle_since: dict[EngineId, tuple[int, float]] = {}
 
     def look(self, overview: Overview, now_s: float, *, is_growing: bool) -> Change:
-        """Return what has to change.
+        """Return the necessary change.
 
         Parameters
         ----------
         is_growing
-            Whether engines are being started. Until they are there, the number stays as it is.
+            Whether engines are being started. Until they have joined, the number stays as it
+            is.
         """
         span_s = now_s - self._looked_s
         found_count = overview.totals.placed_count - self._placed_count
-        waiting_count = min(overview.balanced_count, self._waiting_count)  # in both looks
+        waiting_count = min(overview.balanced_count, self._waiting_count)  # in both samples
         self._looked_s = now_s
         self._placed_count = overview.totals.placed_count
         self._waiting_count = overview.balanced_count

@@ -33,7 +33,7 @@ class End(NamedTuple):
 
 
 class Blame(NamedTuple):
-    """What dependent tasks are told about a task that did not end well."""
+    """The cause of a task's failure, for its dependent tasks."""
 
     name: str  # such as "'b' (client-7)"
     how: str  # such as "failed", or "could not run as 'a' (client-3) failed"
@@ -169,7 +169,7 @@ class EndedTasksByClient:
             ended.add_blame(number, blame)
 
     def blame_of(self, task_id: TaskId) -> Blame:
-        """Return what to tell dependent tasks about one that did not end well."""
+        """Return the cause of a task's failure, for its dependent tasks."""
         ended = self._clients.get(session_of(task_id))
         blame = None if ended is None else ended.blame(number_of(task_id))
         return blame or Blame(task_id, "failed", f"{task_id} failed")

@@ -131,7 +131,8 @@ class FairQueue:
     def _top(self) -> _Level:
         """Return the highest level with a ready task; there must be one.
 
-        This must not change the order, because decisions would then depend on who looks.
+        This must not change the order, because decisions would then depend on who observes the
+        queue.
         """
         priorities = self._priorities
         if len(priorities) == 1:

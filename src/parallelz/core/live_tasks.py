@@ -163,7 +163,7 @@ class LiveTasks:
         number
             Of a task in the batch.
         end
-            Greater than `number`. It may lie behind the batch.
+            Greater than `number`. It may be beyond the end of the batch.
         """
         if number > batch.number:
             batch = self.split(batch, number - batch.number)
@@ -172,7 +172,7 @@ class LiveTasks:
         return batch
 
     def alone(self, batch: Batch, task_id: TaskId) -> Batch:
-        """Return a task of a batch as a batch of its own."""
+        """Split a task off a batch, and return it as a batch of one."""
         if batch.count == 1:
             return batch
         number = number_of(task_id)
@@ -188,7 +188,7 @@ class LiveTasks:
     def exactly(self, task_ids: Iterable[TaskId]) -> list[Batch]:
         """Return batches that consist of the live ones among these tasks, in order."""
         found: list[Batch] = []
-        # Each once, because a second look would split a batch that was found before.
+        # Each once, because a second lookup would split a batch that was found before.
         for session_id, number, end in _runs(dict.fromkeys(task_ids)):
             place = number
             while place < end:

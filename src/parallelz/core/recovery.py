@@ -51,7 +51,7 @@ class Claim(NamedTuple):
 
 
 class Loss(NamedTuple):
-    """A lost engine, of which nobody knows what it had started."""
+    """A lost engine for which it is unknown which tasks it had started."""
 
     engine: EngineInfo
     error: ErrorInfo
@@ -160,7 +160,7 @@ class Recovery:
         return True
 
     def _held_task(self, task_id: TaskId) -> Batch | None:
-        """Return a task as a batch of its own, if it is held."""
+        """Return a task as a batch of one, if it is held."""
         batch = self._board.tasks.find(task_id)
         if batch is None or batch.hold is None or batch.state is not WAITING:
             return None
@@ -259,7 +259,7 @@ class Recovery:
         self._engine_ids = {engine.session_id: engine.engine_id for engine in engines}
 
     def loaded(self) -> None:
-        """Note that all tasks from the history have arrived."""
+        """Record that all tasks from the history have arrived."""
         self._is_loading = False
 
     def stop_waiting_for_clients(self) -> None:
@@ -320,7 +320,7 @@ class Recovery:
         return task_id in self._claims.get(session_of(task_id), ())
 
     def _note_loss(self, task_id: TaskId, session_id: SessionId, error: ErrorInfo) -> None:
-        """Note that an engine is gone which had started a task that is not known here.
+        """Record the loss of an engine that had started a task unknown here.
 
         The task is not lost if another engine has it, or if there is a result.
         """
@@ -334,7 +334,7 @@ class Recovery:
         self.is_needed = True
 
     def keep(self, event: ResultKept, source: SessionId) -> None:
-        """Note that a result has arrived for a task that is unknown here."""
+        """Record that a result has arrived for a task that is unknown here."""
         self._claim(event.task_id, Claim(source, event.run, event.status))
 
     def finish(self, event: TaskFinished, source: SessionId) -> None:
@@ -382,7 +382,7 @@ class Recovery:
     # -- clients ---------------------------------------------------------------------------
 
     def client_returns(self, session_id: SessionId, awaited: Sequence[tuple[int, int]]) -> None:
-        """Note that a client is about to send tasks again."""
+        """Record that a client is about to send tasks again."""
         self._returning[session_id] = None
         self.is_needed = True
         self._awaited[session_id] = Awaited(awaited)
@@ -396,7 +396,7 @@ class Recovery:
         return list(self._claims)
 
     def client_has_returned(self, session_id: SessionId) -> None:
-        """Note that a client has sent everything again, so that further tasks are new."""
+        """Record that a client has sent everything again, so that further tasks are new."""
         self._returning.pop(session_id, None)
         self._claims.pop(session_id, None)
         if not self.is_holding:

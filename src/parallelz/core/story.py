@@ -168,7 +168,7 @@ def _standing(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
 
 
 def _why_ready(scheduler: Scheduler, batch: Batch, before_count: int, now_s: float) -> str:
-    """Say what a task waits for that has `before_count` others before it in its batch."""
+    """Explain the wait of a task that has `before_count` others before it in its batch."""
     roster = scheduler.roster
     if not roster.engines:
         return NO_ENGINES
@@ -203,7 +203,7 @@ def why_queued(scheduler: Scheduler, place: Lane | Engine, now_s: float) -> str:
 
 
 def why_some_wait(scheduler: Scheduler, now_s: float) -> str:
-    """Return what tasks wait for that are not ready, by the example of the first one.
+    """Explain why tasks are not ready, using the first one as an example.
 
     The cost does not depend on the number of tasks.
     """

@@ -27,7 +27,7 @@ class Access:
     Parameters
     ----------
     host_names
-        Names by which browsers may reach the server, beside ``localhost`` and any IP address.
+        Names by which browsers may reach the server, besides ``localhost`` and any IP address.
         None: any name, for a server behind a proxy.
     token
         The secret that requests need. "": a new one.

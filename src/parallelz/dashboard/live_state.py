@@ -72,7 +72,7 @@ class LiveState:
             return None if self._client is None else self._client.connection
 
     def engines(self) -> list[EngineInfo]:
-        """Return the engines that are or were there since this process looks."""
+        """Return the engines that have been present since this process started to poll."""
         connection = self.connection()
         if connection is None:
             return []
@@ -87,7 +87,7 @@ class LiveState:
         return str(stacks_now(connection, engine_id))
 
     def profile(self, seconds: float) -> str:
-        """Watch all engines for some seconds; return a flame graph as HTML, or "".
+        """Sample all engines for some seconds; return a flame graph as HTML, or "".
 
         It is "" if there are no engines.
         """
@@ -105,7 +105,7 @@ class LiveState:
             self._disconnect("the dashboard was closed")
 
     def keep_sampling(self) -> None:
-        """Take samples until `close`. Run this in a thread of its own."""
+        """Take samples until `close`. Run this in a separate thread."""
         while not self._is_closed.wait(IDLE_PERIOD_S):
             with self._lock:
                 self._refresh()
@@ -127,7 +127,7 @@ class LiveState:
         return rate is not None and rate < CALM_COUNT and abs(change) < CALM_COUNT
 
     def state(self) -> dict[str, object]:
-        """Return what the overview shows, in the form of JSON."""
+        """Return the data of the overview, ready for JSON."""
         with self._lock:
             self._refresh()
             return self._described()

@@ -35,7 +35,7 @@ def places_in_maps(records: Sequence[Record], find: Find) -> dict[object, Place]
     Tasks are left out if they are not part of a map, or if the history may have lost its start.
     """
     balanced = [record for record in records if record["queue"] == "balanced"]
-    # One query for all tasks finds the single calls, which need no query of their own.
+    # One query for all tasks finds the single calls, which need no separate query.
     beside = [_beside(record, step) for record in balanced for step in (-1, 1)]
     neighbours = find({"msg_id": {"$in": beside}}, KEYS, len(beside)) if beside else []
     calls = {record["msg_id"]: _call(record) for record in neighbours}

@@ -130,7 +130,7 @@ class Records:
             return self._streams[key]
 
     def hasten(self) -> None:
-        """Let the recorder write rows at once, if it has few to write.
+        """Ask the recorder to write its rows now, if it has few to write.
 
         It otherwise keeps the latest tasks in its journal for some seconds, which saves time
         when there are many.

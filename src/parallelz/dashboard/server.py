@@ -21,7 +21,7 @@ EVERYWHERE = ("0.0.0.0", "::")
 USUAL_PORT = 8790
 GRACE_S = 1
 NICENESS = 10
-"""Beside busy engines, the dashboard gets a tenth of the time of one of them."""
+"""Next to busy engines, the dashboard gets a tenth of the time of one of them."""
 
 
 class DashboardServer:
@@ -90,7 +90,7 @@ class DashboardServer:
         """Serve until `stop` or a signal, which is raised again at the end."""
         with contextlib.suppress(OSError, AttributeError):  # Windows has no os.nice
             os.nice(NICENESS)
-        # The pages show what is wrong; here it would only disturb whoever uses the terminal.
+        # The pages show what is wrong; here it would only clutter the terminal.
         warnings.simplefilter("ignore")
         logging.getLogger("parallelz").addHandler(logging.NullHandler())
         threading.Thread(
@@ -103,7 +103,7 @@ class DashboardServer:
             self._watch.close()
 
     def stop(self) -> None:
-        """Let `run` return soon. Any thread may call this."""
+        """Make `run` return soon. Any thread may call this."""
         self._server.should_exit = True
 
     def open_browser(self) -> bool:

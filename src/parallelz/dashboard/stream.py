@@ -94,7 +94,7 @@ class TaskStream:
         self._durations: dict[str, deque[float]] = {}
 
     def update(self) -> None:
-        """Read what has ended since the last call, unless that was a moment ago."""
+        """Read the tasks that have ended since the last call, unless that was a moment ago."""
         with self._lock:
             begin_s = time.monotonic()
             if begin_s < self._due_s:
@@ -104,7 +104,7 @@ class TaskStream:
             self._changes = self._read_changes()
             self._drop()
             end_s = time.monotonic()
-            # Beside busy engines, this process mostly waits for a core. That costs nothing.
+            # Next to busy engines, this process mostly waits for a core. That costs nothing.
             pause_s = PAUSE_PER_READ * (time.thread_time() - begin_cpu_s)
             self._due_s = end_s + max(PERIOD_S, end_s - begin_s, pause_s)
 

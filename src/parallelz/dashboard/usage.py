@@ -21,7 +21,7 @@ class Spread(NamedTuple):
 
 
 class Sample(NamedTuple):
-    """One moment; None stands for unknown."""
+    """One moment; None means unknown."""
 
     at_s: float  # Unix time
     tasks_per_s: float | None

@@ -17,7 +17,7 @@ class WatchedCluster(msgspec.Struct, frozen=True):
     profile_dir, cluster_id
         Where its files are. An empty `profile_dir` means that they are not on this host.
     connection
-        How to connect to it. None: as the connection file says, also after it was started anew.
+        How to connect to it. None: as the connection file says, even after a restart.
     """
 
     profile_dir: str = ""

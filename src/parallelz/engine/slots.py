@@ -26,7 +26,7 @@ JOB_VARIABLES = (
     *("SLURM_JOB_ID", "SLURM_STEP_GPUS", "PBS_JOBID", "LSB_JOBID", "LSB_JOBINDEX"),
     *("JOB_ID", "SGE_TASK_ID", "_CONDOR_SLOT"),
 )
-"""These tell jobs apart. Each job has its own cores, and may call its own first GPU 0."""
+"""These identify a job. Each job has its own cores, and may call its own first GPU 0."""
 
 COMMON_DIR = Path("/tmp")  # not TMPDIR, which differs between the jobs on a host
 
@@ -39,7 +39,7 @@ class _Range(NamedTuple):
 
 
 class Slot(NamedTuple):
-    """What one engine has taken on its host. Its replacement inherits all of it."""
+    """The resources that one engine has claimed on its host. Its replacement inherits them."""
 
     variables: Mapping[str, str] = MappingProxyType({})  # for its environment
     ranges: tuple[_Range, ...] = ()
@@ -53,7 +53,7 @@ class Slots:
     runtime_dir
         The private directory of the cluster; None: it is on another host.
     cluster_key
-        Tells clusters apart on other hosts, where all clusters of a user share one file.
+        Distinguishes clusters on other hosts, where all clusters of a user share one file.
     only_looks
         Whether to lock nothing, and only find out what is free.
     """

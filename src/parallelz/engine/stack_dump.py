@@ -24,7 +24,7 @@ DUMP_SIGNAL: int = getattr(signal, "SIGWINCH", 0)
 about this. 0: this system has no such signal, and no supervisors."""
 
 DUMP_TIMEOUT_S = 2.0
-CHECK_PERIOD_S = 0.01  # nothing tells the supervisor that memory has changed
+CHECK_PERIOD_S = 0.01  # the supervisor polls, because nothing notifies it of a write
 DUMP_BYTES_MAX = 256 * 1024
 HOLDS_GIL = (
     "its other threads do not answer, probably because a call in a library holds the GIL, the"
@@ -41,7 +41,7 @@ def serve_dumps(started: CrashLog) -> None:
 
 
 class StackDump:
-    """The stack of one engine, from the first signal until it is there or the time is over.
+    """The stack of one engine, from the first signal until it arrives or times out.
 
     Attributes
     ----------
@@ -64,7 +64,7 @@ class StackDump:
             os.kill(self._pid, DUMP_SIGNAL)
 
     def look(self, now_s: float) -> Stacks | None:
-        """Return the stack, or None if it may still come."""
+        """Return the stack, or None if it has not arrived yet."""
         text = os.pread(self._fd, DUMP_BYTES_MAX, SPARE_START)
         if text and not self._has_begun:
             self._has_begun = True
@@ -75,7 +75,7 @@ class StackDump:
         return parse_dump(text, self._state()) if now_s >= self._give_up_s else None
 
     def _state(self) -> str:
-        """Return what the system says about a process that does not react."""
+        """Return the system's state of an unresponsive process."""
         import psutil  # slow to import, and seldom needed
 
         try:
@@ -95,7 +95,7 @@ class StackDump:
 
 
 def parse_dump(text: bytes, remark: str) -> Stacks:
-    """Return what `faulthandler` has written about one thread."""
+    """Parse the output of `faulthandler` for one thread."""
     calls = [
         (found[1], int(found[2]), found[3])
         for line in text.decode("ascii", "replace").splitlines()

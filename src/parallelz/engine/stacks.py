@@ -32,7 +32,7 @@ FRAMES_COUNT_MAX = 200  # of one stack; the middle of a deeper one is left out
 TEXT_LENGTH_MAX = 200
 
 _THREAD_FILES = (threading.__file__, concurrent.futures.thread.__file__)
-# These call us, load functions, or have threads of their own.
+# These call us, load functions, or run their own threads.
 _RUNNING_US = ("IPython", "cloudpickle", "zmq")
 _IMPORTS = "<frozen importlib"  # Python leaves these calls out of tracebacks, too
 _WAITING_FILES = (threading.__file__, queue.__file__, selectors.__file__)
@@ -41,7 +41,7 @@ Call = tuple[str, int, str]
 """File, line and function of one call on a stack."""
 
 TRANSFER: Call = ("parallelz", 0, "<reads arguments or packs a result>")
-"""What a task is doing while none of its own calls is on the stack."""
+"""The activity of a task while none of its own calls is on the stack."""
 
 
 class StackTaker(threading.Thread):
@@ -59,14 +59,14 @@ class StackTaker(threading.Thread):
         self._report = report
 
     def run(self) -> None:
-        """Watch the other threads, and report."""
+        """Sample the other threads, and report."""
         stacks = sample(self._order.seconds) if self._order.seconds > 0 else snapshot()
         data = msgspec.msgpack.encode(stacks)
         self._report(StacksTaken(self._order.request_key, data))
 
 
 def snapshot() -> Stacks:
-    """Return what the threads of this process are doing now."""
+    """Return the current stacks of the threads of this process."""
     table = StackTable()
     for thread, calls in _current():
         table.add(thread, calls, 0.0)
@@ -152,7 +152,7 @@ class StackTable:
         self._seconds: dict[tuple[str, tuple[int, ...]], float] = {}
 
     def add(self, thread: str, calls: Sequence[Call], seconds: float) -> None:
-        """Add what a thread was found to do for some time."""
+        """Add the time that a thread spent in one stack."""
         if len(calls) > FRAMES_COUNT_MAX:
             half = FRAMES_COUNT_MAX // 2
             calls = [*calls[:half], *calls[-half:]]

@@ -318,7 +318,7 @@ def establish_one(
     """
     spare_ids = map(str, itertools.count(2))
     while True:
-        # Look first, because a hundred jobs of an array pass the same ids at the same time.
+        # Check first, because a hundred jobs of an array pass the same ids at the same time.
         if not (may_rename and _is_taken(profile_dir, cluster_id)):
             try:
                 return cluster_id, establish(

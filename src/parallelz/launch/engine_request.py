@@ -22,7 +22,7 @@ from parallelz.system.gpus import usable_gpus
 def default_count(
     launcher: str, launcher_options: Mapping[str, Any], options: EngineOptions
 ) -> int:
-    """Return how many engines to start if the user does not say."""
+    """Return the default number of engines."""
     if launcher in ("local", "srun") and options.gpus_per_engine:
         from parallelz.launch.srun import allocated_cores  # slow, and rarely needed
 

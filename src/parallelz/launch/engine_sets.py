@@ -165,7 +165,7 @@ class EngineSets:
         }
 
     def lost(self) -> dict[str, EngineSet]:
-        """Return the sets that have ended for good without being stopped."""
+        """Return the sets that have ended permanently without being stopped."""
         return {
             set_id: engines
             for set_id, engines in self.by_id().items()

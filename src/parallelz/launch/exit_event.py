@@ -19,11 +19,11 @@ class ExitEvent:
 
     @property
     def is_set(self) -> bool:
-        """Whether the end has come."""
+        """Whether the process has exited."""
         return self._event.is_set()
 
     def wait(self, timeout_s: float | None = None) -> bool:
-        """Wait for the end; return whether it has come."""
+        """Wait until the process has exited; return whether it has."""
         return self._event.wait(timeout_s)
 
     def add_callback(self, callback: Callable[[], None]) -> None:
@@ -35,7 +35,7 @@ class ExitEvent:
         _call(callback)
 
     def set(self) -> None:
-        """Mark the end as reached, and call all callbacks."""
+        """Record the exit, and call all callbacks."""
         with self._lock:
             self._event.set()
             callbacks, self._callbacks = self._callbacks, []

@@ -34,7 +34,7 @@ class Place(NamedTuple):
 
 
 class LaunchedFacts(msgspec.Struct, frozen=True):
-    """What the cluster file stores about a launcher."""
+    """The entry of a launcher in the cluster file."""
 
     launcher: str
     pid: int  # 0: it has no process on this host
@@ -135,12 +135,12 @@ class LaunchedController(Launcher, Protocol):
         Raises
         ------
         ClusterError
-            If it ended instead, with its last words, or needs longer than `timeout_s`.
+            If it ended instead, with the end of its log, or needs longer than `timeout_s`.
         """
         ...
 
     def leave(self) -> None:
-        """Let it run, but start no other from now on, as this process is about to end."""
+        """Leave it running, but stop restarting it, because this process is about to exit."""
         ...
 
 

@@ -16,7 +16,7 @@ T = TypeVar("T", bound=msgspec.Struct)
 def to_options(options_type: type[T], given: Mapping[str, Any], launcher: str) -> T:
     """Convert options to the struct of a launcher.
 
-    Numbers may be texts, as on a command line.
+    Numbers may be strings, as on a command line.
 
     Raises
     ------

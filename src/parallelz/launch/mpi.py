@@ -140,4 +140,4 @@ class MPIEngines(LocalEngines):
         )
 
     def _private_variables(self) -> dict[str, str]:
-        return {}  # not every mpiexec hands its environment on
+        return {}  # not every mpiexec forwards its environment

@@ -13,7 +13,7 @@ from parallelz.transport.sockets import host_id
 def process_started(pid: int) -> str:
     """Return when a process started, in whatever unit; "" if there is no such process.
 
-    With it, a process is told from a later one that was given the same pid.
+    This distinguishes a process from a later one with the same pid.
 
     Raises
     ------

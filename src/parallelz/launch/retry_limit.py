@@ -50,7 +50,7 @@ class Resubmitting(Protocol):
 
     @property
     def resubmit_limit(self) -> int:
-        """How many jobs in a row may be submitted in vain."""
+        """How many jobs in a row may be submitted without success."""
         ...
 
     @property

@@ -37,7 +37,7 @@ _KEPT_VARIABLES = (
 )
 _STEP_OPTIONS = (
     *("--ntasks-per-node=1", "--distribution=block", "--whole", "--cpu-bind=none"),
-    "--overlap",  # other steps, and other sets of engines, can start beside this one
+    "--overlap",  # other steps, and other sets of engines, can start alongside this one
     *("--kill-on-bad-exit=0", "--wait=0", "--no-kill"),  # nodes do not depend on each other
     *("--export=ALL", "--mpi=none", "--unbuffered", "--job-name=parallelz"),
 )
@@ -163,7 +163,8 @@ class SrunEngines(LocalEngines):
         """Send a signal to the processes of the step; raise ClusterError if Slurm refuses."""
         if self.state != "running":
             return
-        # Not through srun, which takes SIGINT for a question, and turns SIGTERM into SIGKILL.
+        # Not through srun, which treats SIGINT as a status query, and turns SIGTERM into
+        # SIGKILL.
         steps = re.findall(rf"{STEP_MARK}(\d+\.\d+)", self._output())
         is_end = signum in (signal.SIGTERM, signal.SIGKILL)
         if steps:
@@ -178,7 +179,7 @@ class SrunEngines(LocalEngines):
             super().signal(signum)
 
     def shortfall(self) -> str:
-        """Return which nodes have lost their engines for good, or ""."""
+        """Return which nodes have lost their engines permanently, or ""."""
         if self.is_stopping or not re.search(
             r"(?m)^srun: error: .*: tasks? \d", self._output()
         ):

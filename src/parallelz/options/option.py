@@ -47,15 +47,15 @@ _CONVERTERS: dict[object, Callable[[Any], object]] = {
 
 
 class Option(NamedTuple):
-    """What there is to know about an option, besides its name, type and default.
+    """The declaration of an option, besides its name, type and default.
 
     Attributes
     ----------
     text
         Its meaning: a phrase that starts in lower case and has no full stop at the end.
     convert
-        Returns the value for what a user gave, or raises ClusterError. None: booleans and
-        strings get the usual conversion, and anything else is left to the launcher.
+        Converts the user's input, or raises ClusterError. None: booleans and strings get the
+        usual conversion, and anything else is left to the launcher.
     default_means
         The meaning of the default in words, for a default such as None.
     accepts
@@ -134,7 +134,7 @@ class OptionField(NamedTuple):
         return f"{text} {self.default!r}: {meaning}." if meaning else text
 
     def to_value(self, given: object) -> object:
-        """Return the value for what a user gave; raise ClusterError if it makes no sense."""
+        """Convert the user's input; raise ClusterError if it is invalid."""
         convert = self.option.convert or _CONVERTERS.get(self.given_type)
         if given is None or convert is None:
             return given

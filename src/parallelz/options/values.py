@@ -190,7 +190,7 @@ def to_mapping(value: object) -> Mapping[str, Any]:
 
 
 def to_size(size: int | str) -> int:
-    """Convert a number of bytes, or a text such as ``"500MB"`` or ``"2GiB"``."""
+    """Convert a number of bytes, or a string such as ``"500MB"`` or ``"2GiB"``."""
     found = _SIZE.fullmatch(str(size).strip())
     count = 0
     if found is not None:

@@ -89,7 +89,7 @@ class SharedBuffer:
 
 
 class MappedFile:
-    """A file that lies in memory, whose bytes this process reads without copying them.
+    """A file in memory, whose bytes this process reads without copying them.
 
     Parameters
     ----------
@@ -151,7 +151,7 @@ def _part_of(mapping: mmap.mmap, ref: SharedRef) -> memoryview:
 
 
 class Gone:
-    """Takes the place of a holder if the memory cannot be read; says why."""
+    """Replaces the holder if the memory cannot be read, and has the reason."""
 
     def __init__(self, reason: str) -> None:
         self._reason = reason
@@ -269,7 +269,7 @@ def size_of(buffer: Buffer) -> int:
 
 
 def is_gone(buffer: Buffer) -> bool:
-    """Return whether a buffer is known to lie in memory that cannot be read."""
+    """Return whether a buffer is known to be in memory that cannot be read."""
     return isinstance(buffer, SharedBuffer) and isinstance(buffer.holder, Gone)
 
 

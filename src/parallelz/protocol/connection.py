@@ -33,25 +33,25 @@ class Heartbeat(msgspec.Struct, frozen=True):
 
 
 class ConnectionInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """What a connection file says.
+    """The content of a connection file.
 
     Attributes
     ----------
     version
         Of this format; another one is refused.
     cluster_id
-        Empty for the usual cluster of a profile.
+        Empty for the default cluster of a profile.
     token
         The secret of the role, shown in the first message of each connection.
     ipc_url
         For processes on `host_id` only; empty if there is none.
     has_plain_socket
-        Whether the controller also listens on a plain socket, beside that of `ipc_url`.
+        Whether the controller also listens on a plain Unix socket, next to that of `ipc_url`.
     tcp_urls
         One per address of the controller, in the order to try them. Empty if only processes
         of its own host may connect.
     host, host_id
-        Where the controller runs: its name, and what tells whether that is here.
+        Where the controller runs: the host's name, and an id to recognize this host.
     shared_memory
         The directory in which processes on `host_id` may share memory; empty if they cannot.
     heartbeat
@@ -81,7 +81,7 @@ class ConnectionInfo(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def decode(cls, data: bytes) -> ConnectionInfo:
-        """Return what the content of a file says.
+        """Parse the content of a connection file.
 
         Raises
         ------

@@ -57,7 +57,8 @@ Item = tuple[Message, Sequence[Buffer]]
 M = TypeVar("M", bound=Message)
 
 DECODE_ERRORS = (msgspec.MsgspecError, RecursionError, UnicodeDecodeError)
-"""What msgspec raises for malformed data, deep nesting and (older versions) invalid texts."""
+"""The errors of msgspec for malformed data, deep nesting and (older versions) invalid
+strings."""
 
 
 class Envelope(msgspec.Struct, Generic[M], frozen=True, array_like=True):
@@ -98,7 +99,7 @@ def pack(
 
 
 def encode(whole: object) -> bytes:
-    """Encode messages as msgpack, even if their texts contain invalid characters."""
+    """Encode messages as msgpack, even if their strings contain invalid characters."""
     try:
         return _encoder.encode(whole)
     except UnicodeEncodeError:
@@ -322,7 +323,7 @@ class Receiver:
         self.start = 0  # the first envelope has this number plus 1
         self.received = 0  # number of the last accepted envelope
         self.settled = 0  # the other side need not keep envelopes up to this number
-        self.acked = 0  # the last number that it was told so
+        self.acked = 0  # the last number that was acknowledged to the sender
 
     def accept(self, number: int) -> bool:
         """Return whether an envelope is the next one. Number 0 is always accepted."""

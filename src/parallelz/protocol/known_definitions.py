@@ -164,7 +164,7 @@ class SentDefinitions:
     def add(
         self, digest: Digest, nbytes: int = 0, parts: Sequence[tuple[Digest, int]] = ()
     ) -> list[Digest]:
-        """Note that a definition is sent; return the parts that must be sent before it."""
+        """Record that a definition is sent; return the parts that must be sent before it."""
         missing = [(part, size) for part, size in parts if part not in self._known]
         for part, size in missing:
             self._known.put(part, None, size)

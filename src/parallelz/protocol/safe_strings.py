@@ -14,7 +14,7 @@ _VARYING = re.compile(r"0x[0-9a-fA-F]+|\b[0-9a-f]{16}-\d+|\d+(?:\.\d+)?(?:[eE][-
 
 
 def clip(text: str, length_max: int = TEXT_LENGTH_MAX) -> str:
-    """Return a text, with a note in place of the middle if it is too long."""
+    """Return a string, with a note in place of the middle if it is too long."""
     if len(text) <= length_max:
         return text
     half = length_max // 2
@@ -66,7 +66,7 @@ def plain(value: object) -> str | int | float:
     Raises
     ------
     TypeError
-        If `value` is neither a text nor a number.
+        If `value` is neither a string nor a number.
     """
     if isinstance(value, str):
         return str.__str__(value)
@@ -103,8 +103,8 @@ def runtime_text(seconds: float) -> str:
 
 
 def without_numbers(text: str) -> str:
-    """Return a text in which numbers, addresses and ids of tasks are ``#``.
+    """Return a string in which numbers, addresses and ids of tasks are ``#``.
 
-    Texts that are then equal say the same of different things.
+    Strings that are then equal describe the same problem.
     """
     return _VARYING.sub("#", text)

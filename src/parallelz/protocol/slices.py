@@ -102,6 +102,6 @@ def payload_of(item: Buffer, head: bytes = b"") -> tuple[bytes, Sequence[Buffer]
     Parameters
     ----------
     head
-        What all small items of its message begin with.
+        The common prefix of all small items in its message.
     """
     return (head + item, ()) if type(item) is bytes else (b"", (item,))

@@ -47,7 +47,7 @@ def state_of(status: str) -> str:
 
 
 def statuses_in(state: str) -> list[str]:
-    """Return the statuses that a state stands for; none if it is not a state of records."""
+    """Return the statuses that a state includes; none if it is not a state of records."""
     return [status for status, name in STATES.items() if name == state]
 
 

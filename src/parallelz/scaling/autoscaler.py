@@ -29,7 +29,7 @@ POLL_PERIOD_S = 1.0
 
 
 class Autoscaler:
-    """Follows the demand for engines of one cluster, in a thread of its own.
+    """Follows the demand for engines of one cluster, in a separate thread.
 
     If engines cannot be started, it logs why, and tries again after longer and longer pauses.
     If too many jobs in a row are wasted, it submits no more for the tasks that wait.
@@ -118,8 +118,8 @@ class Autoscaler:
         count = len(overview.engines)
         if change.idle:
             logger.info("= ends %s that had no tasks", counted(len(change.idle), "engine"))
-            # Not `Client.drain`, which fails if one of them has just ended, and may wait for a
-            # controller that is away.
+            # Not `Client.drain`, which fails if one of them has just ended, and may wait for an
+            # unreachable controller.
             client.connection.ask(
                 lambda number: DrainEngines(number, [*change.idle]), is_read=False
             )

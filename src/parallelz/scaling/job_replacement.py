@@ -26,7 +26,7 @@ SHARED_GRACE_S = 120.0  # if another process has started some sets, and may repl
 
 
 class JobReplacer:
-    """Watches the jobs of one cluster, in a thread of its own.
+    """Monitors the jobs of one cluster, in a separate thread.
 
     It connects to the controller only when a job has ended.
 
@@ -136,7 +136,7 @@ def finished_count(overview: Overview) -> int:
 def abandon_tasks(
     client: Client, cause: str, lost: Offer | None = None, expected: Sequence[Offer] = ()
 ) -> None:
-    """End the tasks for which no engine can come; see `AbandonTasks`."""
+    """End the tasks that no future engine can run; see `AbandonTasks`."""
     client.connection.ask(
         lambda number: AbandonTasks(number, cause, lost, [*expected]), is_read=False
     )

@@ -211,7 +211,7 @@ def dump(
 
 
 def dump_simple_call(call: Call) -> bytes | None:
-    """Pickle a call whose arguments are only numbers and short texts, much faster than `dump`.
+    """Pickle a call whose arguments are only numbers and short strings; faster than `dump`.
 
     Return None if it has other arguments.
     """

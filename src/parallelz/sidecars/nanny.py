@@ -28,7 +28,7 @@ from parallelz.sidecars.program import Given
 from parallelz.sidecars.start import Answer, Order
 from parallelz.system.calls import allow_many_connections
 
-CHECK_PERIOD_S = 0.5  # whether the sidecar has ended by itself
+CHECK_PERIOD_S = 0.5  # whether the sidecar has exited
 OWNER_WAIT_S = 60.0  # how long the head waits for its client
 GREETING_TIMEOUT_S = 2.0
 LINK_TIMEOUT_S = 10.0
@@ -49,7 +49,7 @@ def greet(head: tuple[str, int], secret: bytes, role: bytes) -> socket.socket:
 
 
 def _read_greeting(link: socket.socket, length: int) -> bytes:
-    """Return what a new connection says first; a stranger may say nothing, or speak slowly."""
+    """Return the greeting of a new connection; a stranger may send nothing, or send slowly."""
     give_up_s = time.monotonic() + GREETING_TIMEOUT_S
     greeting = b""
     with contextlib.suppress(OSError):
@@ -183,7 +183,7 @@ def running(order: Order, ip: str) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def _answer(answer: Answer) -> None:
-    """Tell who has started this process how it went; that one waits for the end of the pipe."""
+    """Report the outcome to the starting process, which waits for the pipe to close."""
     with contextlib.suppress(BrokenPipeError), open(1, "wb", closefd=False) as pipe:
         pipe.write(pickle.dumps(answer))
     os.dup2(2, 1)
@@ -215,4 +215,4 @@ def main() -> None:
 
 if __name__ == "__main__":
     main()
-    os._exit(0)  # The kernel closes its connections, so whoever waits for that finds it gone.
+    os._exit(0)  # The kernel closes its connections, so peers that wait for that find it gone.

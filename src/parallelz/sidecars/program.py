@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 
 class Given(NamedTuple):
-    """What a sidecar gets from its nanny.
+    """The options that a sidecar gets from its nanny.
 
     Attributes
     ----------
@@ -36,7 +36,7 @@ _answers: list[int] = []  # the pipe to the nanny
 
 
 def read_given() -> Given:
-    """Read what the nanny has written to the standard input.
+    """Read the options that the nanny has written to standard input.
 
     It stays open until the sidecar must end, also if the nanny is killed. What the library
     prints goes to the log.

@@ -16,7 +16,7 @@ END_TIMEOUT_S = 2.0
 
 
 class RayNode(NamedTuple):
-    """What a node is started with.
+    """The options of a node.
 
     Attributes
     ----------

@@ -20,7 +20,7 @@ REACH_TIMEOUT_S = 5.0
 
 
 class Order(NamedTuple):
-    """What a nanny is told.
+    """The instructions for a nanny.
 
     Attributes
     ----------
@@ -29,7 +29,7 @@ class Order(NamedTuple):
     options
         For the sidecar, pickled: only its own process must be able to unpickle them.
     secret
-        What the client and all nannies of these sidecars know.
+        The secret that the client and all nannies of these sidecars share.
     head
         Address and port of the head. None: this is the head.
     ip
@@ -50,7 +50,7 @@ class Order(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """What became of an order.
+    """The outcome of an order.
 
     Attributes
     ----------
@@ -75,7 +75,7 @@ class Answer(NamedTuple):
 
 
 class _Surroundings(NamedTuple):
-    """What an engine knows, and its sidecars must know."""
+    """The facts about an engine that its sidecars need."""
 
     info: ConnectionInfo
     alive_fd: int
@@ -112,7 +112,7 @@ def versions_of(packages: Iterable[str]) -> dict[str, str]:
 
 
 def start_beside(order: Order, versions: Mapping[str, str], towards: str) -> Answer:
-    """Start a sidecar beside this engine; return when it works, or why it does not.
+    """Start a sidecar next to this engine; return when it is ready or has failed.
 
     Parameters
     ----------

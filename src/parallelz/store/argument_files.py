@@ -26,13 +26,13 @@ from parallelz.settings import is_private, open_private
 logger = logging.getLogger(__name__)
 
 CLOSE_TIMEOUT_S = 0.5  # ending may take `settings.STOP_GRACE_S` altogether
-WRITTEN_BYTES = 8 * 1024 * 1024  # at once; then it checks whether it is to end
+WRITTEN_BYTES = 8 * 1024 * 1024  # per write; then it checks whether to stop
 _UNFINISHED = ".new"
 _LENGTHS = struct.Struct("<QQ")  # of the head and the body
 
 
 class StoredFile(NamedTuple):
-    """What an earlier process has written."""
+    """A file that an earlier process has written."""
 
     number: int
     head: memoryview
@@ -71,7 +71,7 @@ class ArgumentFiles:
     def stored(self) -> Iterator[StoredFile]:
         """Yield the files of an earlier process, in order. Call this before anything else.
 
-        They are read when somebody looks at them.
+        They are read on first access.
         """
         if not self._is_ours():
             return
@@ -105,7 +105,7 @@ class ArgumentFiles:
             self._directory.rmdir()
 
     def close(self) -> None:
-        """Stop writing. What is complete stays."""
+        """Stop writing. Complete files are kept."""
         self._is_over = True
         if self._thread is not None:
             self._jobs.put(lambda: None)

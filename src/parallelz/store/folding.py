@@ -61,14 +61,14 @@ class Folding:
         self._bytes += nbytes
 
     def folded(self, entry_count: int) -> None:
-        """Note that the first `entry_count` entries have become rows."""
+        """Record that the first `entry_count` entries have become rows."""
         for _ in range(min(entry_count, len(self._entries))):
             entry = self._entries.popleft()
             self._record_count -= entry.record_count
             self._bytes -= entry.nbytes
 
     def clear(self) -> None:
-        """Note that the journal is empty."""
+        """Record that the journal is empty."""
         self.folded(len(self._entries))
 
     @property

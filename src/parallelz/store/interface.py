@@ -163,7 +163,7 @@ class Store(ABC):
         """Put off slow housekeeping until `rest`, because much data is arriving."""
 
     def rest(self) -> None:  # noqa: B027 - likewise
-        """Do what `hurry` has put off."""
+        """Do the work that `hurry` has postponed."""
 
     @abstractmethod
     def pending(self, after: int, bytes_max: int) -> tuple[list[dict[str, object]], int]:
@@ -180,7 +180,7 @@ class Store(ABC):
         -------
         tuple
             Records with `RESTORED_KEYS`, and the position for the next page; 0 if there is
-            none. A record with the key ``items`` stands for a slice with these arguments.
+            none. A record with the key ``items`` represents a slice with these arguments.
         """
 
     @abstractmethod

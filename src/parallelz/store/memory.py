@@ -161,7 +161,7 @@ class MemoryStore(Store):
             self._next_number += 1
 
     def _oldest(self, bytes_max: int | None = None) -> tuple[list[str], Callable[[str], None]]:
-        """Return ended tasks, the oldest first, and what makes room by forgetting one.
+        """Return ended tasks, the oldest first, and a function that evicts one.
 
         Parameters
         ----------

@@ -38,7 +38,7 @@ Predicate = Callable[[TaskRecord], bool]
 
 
 class QueryError(ParallelzError, ValueError):
-    """A query is invalid. The text says where, and what would be valid."""
+    """A query is invalid. The message says where, and what would be valid."""
 
 
 class Kind(Enum):
@@ -261,7 +261,7 @@ def _equal(key: str, value: object) -> Compare:
 
 
 def _statuses(values: Sequence[object]) -> tuple[object, ...]:
-    """Replace the states that users see, such as "failed", by the statuses they stand for."""
+    """Replace the states that users see, such as "failed", by the statuses they include."""
     groups: list[Sequence[object]] = [statuses_in(str(value)) or (value,) for value in values]
     return tuple(status for group in groups for status in group)
 
@@ -360,7 +360,7 @@ def compiled(pattern: str) -> re.Pattern[str]:
 
 
 def predicate(condition: Condition) -> Predicate:
-    """Return a function that tells whether a task, as a mapping of all `KEYS`, matches."""
+    """Return a function that checks whether a task, as a mapping of all `KEYS`, matches."""
     match condition:
         case Compare():
             return _compare(condition)
@@ -391,7 +391,7 @@ def _compare(condition: Compare) -> Predicate:
 
     def holds(task: TaskRecord) -> bool:
         actual = read(task)
-        # A tag may be a text or a number, and these cannot be ordered.
+        # A tag may be a string or a number, and these cannot be ordered.
         return isinstance(actual, str) is is_text and actual is not None and test(actual, value)
 
     return holds

@@ -87,7 +87,8 @@ DATA_COLUMNS = (
     "outputs",
     "execute_result",
 )
-"""What a task loses first when the history is full. The other columns still tell its story."""
+"""The columns that are deleted first when the history is full. The others still tell its
+story."""
 PENDING_COLUMNS = COLUMNS[: STATUS + 1]  # the columns of a pending task
 
 INT_MAX = 2**63 - 1  # largest integer in a database

@@ -51,8 +51,8 @@ def is_value(value: object) -> TypeGuard[TagValue]:
 
 
 def is_plain(text: str) -> bool:
-    """Whether every database can hold and compare a text."""
-    # SQLite cannot take the one as a parameter, and ends a text inside JSON at the other.
+    """Whether every database can hold and compare a string."""
+    # SQLite cannot take the one as a parameter, and ends a string inside JSON at the other.
     return not any("\ud800" <= char <= "\udfff" or char == "\0" for char in text)
 
 

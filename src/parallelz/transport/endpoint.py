@@ -19,7 +19,7 @@ class Endpoint(NamedTuple):
     server_key: bytes | None = None
     public_key: bytes | None = None
     secret_key: bytes | None = None
-    unix_socket_path: str = ""  # of the plain socket to use instead of ZeroMQ; "": none
+    unix_socket_path: str = ""  # to use instead of ZeroMQ; "": none
 
     @property
     def runtime_dir(self) -> Path | None:

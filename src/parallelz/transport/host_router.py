@@ -29,7 +29,7 @@ def open_router(secrets: ClusterSecrets) -> MessageRouter:
 
 
 class HostRouter:
-    """Plain sockets beside a `Router`, which costs nothing until somebody uses it.
+    """Unix sockets, and a `Router`, which costs nothing until it is used.
 
     Parameters
     ----------
@@ -100,7 +100,7 @@ class HostRouter:
     def has_arrivals(self) -> bool:
         """Whether more could be received at once.
 
-        While single messages come, this does not ask the system, which takes as long as the
+        While messages arrive singly, this avoids a system call, which takes as long as the
         start of the next turn.
         """
         plain = self._unix
@@ -120,7 +120,7 @@ class HostRouter:
         return broken + self._zmq.broken_fds() if self._is_zmq_used else broken
 
     def admit(self, line: Line) -> None:
-        """Note that the peer on this line has proved who it is."""
+        """Record that the peer on this line has authenticated."""
         if line.fd < 0:
             self._unix.admit(line.fd)
         else:

@@ -79,7 +79,7 @@ class _Segment:
         return offsets
 
     def remove(self) -> None:
-        """Delete the file; the system frees the memory when its last reader has let go."""
+        """Delete the file; the system frees the memory when its last reader has closed it."""
         self.path.unlink(missing_ok=True)
         os.close(self.fd)
 
@@ -334,7 +334,7 @@ class Pool:
             self._close_segments()
 
     def disown(self) -> None:
-        """Close the files in a forked child, whose parent goes on using the pool."""
+        """Close the files in a forked child, whose parent keeps using the pool."""
         self._is_closed = True
         self._packing = None
         self._close_segments()
@@ -348,7 +348,7 @@ class Pool:
 
 
 class Sharing:
-    """What a peer shares with others on its host: its own pool, and what it reads of theirs.
+    """A peer's shared memory: its own pool, and its leases on the pools of other peers.
 
     Parameters
     ----------
@@ -384,7 +384,7 @@ class Sharing:
         return now_s + 3600.0 if self._pool is None else self._pool.tick(now_s)
 
     def close(self) -> None:
-        """Remove what nobody needs any more."""
+        """Remove the segments that are no longer needed."""
         if self._pool is not None:
             self._pool.close()
 

@@ -23,7 +23,7 @@ FRAME_BYTES_MAX = 2**46  # more than any machine has; such a size is an error
 
 
 def header_of(frames: Sequence[WireFrame]) -> bytes:
-    """Return what precedes the frames of a message."""
+    """Return the header that precedes the frames of a message."""
     count = len(frames) - 1
     sizes = struct.pack(f"<{count}Q", *map(size_of, frames[1:]))
     return HEADER.pack(size_of(frames[0]), count) + sizes
@@ -58,12 +58,12 @@ class MessageReader:
         return self._block[self._filled :]
 
     def fill(self, count: int) -> list[WireMessage]:
-        """Take in `count` bytes that were written to `gap`; return the complete messages."""
+        """Consume `count` bytes that were written to `gap`; return the complete messages."""
         self._filled += count
         return self.feed(memoryview(b""))
 
     def feed(self, data: memoryview) -> list[WireMessage]:
-        """Take in what has arrived, and return the messages that are complete.
+        """Consume received bytes, and return the messages that are complete.
 
         Raises
         ------

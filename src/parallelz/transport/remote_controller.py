@@ -64,7 +64,7 @@ class Lines:
         self._unread = b""
 
     def fileno(self) -> int:
-        """Return what to poll."""
+        """Return the file descriptor to poll."""
         return self.fd
 
     def receive(self) -> list[bytes] | None:

@@ -55,7 +55,7 @@ class ClusterSecrets(msgspec.Struct):
 
     @property
     def has_plain_socket(self) -> bool:
-        """Whether the controller listens on a plain socket, too."""
+        """Whether the controller listens on a Unix socket, too."""
         return any(info.has_plain_socket for info in self.infos.values())
 
 

@@ -149,7 +149,7 @@ class Lease(MappedFile):
 
 
 class Leases:
-    """What this process reads in the shared memory of a cluster.
+    """The segments that this process reads in the shared memory of a cluster.
 
     Parameters
     ----------
@@ -207,7 +207,7 @@ class Leases:
 
 
 class Sweeper:
-    """The controller's part: owns the cluster's directory and removes what processes leave.
+    """The controller's role: owns the cluster's directory and removes leftovers.
 
     Parameters
     ----------
@@ -225,7 +225,7 @@ class Sweeper:
             _remove_old(directory)
 
     def sweep(self) -> None:
-        """Remove the segments of dead processes, except those that somebody reads.
+        """Remove the segments of dead processes, except those that are still being read.
 
         A pool must be found dead twice, because the last message of its owner may still be on
         its way and name a segment.
@@ -241,7 +241,7 @@ class Sweeper:
         self._dead = dead
 
     def close(self) -> None:
-        """Remove everything. Processes that read a segment can go on reading it."""
+        """Remove everything. Processes that read a segment can keep reading it."""
         if self._fd >= 0:
             shutil.rmtree(self._directory, ignore_errors=True)
             os.close(self._fd)
@@ -281,7 +281,7 @@ def _remove_unread(pool: Path) -> None:
                 path.unlink()
         finally:
             os.close(fd)
-    with contextlib.suppress(OSError):  # somebody reads a segment in it
+    with contextlib.suppress(OSError):  # a segment in it is still being read
         pool.rmdir()
 
 

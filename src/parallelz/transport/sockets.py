@@ -57,7 +57,7 @@ def new_client_id() -> SessionId:
 
 
 def belong_to(session_id: SessionId) -> None:
-    """Let the clients that this process creates belong to the program of this client."""
+    """Make the clients that this process creates belong to the program of this client."""
     _program_clients[:] = [session_id]
 
 
@@ -164,7 +164,7 @@ class Waker:
         self._awake = False
 
     def fileno(self) -> int:
-        """Return what to poll."""
+        """Return the file descriptor to poll."""
         return self._receiver.fileno()
 
     def wake(self) -> None:
@@ -176,7 +176,7 @@ class Waker:
             self._sender.send(b"!")
 
     def drain(self) -> None:
-        """Reset the waker. Call this before you look at the reason for waking."""
+        """Reset the waker. Call this before you check the reason for waking."""
         with contextlib.suppress(BlockingIOError):
             self._receiver.recv(64)
         self._awake = False

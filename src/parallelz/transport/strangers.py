@@ -22,7 +22,7 @@ milliseconds, and reconnects if its connection was closed.
 """
 
 BYTES_MAX = 256 * 1024 * 1024
-"""What incomplete messages of all strangers may take; the largest are closed first.
+"""The memory for the incomplete messages of all strangers; the largest are closed first.
 
 A real peer that reconnects may send the rest of a large message before it says hello. libzmq
 drops that message if the connection is closed, so the peer gets through at the next attempt.
@@ -53,7 +53,7 @@ class Strangers:
         self._heard_bytes.pop(fd, None)
 
     def heard(self, fd: int) -> None:
-        """Note that a complete message has come from a connection, if it is a stranger's."""
+        """Record that a complete message has arrived on a connection, if it is a stranger's."""
         if fd in self._heard_bytes:
             self._heard_bytes[fd] = _received_bytes(fd)
 

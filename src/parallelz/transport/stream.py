@@ -56,8 +56,8 @@ class Stream:
     reader
         Holds the incomplete message.
     unsent
-        What the system has not taken yet. These are mostly the frames that the sending link
-        keeps until they are acknowledged, so they take no memory of their own.
+        The bytes that the kernel has not accepted yet. These are mostly the frames that the
+        sending link keeps until they are acknowledged, so they take no memory of their own.
     """
 
     __slots__ = ("_buffer", "_pid", "_socket", "fd", "reader", "unsent")
@@ -159,14 +159,14 @@ class Stream:
         return True
 
     def append(self, frames: Sequence[WireFrame]) -> None:
-        """Add a message to what is unsent, without a copy."""
+        """Queue a message for sending, without a copy."""
         self.unsent.append(memoryview(header_of(frames)))
         for frame in frames:
             pieces: Sequence[Frame] = frame.pieces if isinstance(frame, Pieces) else [frame]
             self.unsent.extend(memoryview(each).cast("B") for each in pieces if size_of(each))
 
     def send_rest(self) -> bool:
-        """Send what the system takes now of what is unsent; return whether nothing is left."""
+        """Send as much as the kernel accepts now; return whether nothing is left."""
         unsent = self.unsent
         while unsent:
             parts = [part for part, _ in zip(unsent, range(PARTS_MAX), strict=False)]

@@ -28,7 +28,7 @@ class _Note(msgspec.Struct):
 
 
 def _identity_of(info: ConnectionInfo) -> str:
-    """Return what the files of one cluster have in common, and no others. It is no secret."""
+    """Return an id that the files of one cluster share, and no others. It is not secret."""
     return info.server_key or info.ipc_url or " ".join(info.tcp_urls)
 
 

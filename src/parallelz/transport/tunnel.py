@@ -284,12 +284,12 @@ class Tunnel:
     def _last_log_line(self) -> str:
         try:
             lines = self._log.read_text(errors="replace").strip().splitlines()
-        except OSError:  # somebody has tidied up the directory for temporary files
+        except OSError:  # the temporary directory was cleaned up
             lines = []
         return lines[-1] if lines else "it does not answer"
 
     def _keep_alive(self) -> None:
-        """Restart ssh whenever it ends. Runs in a thread of its own."""
+        """Restart ssh whenever it ends. Runs in a separate thread."""
         pause_s = PAUSE_FIRST_S
         while True:
             started_s = time.monotonic()

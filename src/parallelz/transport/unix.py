@@ -24,13 +24,13 @@ from pathlib import Path
 from parallelz.system.calls import open_pidfd
 
 STOPPED_CHECKS_COUNT = 2
-"""A process is frozen if it is stopped each time in as many looks, which take as long together
-as the time-out of heartbeats."""
+"""A process is frozen if this many checks in a row find it stopped. Together they take as long
+as the heartbeat timeout."""
 
 
 @functools.cache
 def is_supported() -> bool:
-    """Whether a controller on this host can use plain sockets."""
+    """Whether a controller on this host can use Unix sockets directly."""
     try:
         os.close(open_pidfd(os.getpid()))
     except OSError:  # another system, an old kernel, or a container that forbids it
@@ -43,7 +43,7 @@ def _has_proc() -> bool:
 
 
 def unix_socket_path(ipc_url: str) -> str:
-    """Return the path of the plain socket beside ZeroMQ's, ``controller.sock``.
+    """Return the path of the plain Unix socket next to ZeroMQ's, ``controller.sock``.
 
     It is shorter, because the system limits the length.
     """

@@ -26,7 +26,7 @@ PATIENCE_S = 0.02
 """How long a sender waits for room before it leaves the rest to a thread.
 
 The controller usually makes room at once. The thread could not run while the next task holds
-the lock of the interpreter.
+the GIL.
 """
 ROOM_CHECK_PERIOD_S = 1.0
 
@@ -43,7 +43,7 @@ class UnixClient:
     link
         The name of the link that uses this line.
     heartbeat
-        Says after what time a frozen controller counts as absent.
+        Determines after what time a frozen controller counts as absent.
 
     Attributes
     ----------
@@ -57,13 +57,13 @@ class UnixClient:
         self._check_period_s = heartbeat.timeout_s / STOPPED_CHECKS_COUNT
         self.pollables: tuple[int, ...] = ()
         self.left: deque[WireMessage] = deque()
-        self.due_s = -math.inf  # or when to look at the controller
+        self.due_s = -math.inf  # or when to check the controller
         self._stream: Stream | None = None
         self._buffer = new_buffer()
         self._first: Sequence[WireFrame] | None = None  # the hello for the first connection
         self._is_lost = False  # the owner does not know yet that the connection has ended
         self._controller_pid = 0
-        self._stopped_count = 0  # looks in a row that found the controller stopped
+        self._stopped_count = 0  # checks in a row that found the controller stopped
         self._retry_period_s = RETRY_PERIOD_S
         self._lock = threading.Lock()  # guards a stream while `_rest_thread` exists
         self._rest_thread: threading.Thread | None = None
@@ -71,7 +71,7 @@ class UnixClient:
     # -- the connection --------------------------------------------------------------------
 
     def tick(self, now_s: float, owner: LineOwner) -> None:
-        """Connect, or look whether the controller is frozen."""
+        """Connect, or check whether the controller is frozen."""
         if self._is_lost:
             self._is_lost = False
             owner.line_disconnected()
@@ -197,7 +197,7 @@ class UnixClient:
             raise
 
     def _leave_rest(self, stream: Stream) -> None:
-        """Leave what is unsent to a thread."""
+        """Hand the unsent bytes to a thread."""
         self._rest_thread = threading.Thread(
             target=self._send_rest, args=(stream,), name="parallelz-rest", daemon=True
         )
@@ -207,7 +207,7 @@ class UnixClient:
             self._rest_thread = None
 
     def _send_rest(self, stream: Stream) -> None:
-        """Send what is unsent, while the thread that owns this line does something else."""
+        """Send the unsent bytes, while the thread that owns this line does something else."""
         room = select.poll()
         room.register(stream.fd, select.POLLOUT)
         with contextlib.suppress(OSError):  # the connection has ended

@@ -30,7 +30,7 @@ ANSWERS_MAX = 1000  # to such a process, if it does not read them
 READS_MAX = 64
 """How often to read a connection that another one must not overtake.
 
-That is more than the system keeps of what a process has sent.
+That is more than the kernel buffers for one sender.
 """
 
 LINK_NAMES: dict[bytes, LinkName] = {b"bulk": "bulk", b"control": "control"}
@@ -40,14 +40,14 @@ OUT = int(getattr(select, "EPOLLOUT", 0))
 
 
 class UnixPeer:
-    """A process at the other end of plain connections.
+    """A process at the other end of Unix sockets.
 
     Attributes
     ----------
     fd
         Becomes readable when the process has ended; -1: it had ended before.
     stopped_count
-        Looks in a row that found it stopped.
+        Checks in a row that found it stopped.
     """
 
     __slots__ = ("fd", "lines", "pid", "stopped_count")
@@ -74,7 +74,7 @@ class UnixConnection:
     is_ending
         Nothing more will be sent by it, but something may be unread.
     is_full
-        The system did not take all that was sent to it; the epoll tells when there is room.
+        The kernel did not accept all bytes for it; the epoll reports when there is room.
     """
 
     __slots__ = ("is_ending", "is_full", "link", "number", "peer", "routing_id", "stream")
@@ -90,7 +90,7 @@ class UnixConnection:
 
 
 class UnixServer:
-    """Listens on a plain socket, and reads and writes without waiting.
+    """Listens on a Unix socket, and reads and writes without blocking.
 
     What a peer sends on its ``control`` link never arrives before what it has sent earlier on
     ``bulk``, although these are two connections.
@@ -176,7 +176,7 @@ class UnixServer:
             connected, _ = self._listener.accept()
         except BlockingIOError:
             return
-        except OSError as error:  # no more files can be opened; the next look tries again
+        except OSError as error:  # no more files can be opened; the next check tries again
             logger.error("! cannot accept connections now: %s", error)
             self._epoll.modify(self._listener, 0)
             return
@@ -214,7 +214,7 @@ class UnixServer:
         return peer
 
     def _end(self, peer: UnixPeer) -> None:
-        """Read what a process has left, and then end its connections."""
+        """Read the remaining messages of a process, and then close its connections."""
         self._forget(peer)
         for line in peer.lines:
             line.is_ending = True
@@ -234,8 +234,7 @@ class UnixServer:
     def read_lone(self) -> Sequence[Arrival]:
         """Return the only message that has arrived, or nothing if there may be others.
 
-        This is the shortest way for a message that somebody waits for. `read_next` reads what
-        this leaves.
+        This is the fast path for an awaited message. `read_next` reads whatever this leaves.
         """
         if self.arrived or len(self.ready) != 1:
             return ()

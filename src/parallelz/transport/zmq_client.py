@@ -36,7 +36,7 @@ RECONNECT_PERIOD_MAX_MS = 1000
 
 
 class ZmqClient:
-    """A DEALER socket and its monitor. libzmq connects again by itself.
+    """A DEALER socket and its monitor. libzmq reconnects automatically.
 
     Parameters
     ----------
@@ -54,7 +54,7 @@ class ZmqClient:
     def __init__(self, endpoint: Endpoint) -> None:
         self._has_keys = bool(endpoint.server_key)
         self._attempts = Attempts([*urls_to_try(endpoint.urls)], time.monotonic())
-        # What the last poll saw, so that the next `receive` need not look again.
+        # The result of the last poll, so that the next `receive` need not poll again.
         self._has_arrived = self._is_quiet = False
         self.socket = self._connect(endpoint)
         self.pollables = (self.socket, self._monitor)

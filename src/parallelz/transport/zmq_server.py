@@ -71,7 +71,7 @@ class MessageRouter(Protocol):
         """Return the lines that broke since the last call, in order."""
 
     def admit(self, line: Line) -> None:
-        """Note that the peer on this line has proved who it is."""
+        """Record that the peer on this line has authenticated."""
 
     def watch(self, waker: Waker) -> None:
         """Make `poll` return when `waker` is woken, too."""
@@ -203,7 +203,7 @@ class Router:
         return broken
 
     def admit(self, line: Line) -> None:
-        """Note that the peer on this line has proved who it is."""
+        """Record that the peer on this line has authenticated."""
         self._strangers.remove(line.fd)
 
     def watch(self, waker: Waker) -> None:
@@ -221,8 +221,8 @@ class Router:
     def fds(self) -> tuple[int, int]:
         """Return descriptors that become readable when something changes.
 
-        They stay silent about what had changed before the last use of this object. So call
-        `has_news` before you wait for them.
+        They do not signal changes from before the last use of this object. So call `has_news`
+        before you wait for them.
         """
         return int(self.socket.fd), int(self._monitor.fd)
 
@@ -254,7 +254,7 @@ class Router:
 
 
 class _KeyList:
-    """Tells libzmq which keys may connect, in a thread of its own."""
+    """Tells libzmq which keys may connect, in a separate thread."""
 
     def __init__(self, roles: dict[str, str]) -> None:
         from zmq.auth.thread import ThreadAuthenticator  # imports asyncio, so only for TCP

@@ -139,7 +139,7 @@ class CellWatch:
         self._output.end()
 
     def _interrupt(self) -> bool:
-        """Interrupt the engines; return False if they shall go on instead."""
+        """Interrupt the engines; return False if they should keep running instead."""
         signal = self._options.signal_on_interrupt
         if signal == NO_SIGNAL:
             _print_note(

@@ -28,7 +28,7 @@ def complete_on_engines(
     find_view: Callable[[], DirectView],
     is_automatic: Callable[[], bool],
 ) -> None:
-    """Let the engines complete the code of a magic.
+    """Ask the engines to complete the code of a magic.
 
     Parameters
     ----------

@@ -21,8 +21,9 @@ _PARTS = re.compile(
 def expanded(code: str, names: Mapping[str, object]) -> str:
     """Replace ``$name`` and ``{expression}`` by their values here, as IPython does for magics.
 
-    What cannot be evaluated here stays as it is. So do f-strings, sets and dictionaries, which
-    IPython would change as well, because this is code and not the arguments of a command.
+    Expressions that cannot be evaluated here are left unchanged. So are f-strings, sets and
+    dictionaries, which IPython would change as well, because this is code and not the arguments
+    of a command.
     """
 
     def value_of(part: re.Match[str]) -> str:

@@ -16,8 +16,8 @@ _CELL_FILE = re.compile(r'File "<ipython-input-[^>]*>"')
 class FailureReport:
     """Writes errors to stderr, and remembers which tracebacks it has shown.
 
-    If errors from the same lines have different texts, the others are listed below the first.
-    So are errors beyond `CompositeError.tb_limit` different tracebacks.
+    If errors from the same lines have different messages, the others are listed below the
+    first. So are errors beyond `CompositeError.tb_limit` different tracebacks.
     """
 
     def __init__(self, *, has_colours: bool) -> None:

@@ -25,7 +25,7 @@ class HeldText:
                 self._since_s = now_s
 
     def take(self, now_s: float, *, is_last: bool) -> list[tuple[list[int], str]]:
-        """Return what should be shown now: texts, each with the tasks that have written it.
+        """Return the output to show now: strings, each with the tasks that wrote it.
 
         Parameters
         ----------

@@ -101,7 +101,7 @@ class NotebookOutput:
 
 
 def _end_of(text: str, length_max: int | None) -> str:
-    """Return the last lines of a text that is too long."""
+    """Return the last lines of a string that is too long."""
     if length_max is None or len(text) <= length_max:
         return text
     end = text[-length_max:]

@@ -139,7 +139,7 @@ def _signal(text: str) -> str:
 
 
 def targets_of(text: str, evaluate: Callable[[str], object]) -> Targets:
-    """Return the engines that a text names, such as ``all``, ``0``, ``[0,1]`` or ``::2``.
+    """Return the engines that a string names, such as ``all``, ``0``, ``[0,1]`` or ``::2``.
 
     Parameters
     ----------

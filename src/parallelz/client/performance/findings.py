@@ -9,7 +9,7 @@ from parallelz.protocol.safe_strings import runtime_text, span_text
 from parallelz.protocol.states import is_failure
 
 SHORT_S = 0.01  # tasks that are shorter on average cost more to send than to run
-BUSY_MIN = 0.7  # with less, the engines themselves are not what takes long
+BUSY_MIN = 0.7  # with less, the engines are not the bottleneck
 TAIL_MIN = 0.2  # of the whole time, in which most engines had nothing left to do
 SENDING_MIN = 0.2  # of the running time
 

@@ -19,11 +19,11 @@ CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 ENGINE_STATES = ("idle", "busy", "draining", "away")
 
 Sample = tuple[str, Mapping[str, str], float]
-"""What follows the name of the metric, labels, and the value."""
+"""The suffix of the metric's name, the labels, and the value."""
 
 
 class Metric(NamedTuple):
-    """A metric: its name and kind, and what it says."""
+    """A metric: its name, type and help text."""
 
     name: str
     kind: Literal["gauge", "counter", "summary"]

@@ -28,7 +28,7 @@ class Profile:
     seconds
         How long they were watched.
     by_engine
-        What was found on each engine: each combination of calls, and how long it lasted.
+        The samples of each engine: each distinct stack, and how long it lasted.
     """
 
     def __init__(self, seconds: float, by_engine: dict[EngineId, Stacks]) -> None:
@@ -57,7 +57,7 @@ class Profile:
         return dict(spent.most_common())
 
     def functions(self) -> dict[Frame, float]:
-        """Return the seconds spent in each function itself, without what it calls.
+        """Return the seconds spent in each function itself, without its callees.
 
         The line in each `Frame` is one of those at which it was found.
         """
@@ -127,7 +127,7 @@ class Profile:
 
 
 def profile_now(connection: Connection, targets: Targets, seconds: float) -> Profile:
-    """Watch engines; see `Client.profile`."""
+    """Sample engines; see `Client.profile`."""
     if not seconds > 0:
         raise ValueError(f"seconds must be more than 0, not {seconds!r}")
     found = request_stacks(connection, resolve_to_list(connection, targets), seconds)
@@ -135,7 +135,7 @@ def profile_now(connection: Connection, targets: Targets, seconds: float) -> Pro
 
 
 def _whole(stacks: Stacks, seconds: float) -> Stacks:
-    """Let the one stack of an engine that could not answer stand for the whole time."""
+    """Credit the whole time to the one stack of an engine that could not answer."""
     if stacks.span_s or not stacks.stacks:
         return stacks
     frames, (stack, *_) = stacks.frames, stacks.stacks

@@ -262,7 +262,7 @@ def _loaded_packages() -> str:
 
 
 def _table(rows: Iterable[Mapping[str, object]]) -> str:
-    """Return a table, without columns that are empty. All texts are escaped."""
+    """Return a table, without columns that are empty. All strings are escaped."""
     found = list(rows)
     shown = found[:ROWS_COUNT_MAX]
     columns = [name for name in shown[0] if any(row[name] not in ("", "0") for row in shown)]

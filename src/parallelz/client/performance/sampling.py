@@ -59,14 +59,14 @@ def _ran(overview: Overview) -> int:
 
 
 class Meter:
-    """Tells the CPU and memory of engines, and measures them itself on this host."""
+    """Reports the CPU and memory of engines, and measures those on this host itself."""
 
     def __init__(self) -> None:
         self._host_id = host_id()
         self._processes: dict[int, psutil.Process] = {}
 
     def measure(self, overview: Overview) -> dict[EngineId, Usage]:
-        """Return the usage of engines, of those on other hosts as their supervisors told it."""
+        """Return the usage of engines; for other hosts, as their supervisors reported it."""
         local = [each for each in overview.engines if each.host_id == self._host_id]
         before = self._processes
         self._processes = {}

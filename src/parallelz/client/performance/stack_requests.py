@@ -14,7 +14,7 @@ from parallelz.ipython_shell import name_of_cell
 from parallelz.protocol.answers import Stacks, content_of
 from parallelz.protocol.messages import AskStacks
 
-TIMEOUT_S = 1.0  # an engine that answers later is looked at from outside
+TIMEOUT_S = 1.0  # after this, the supervisor is asked for the engine's stack
 OUTSIDE_TIMEOUT_S = 5.0
 SILENT = "neither the engine nor its supervisor answers; is its host out of reach?"
 
@@ -27,7 +27,7 @@ def request_stacks(
     Parameters
     ----------
     seconds
-        How long to watch them. 0: look once.
+        How long to sample them. 0: take one snapshot.
     """
     asked = {each: _ask(connection, each, seconds) for each in engine_ids}
     try:

@@ -81,7 +81,7 @@ def stacks_now(connection: Connection, targets: Targets) -> StacksNow:
 
 
 def _heading(loads: Sequence[EngineLoad]) -> str:
-    """Say which engines are at the lines that follow, and for how long their tasks have run."""
+    """Return the heading of a stack: its engines, and how long their tasks have run."""
     first = loads[0]
     spans = dict.fromkeys(span_text(load.for_s) for load in sorted(loads, key=_span_s))
     span = " to ".join([*spans][:: max(len(spans) - 1, 1)])

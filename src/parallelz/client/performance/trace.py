@@ -90,7 +90,7 @@ def _name(kind: str, name: str, process: int, thread: int = 0) -> Event:
 
 
 def _facts(task: PastTask) -> dict[str, object]:
-    """Return what is shown when somebody selects the task."""
+    """Return the details that are shown when the task is selected."""
     facts = {
         "task": task.id,
         "function": task.function,

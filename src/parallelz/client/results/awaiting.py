@@ -55,8 +55,8 @@ class Alarm:
 async def stream(
     connection: Connection, submissions: Sequence[Submission], arrivals: Generator[Arrival]
 ) -> AsyncIterator[Any]:
-    """Yield items in the order of `arrivals`, each as soon as it is there."""
-    # Start `arrivals` first: what it notes about an end must be there before the alarm rings.
+    """Yield items in the order of `arrivals`, each as soon as it is ready."""
+    # Start `arrivals` first: it must have recorded an end before the alarm rings.
     first = list(itertools.islice(arrivals, 1))
     alarm = Alarm(connection)
 

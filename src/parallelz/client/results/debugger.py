@@ -95,7 +95,7 @@ class _Left(KeyboardInterrupt):
 def converse(
     connection: Connection, debugged: Debugged, show_output: Callable[[], object] | None = None
 ) -> None:
-    """Let the user answer a debugger until it closes; see `debug_stopped`.
+    """Run the user's dialogue with a debugger until it closes; see `debug_stopped`.
 
     Ctrl-C at the prompt closes it. While the engine works, Ctrl-C interrupts the command, and
     the second one closes the debugger.
@@ -127,7 +127,7 @@ def converse(
 def _take_turn(
     connection: Connection, debugged: Debugged, show_output: Callable[[], object]
 ) -> bool:
-    """Wait for the engine, show what it says, and answer; return whether it goes on."""
+    """Wait for the engine, show its output, and answer; return whether the debugger is open."""
     awaited, number = connection.ledger.awaited, number_of(debugged.task_id)
     connection.wait(lambda: bool(debugged.said) or number not in awaited)
     if not debugged.said:
@@ -283,7 +283,7 @@ def _theme() -> str:
 
 @contextlib.contextmanager
 def _completing(connection: Connection, debugged: Debugged) -> Iterator[None]:
-    """Let Tab complete the names that the engine has. In notebooks, `input` has no Tab."""
+    """Enable Tab completion of the engine's names. In notebooks, `input` has no completion."""
     readline: Any = None
     if not is_notebook() and sys.stdin is not None and sys.stdin.isatty():
         with contextlib.suppress(ImportError):
@@ -311,7 +311,7 @@ def _completing(connection: Connection, debugged: Debugged) -> Iterator[None]:
 def _completions(
     connection: Connection, debugged: Debugged, line: str, begin: int
 ) -> list[str]:
-    """Return texts that may replace a line from the column `begin` on."""
+    """Return strings that may replace a line from the column `begin` on."""
     connection.debuggers.tell(debugged, "complete", line)
     if not connection.wait(lambda: bool(debugged.said), COMPLETION_TIMEOUT_S):
         return []

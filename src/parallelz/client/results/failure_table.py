@@ -29,7 +29,7 @@ class FailedTask(NamedTuple):
         return (error.ename, error.evalue) if error else (self.answer.status, "")
 
     def cause(self) -> Cause:
-        """Return what it has in common with similar failures."""
+        """Return the key that it shares with similar failures."""
         return cause_of(self.function, *self.error())
 
 
@@ -67,7 +67,7 @@ def numbers_text(numbers: Iterable[range]) -> str:
 
 
 def note_on(items: range) -> str:
-    """Return the note that tells which items of a map an error concerns."""
+    """Return the note that says which items of a map an error concerns."""
     which = f"item{'s' if len(items) > 1 else ''} {numbers_text([items])}"
     return f"It was {which} of the map; the first item is number 0."
 

@@ -11,7 +11,7 @@ ROWS_COUNT_MAX = 16
 def html_table(
     kind: str, text: str, rows: Sequence[Mapping[str, object]] = (), *, extra: str = ""
 ) -> str:
-    """Return HTML with a heading and a table. All texts are escaped.
+    """Return HTML with a heading and a table. All strings are escaped.
 
     Parameters
     ----------

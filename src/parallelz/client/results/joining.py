@@ -17,7 +17,7 @@ from parallelz.client.results.tables import join_dealt, kind_of
 T = TypeVar("T")
 
 Item = Any
-"""What is in users' sequences."""
+"""An item of a user's sequence."""
 
 
 def check_dist(dist: str) -> None:
@@ -27,10 +27,10 @@ def check_dist(dist: str) -> None:
 
 
 def join(parts: Sequence[object], dist: str = "b") -> object:
-    """Put together what `partition` cut: arrays, frames and tables to one, sequences to a list.
+    """Join the parts from `partition`: arrays, frames and tables to one, sequences to a list.
 
-    What is none of these (as after a scatter with ``flatten``) is returned as a list of the
-    parts; so are bytes and strings, which are as often values of their own.
+    Anything else (as after a scatter with ``flatten``) is returned as a list of the parts. So
+    are bytes and strings, which are often single values.
     """
     check_dist(dist)
     numpy = sys.modules.get("numpy")
@@ -46,7 +46,7 @@ def join(parts: Sequence[object], dist: str = "b") -> object:
 
 
 def is_part(candidate: object) -> TypeGuard[Iterable[Item]]:
-    """Whether it consists of items of what was cut, and is not one itself, as a str may be."""
+    """Whether this is a slice of the sequence, and not a single item, as a str may be."""
     if isinstance(candidate, list | tuple | range):
         return True
     kind = kind_of(candidate)

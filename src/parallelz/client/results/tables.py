@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 Table = Any
-"""What is cut and joined here: the libraries have no types that could be named."""
+"""The objects that are split and joined here. Their libraries' types cannot be imported."""
 
 
 class Kind(NamedTuple):
@@ -24,7 +24,7 @@ class Kind(NamedTuple):
 
 def cut(sequence: Table, part: int | slice | list[int]) -> Table:
     """Return an item or some of a sequence, always by position."""
-    # The brackets of pandas may look for labels, or for columns.
+    # Indexing in pandas may select by label, or select columns.
     positions: Table = getattr(sequence, "iloc", sequence)
     return positions[part]
 
@@ -55,7 +55,7 @@ def join_dealt(parts: Sequence[Table], kind: Kind) -> Table:
 
 
 def _join_frames(parts: Sequence[Table]) -> Table:
-    # What is empty may have other dtypes.
+    # Empty parts may have different dtypes.
     filled = [part for part in parts if len(part)] or parts[:1]
     return sys.modules["pandas"].concat(filled)
 

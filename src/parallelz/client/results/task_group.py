@@ -32,7 +32,7 @@ CONTINUING_NOTE = (
 Place = tuple[Submission, int]
 
 Arrival = tuple[Callable[[], bool], Callable[[], Iterable[Any]]]
-"""A function that says whether something has arrived, and one that returns it then."""
+"""A function that checks whether something has arrived, and one that then returns it."""
 
 
 def limit_of(timeout: float | None) -> float | None:
@@ -171,7 +171,7 @@ class CallWhenDone:
     ) -> None:
         self._submissions = list(submissions)
         self._is_done = is_done
-        self._once = iter([function])  # several threads may look at the same time
+        self._once = iter([function])  # several threads may check at the same time
         for submission in self._submissions:
             submission.watch(self._check)  # this keeps the object alive
         self._check(0)

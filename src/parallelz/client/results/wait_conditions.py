@@ -13,7 +13,7 @@ ReturnWhen = Literal["FIRST_COMPLETED", "FIRST_EXCEPTION", "ALL_COMPLETED"]
 
 
 def all_ended(places: Sequence[Place]) -> Callable[[], bool]:
-    """Return a function that says whether all of these tasks have ended."""
+    """Return a function that checks whether all of these tasks have ended."""
     first_pending = 0
 
     def is_done() -> bool:
@@ -32,7 +32,7 @@ def all_ended(places: Sequence[Place]) -> Callable[[], bool]:
 def first_ended(
     places: Sequence[Place], return_when: ReturnWhen, is_ready: Callable[[], bool]
 ) -> Iterator[Callable[[], bool]]:
-    """Yield a function that says whether the wait for the first end or failure is over."""
+    """Yield a function that checks whether the wait for the first end or failure is over."""
     if return_when not in get_args(ReturnWhen):
         raise ValueError(
             f"return_when is one of {', '.join(get_args(ReturnWhen))}, not {return_when!r}"

@@ -20,14 +20,14 @@ from parallelz.client.wire.connection import Connection
 
 SIDECAR = "parallelz.sidecars.dask_node"
 CONNECT_TIMEOUT_S = 30.0
-CONNECT_PERIOD_S = 3.0  # look then whether dask is still there
+CONNECT_PERIOD_S = 3.0  # then check whether dask is still running
 
 DaskClient = Any
 """A `distributed.Client`, whose package may be missing."""
 
 
 class DaskCluster:
-    """A scheduler and workers of dask beside engines, while the user wants them."""
+    """A dask scheduler and its workers, which run alongside engines until they are stopped."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection

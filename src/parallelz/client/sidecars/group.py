@@ -31,18 +31,18 @@ from parallelz.transport.sockets import host_id
 END_TIMEOUT_S = 15.0
 
 _open: set[Sidecars] = set()
-"""Sidecars stay if the client is dropped: ``Client().become_dask()`` is a usual line."""
+"""Sidecars stay if the client is dropped: ``Client().become_dask()`` is a common idiom."""
 
 
 class Sidecars:
-    """Sidecars that end together: when told to, or with this process.
+    """Sidecars that exit together: on request, or with this process.
 
     Parameters
     ----------
     library
         The name of the library, for people.
     packages
-        What must have the same version here and on the engines.
+        The packages that must have the same version here and on the engines.
     """
 
     def __init__(self, connection: Connection, library: str, packages: Iterable[str]) -> None:

@@ -94,7 +94,7 @@ class RayCluster:
 
 
 def _use_own_token() -> Callable[[], None]:
-    """Let this process use a new secret for Ray; return what disconnects it from Ray again.
+    """Use a new Ray secret in this process; return a function that disconnects from Ray.
 
     One that the user has set is for other clusters of Ray, and returns at the end.
     """
@@ -128,7 +128,7 @@ def _wait_for_nodes(count: int) -> None:
 
 
 def _forget_token() -> None:
-    """Let Ray read its token again, which it does only once in each process."""
+    """Make Ray read its token again, which it otherwise does only once per process."""
     from ray import _raylet
 
     loader: Any = getattr(_raylet, "AuthenticationTokenLoader", None)

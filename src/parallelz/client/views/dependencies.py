@@ -173,7 +173,7 @@ def depends_on(tasks: object) -> messages.Dependency | None:
     """Convert a value of `after` or `follow` to its message, or None if there is none."""
     if tasks is None:
         return None
-    # What is a list needs no slower checks; this runs for each task.
+    # A list needs no slower checks; this runs for each task.
     if type(tasks) is not list and isinstance(tasks, Mapping):
         # It comes from `Dependency.as_dict`.
         if not {"dependencies"} <= tasks.keys() <= Dependency().as_dict().keys():

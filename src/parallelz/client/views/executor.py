@@ -46,7 +46,7 @@ V = TypeVar("V")  # the class of a view
 Arguments = Any
 
 CANCEL_PATIENCE_S = 0.25
-"""How long to wait for an engine to say whether a task that waits there has started."""
+"""How long to wait for an engine to report whether a task queued there has started."""
 
 _UNREAD = object()
 
@@ -140,12 +140,12 @@ class TaskFuture(Future[T]):
         return is_first
 
     def _await(self, timeout: float | None) -> None:
-        # This thread may drive the connection by itself, which is faster than being woken.
+        # This thread may drive the connection itself, which is faster than being woken.
         if not self.is_set and not self._executor.wait_for([self], timeout):
             raise TimeoutError("the task has not ended in time; it continues")
 
     def add_done_callback(self, fn: Callable[[Future[T]], object]) -> None:
-        """Call ``fn(self)`` when the task has ended; at once if it has."""
+        """Call ``fn(self)`` when the task has ended; immediately if it has."""
         if self.is_set:
             super().add_done_callback(fn)
         else:
@@ -201,7 +201,7 @@ class TaskFuture(Future[T]):
         signal_delay.call_whole(partial(self._settle, Failed(error)))
 
     def note_running(self) -> None:
-        """Note that the task could not be aborted, because it runs."""
+        """Record that the task could not be aborted, because it is running."""
         with self._executor.lock:
             if not (self._is_taken or super().running()):
                 self._is_taken = not self.set_running_or_notify_cancel()
@@ -324,7 +324,7 @@ class ViewExecutor(Executor, Generic[V]):
             raise BrokenExecutor(str(error)) from error
 
     def _answered(self, task_id: TaskId, _: int) -> None:
-        """Let the thread for callbacks set the result, because this one may be the driver."""
+        """Hand the result to the callback thread, because this thread may be the driver."""
         self.connection.callbacks.call(partial(self._take_answer, task_id))
 
     def _take_answer(self, task_id: TaskId) -> None:
@@ -416,8 +416,8 @@ class ViewExecutor(Executor, Generic[V]):
         Parameters
         ----------
         wait
-            Whether to wait until all tasks have ended, and to show what those have printed
-            whose results you have not taken.
+            Whether to wait until all tasks have ended, and to show the output of those whose
+            results you have not read.
         cancel_futures
             Whether to abort the tasks that have not started.
         """

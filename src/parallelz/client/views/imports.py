@@ -92,7 +92,7 @@ def _described(module: str, names: Sequence[str], frame: FrameType) -> tuple[str
 def _stored_names(frame: FrameType, count: int) -> list[str]:
     """Return the names that the current import statement of a frame assigns.
 
-    Only the bytecode tells the names after ``as``, because the source may be missing or have
+    Only the bytecode reveals the names after ``as``, because the source may be missing or have
     several statements on one line. For a call of ``__import__`` and for ``*``, there are none.
     """
     steps = itertools.dropwhile(

@@ -154,7 +154,7 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         self._is_aborted = False
 
     def stop_call(self) -> None:
-        """Say how much output has not been shown; joblib calls this after each Parallel."""
+        """Report how much output was omitted; joblib calls this after each Parallel."""
         self._echo.finish()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:  # noqa: FBT001, FBT002

@@ -115,7 +115,8 @@ def lasting_options(
 ) -> TaskOptions | None:
     """Prepare the other options for tasks; None: all have their defaults.
 
-    All tasks get the same object, because then `wire.merging` can send several as one message.
+    All tasks get the same object, because then `wire.outgoing.outbox` can send several as one
+    message.
 
     Parameters
     ----------

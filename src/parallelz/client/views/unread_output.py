@@ -9,7 +9,7 @@ from parallelz.protocol.outputs import Outputs
 
 
 class UnreadOutput:
-    """Keeps the output of finished tasks until somebody takes their results.
+    """Keeps the output of finished tasks until their results are read.
 
     It keeps as many outputs as `OutputEcho` would write, and counts the others.
     """

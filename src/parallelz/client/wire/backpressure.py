@@ -41,7 +41,7 @@ class Backpressure:
     waiting
         Messages that wait to be sent.
     notices
-        Gets a text for the user, once until something moves again.
+        Receives a message for the user, once per stall.
     """
 
     def __init__(

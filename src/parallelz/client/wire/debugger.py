@@ -24,8 +24,7 @@ class Debugged:
     place
         Where it has stopped.
     said
-        What its debugger has said and nobody has read. It is short, because the debugger waits
-        for answers.
+        The unread output of its debugger. It is short, because the debugger waits for answers.
     """
 
     def __init__(self, task_id: TaskId, engine_id: EngineId) -> None:
@@ -36,7 +35,7 @@ class Debugged:
 
 
 class Debuggers:
-    """Keeps what arrives from debuggers until someone reads it, and announces new stops.
+    """Buffers the output of debuggers until it is read, and announces new stops.
 
     Parameters
     ----------
@@ -60,7 +59,7 @@ class Debuggers:
         self._is_announcing = False
 
     def take(self, message: DebuggerSaid) -> None:
-        """Handle what a debugger says; called by the thread that receives messages."""
+        """Handle a message of a debugger; called by the thread that receives messages."""
         task_id = message.task_id
         if message.what == "stopped":
             stopped = self._open.pop(task_id, None) or Debugged(task_id, message.engine_id)
@@ -94,7 +93,7 @@ class Debuggers:
             self._announce_soon()
 
     def tell(self, debugged: Debugged, what: DebuggerOrder, text: str = "") -> None:
-        """Tell a debugger what the user does."""
+        """Send the user's input to a debugger."""
         self._send(TellDebugger(debugged.task_id, debugged.engine_id, what, text))
 
     def _announce_soon(self) -> None:

@@ -19,7 +19,7 @@ from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import Payload
 
 Part = list[Buffer] | RangeCalls | Payload
-"""What one message submits: the items of a slice, or one task with buffers."""
+"""The content of one message: the items of a slice, or one task with buffers."""
 
 
 class OpenMap:

@@ -11,22 +11,22 @@ NOTICE_S = 5.0
 class OutageNotice:
     """Measures how long the controller has been missed, and adds one notice each time.
 
-    The time counts from the first look that finds the controller away. The look before that
-    may be a minute ago, because an idle client sleeps.
+    The time counts from the first check that finds the controller unreachable. The previous
+    check may be a minute ago, because an idle client sleeps.
 
     Parameters
     ----------
     notices
-        Where to add texts for the user.
+        Where to add messages for the user.
     """
 
     def __init__(self, notices: MutableSequence[str]) -> None:
         self._notices = notices
         self._was_there = False
-        self._since_s = math.inf  # inf: it is there, or the user knows
+        self._since_s = math.inf  # inf: it is connected, or the user was warned
 
     def update(self, now_s: float, *, is_there: bool) -> None:
-        """Record whether the controller is there now."""
+        """Record whether the controller is connected now."""
         if is_there:
             self._was_there = True
             self._since_s = math.inf

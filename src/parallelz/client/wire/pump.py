@@ -43,8 +43,8 @@ HANDOVER_S = 0.01
 # While tasks are submitted one after another and nobody waits for a result, they are sent this
 # often. Waking the background thread for each would take longer than submitting it.
 GATHER_S = 0.001
-TIMERS_PERIOD_S = 0.02  # a thread that sends one task after another looks at them this often
-FEW_COUNT = 16  # with fewer tasks, somebody may wait for each
+TIMERS_PERIOD_S = 0.02  # a thread that sends one task after another checks them this often
+FEW_COUNT = 16  # with fewer tasks, the user may be waiting for each
 LONG_S = 0.05  # a thread that drove for longer wakes the background thread when it stops
 NOTICE_DELAY_S = 0.2
 GOODBYE_LINGER_S = 1.0
@@ -93,7 +93,7 @@ class Pump:
     control_waiting
         The same for `control`.
     notices
-        Texts for the user. They become warnings in a waiting thread, or log lines if none
+        Messages for the user. They become warnings in a waiting thread, or log lines if none
         waits.
     end_watchers
         Informed when nothing can arrive any more. These are weak references.
@@ -102,7 +102,7 @@ class Pump:
     expected_end
         Why the controller is about to end, if this process stops it; otherwise "".
     is_abandoned
-        Whether the controller has ended for good or refused this client.
+        Whether the controller has ended permanently or refused this client.
     awaited
         Anything with the number of unfinished tasks as its length. The owner sets it.
     is_handed_over
@@ -140,7 +140,7 @@ class Pump:
         self._noticed_s = 0.0
         self._is_polling = False
         self._has_sent = False  # in the last step
-        self._due_s = 0.0  # when to look at the timers
+        self._due_s = 0.0  # when to check the timers
         # Guards the attributes below; signal handlers use it, too.
         self._lock = threading.RLock()
         self._turn = threading.Condition(self._lock)
@@ -173,7 +173,7 @@ class Pump:
     def put_urgent(self, outgoing: Item) -> None:
         """Append a question or a value, which overtakes messages that wait for room."""
         self.waiting.append(outgoing)
-        self._has_urgent = True  # last, so that a thread that looks too early looks again
+        self._has_urgent = True  # last, so that a thread that checks too early checks again
 
     def wake(self) -> None:
         """Send appended messages soon."""
@@ -243,13 +243,13 @@ class Pump:
         self._background.join(timeout_s)
 
     def set_obstacle(self, reason: str) -> None:
-        """Note that nothing can arrive any more, and inform everybody who waits."""
+        """Record that nothing can arrive any more, and wake all waiting threads."""
         self.obstacle = reason
         for watcher in list(self.end_watchers):
             watcher.take_end(reason)
 
     def abandon(self, reason: str) -> None:
-        """Give up a controller that is lost, and can no longer say so."""
+        """Abandon a controller that is lost and can no longer report that."""
         self.is_abandoned = True
         self.set_obstacle(self.obstacle or reason)
         self.nudge()
@@ -277,7 +277,7 @@ class Pump:
                 return is_done()
 
     def _warn(self) -> None:
-        """Tell the user what is to be told; raise ClusterError if nothing can arrive."""
+        """Issue the pending warnings; raise ClusterError if nothing can arrive."""
         while self.notices:
             warn_user(self.notices.popleft())
         if self.obstacle:
@@ -286,7 +286,7 @@ class Pump:
     def _became_driver(self, is_done: Callable[[], bool], left_s: float) -> bool:
         """Become the driver if there is none; otherwise wait for news and return False."""
         with self._lock:
-            if is_done():  # the driver has just taken in the answer, and told those who waited
+            if is_done():  # the driver has just handled the answer, and woken the waiters
                 return False
             if self._driver == "nobody" and not self._is_closing:
                 self._driver = "foreground"
@@ -325,7 +325,7 @@ class Pump:
                 was_long = self._given_up_s - self._taken_s > LONG_S
             self._driver = "nobody"
             self._driver_id = 0
-            # After a short wait, the background thread continues by itself; see HANDOVER_S.
+            # After a short wait, the background thread continues automatically; see HANDOVER_S.
             if was_long or self._waiter_count > 1 or self._is_closing:
                 self._turn.notify_all()
 
@@ -346,7 +346,7 @@ class Pump:
                         self._log_notices()
                 finally:
                     self._stop_driving()
-        except BaseException:  # a bug; even then, nobody must wait for ever
+        except BaseException:  # a bug; even then, no waiter may hang
             self._is_closing = True  # so that no other thread drives
             self.set_obstacle(self.obstacle or "the client's own thread has failed")
             self._close_links(0.0)
@@ -434,7 +434,7 @@ class Pump:
         self._send_waiting()  # first, so that the controller can start
         now_s = time.monotonic()
         if self._has_sent and not self.waiting and now_s < self._due_s:
-            # What was sent has also acknowledged what had arrived.
+            # The sent envelope has also acknowledged everything received.
             self._due_s = min(self._due_s, now_s + TIMERS_PERIOD_S)
         else:
             self._check_timers(now_s)
@@ -466,7 +466,7 @@ class Pump:
             self._send_waiting()  # `handle` may have added answers; other steps send them first
 
     def _check_timers(self, now_s: float) -> None:
-        """Do what is due, and note when to look again."""
+        """Run the timers that are due, and note when to check again."""
         self._due_s = min(
             self._bulk.tick(now_s),
             self._control.tick(now_s),

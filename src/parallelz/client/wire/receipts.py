@@ -20,7 +20,7 @@ class Receipts:
     Attributes
     ----------
     is_outlived
-        Whether the cluster goes on when this client ends.
+        Whether the cluster keeps running when this client exits.
     """
 
     def __init__(
@@ -48,8 +48,8 @@ class Receipts:
     def covers_all(self) -> bool:
         """Return whether the client may end, because all tasks are safe. If not, ask.
 
-        If the cluster goes on, the controller must then store large arguments, which it leaves
-        with their clients otherwise.
+        If the cluster keeps running, the controller must then store large arguments, which it
+        leaves with their clients otherwise.
         """
         if self.is_outlived and not self._is_leaving:
             self._is_leaving = True
@@ -57,7 +57,7 @@ class Receipts:
         return self.covers(self._submitted_count())
 
     def confirm(self, number_end: int, *, is_leaving: bool = False) -> None:
-        """Note that the tasks below this number are safe."""
+        """Record that the tasks below this number are safe."""
         if is_leaving == self._is_leaving:  # otherwise it answers an earlier question
             self._confirmed_end = max(self._confirmed_end, number_end)
 

@@ -21,7 +21,7 @@ from parallelz.system.signal_delay import signal_delay
 CANCELLED_NOTE = "The tasks of this call were cancelled."
 
 HAS_GIL = bool(getattr(sys, "_is_gil_enabled", lambda: True)())
-# Returns what a tool watches: 0 is the debugger, 1 measures coverage.
+# Returns the events that a tool monitors: tool 0 is the debugger, 1 measures coverage.
 _events_of: Callable[[int], object]
 if sys.version_info >= (3, 12):
     _events_of = sys.monitoring.get_events
@@ -119,7 +119,7 @@ class Registration:
 
         Python lets other threads and signal handlers run only where a function is called or a
         loop starts again. Between the condition in the `try` and its last line there is no such
-        place, so all of it happens at once. That needs the GIL, and no debugger, profiler or
+        place, so all of it happens atomically. That needs the GIL, and no debugger, profiler or
         measurement of coverage, whose own code would run between our lines.
         """
         latest = self._definitions.latest

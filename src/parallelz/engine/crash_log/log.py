@@ -32,7 +32,7 @@ from parallelz.system.calls import new_memory_file
 SLOTS_COUNT = 65_536
 """How many of the latest starts are remembered; an engine has at most so many open tasks."""
 RESULT_BYTES_MAX = CHUNKS_COUNT * CHUNK_BYTES // 4
-"""A larger result is lost with its engine, unless it lies in the host's shared memory."""
+"""A larger result is lost with its engine, unless it is in the host's shared memory."""
 
 _STARTED, _SETTLED, _PHASE = range(3)  # the counters at the beginning of the memory
 _NAME_BYTES = 64
@@ -67,11 +67,11 @@ class Phase(enum.IntEnum):
 
     STARTING = 0
     WORKING = 1
-    LEAVING = 2  # it was told to
+    LEAVING = 2  # the controller has told it to stop
 
 
 class Columns(NamedTuple):
-    """What the slots say about results, by `slot_of` a start. `places` must be written last."""
+    """The results in the slots, indexed by `slot_of` a start. `places` must be written last."""
 
     completed_s: memoryview[float]  # of a plain result
     ends: memoryview  # the position after its data
@@ -275,7 +275,7 @@ class CrashLog:
         Parameters
         ----------
         take_shared
-            Called for each buffer that lies in the host's shared memory.
+            Called for each buffer that is in the host's shared memory.
         """
         results: list[Finished] = []
         for number, task_id, place in self._open_slots():

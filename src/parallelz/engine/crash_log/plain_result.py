@@ -9,7 +9,7 @@ from parallelz.protocol.messages import TaskFinished
 
 
 class PlainResult(msgspec.Struct, gc=False, frozen=True):
-    """All that there is to report about a task that succeeded, has no output and no buffers."""
+    """The whole report of a task that succeeded without output or buffers."""
 
     started_s: float
     completed_s: float

@@ -40,7 +40,7 @@ class Debugging:
         self._main: Main | None = None
         self._remote_io: RemoteIO | None = None  # of the running task, since it stopped first
         self._debuggers: dict[int, Any] = {}  # by thread, for the same time
-        # By client: tasks below this number pass their breakpoints, as nobody was there.
+        # By client: tasks below this number skip their breakpoints, because no user responded.
         self._unattended: LRU[SessionId, int] = LRU(CLIENTS_COUNT_MAX)
 
     def install(self, main: Main, say: Say, *, wait_s: float, kept_nbytes: int) -> None:
@@ -77,11 +77,11 @@ class Debugging:
     # -- called by the I/O thread and by signal handlers ------------------------------------
 
     def take(self, order: TellDebugger) -> bool:
-        """Hand over what a user does; return whether to interrupt the main thread."""
+        """Forward the user's input; return whether to interrupt the main thread."""
         talk = self._remote_io
         if order.what == "seen" and order.text.isdecimal():
             session_id = session_of(order.task_id)
-            if self._unattended.get(session_id) == sys.maxsize:  # it comes late
+            if self._unattended.get(session_id) == sys.maxsize:  # a late answer
                 self._unattended[session_id] = int(order.text)
         if talk is None or talk.task_id != order.task_id:
             if self._say is not None and order.what in ("open", "line"):
@@ -105,15 +105,15 @@ class Debugging:
         """Stop the running task in the debugger, in a frame that has called us."""
         task_id = output.task_id
         if self._say is None or task_id is None:
-            import pdb  # forked processes and attached notebooks have an input of their own
+            import pdb  # forked processes and attached notebooks have their own stdin
 
             pdb.Pdb(nosigint=True).set_trace(frame)
         elif self._is_attended(task_id):
-            # Last, because the debugger would stop in what is called next.
+            # Last, because the debugger would stop in the next call.
             self._debugger(task_id)[0].set_trace(frame)
 
     def look_at(self, failed_id: str, theme: str) -> str:
-        """Let a user look at a failed task; the running task is there only for that.
+        """Open the debugger on a failed task; the running task exists only for that.
 
         Parameters
         ----------
@@ -136,7 +136,7 @@ class Debugging:
         return ""
 
     def stop_at_error(self, error: BaseException) -> None:
-        """Let a user look at the error that is about to end the running task."""
+        """Open the debugger on the error that is about to end the running task."""
         task_id = output.task_id
         if task_id is not None and self._is_attended(task_id):
             self._show(error, *self._debugger(task_id))
@@ -183,7 +183,7 @@ class Debugging:
         return bool(self._wait_s) and number_of(task_id) >= passed_count
 
     def _wait_for_user(self, talk: RemoteIO, where: str) -> bool:
-        """Wait until someone opens the debugger; return False if the task must go on."""
+        """Wait until someone opens the debugger; return False if the task must continue."""
         if not self._is_attended(talk.task_id):  # another thread has waited already
             return False
         began_s = time.monotonic()

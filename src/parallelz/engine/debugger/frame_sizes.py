@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import NamedTuple
 
-OBJECTS_COUNT_MAX = 5_000  # to look at, which takes milliseconds
+OBJECTS_COUNT_MAX = 5_000  # to visit, which takes milliseconds
 ITEMS_COUNT_MAX = 1_000  # of one list or dictionary
 SMALL_NBYTES = 64  # for each object beyond these limits
 
@@ -21,7 +21,7 @@ _LOCKS = (type(threading.Lock()), type(threading.RLock()))
 
 
 class Held(NamedTuple):
-    """What would be freed without the frames."""
+    """The memory and resources that only the frames keep alive."""
 
     nbytes: int
     opened: str  # the type of something that is open, such as a file; "": there is none
@@ -68,7 +68,7 @@ def _locals_of(error: BaseException) -> Iterator[object]:
 def _nbytes_of(value: object) -> int:
     """Return the size of one object, without calling code that is written in Python.
 
-    That could be slow: pandas looks at each text in a column.
+    That could be slow: pandas inspects each string in a column.
     """
     kind = type(value)
     if _is_builtin(getattr(kind, "nbytes", None)):  # arrays of numpy, torch, Arrow and others
@@ -95,7 +95,7 @@ def _is_open(value: object) -> bool:
 
 
 def _is_locked(lock: object) -> bool:
-    # A recursive lock tells that only in its repr, before Python 3.14.
+    # Before Python 3.14, a recursive lock reveals that only in its repr.
     return repr(lock).startswith("<locked")
 
 

@@ -16,7 +16,7 @@ from parallelz.protocol.safe_strings import clip, sendable_text
 
 TEXT_LENGTH_MAX = 1_000_000  # characters per prompt
 PROMPT_TIMEOUT_S = 3600.0
-"""A prompt that gets no answer for so long lets the task go on, whatever has happened."""
+"""If a prompt gets no answer for this long, the task continues."""
 
 Say = Callable[[DebuggerSaid], object]
 Saying = Literal["stopped", "prompt", "completions", "closed"]
@@ -33,13 +33,13 @@ class SessionEnd(enum.Enum):
 class RemoteIO(io.TextIOBase):
     """A text stream whose other end is the user: debuggers write to it and read from it.
 
-    The thread that runs a debugger reads and writes. The I/O thread hands over what the user
-    does, and signal handlers end the conversation.
+    The thread that runs a debugger reads and writes. The I/O thread forwards the user's input,
+    and signal handlers end the conversation.
 
     Attributes
     ----------
     is_open
-        Whether someone is there. `wait_for_user` changes that.
+        Whether a user is attached. `wait_for_user` changes that.
     ending
         Why it has ended. From then on, every read returns the end of the input, so that
         whatever reads here finishes.
@@ -68,11 +68,11 @@ class RemoteIO(io.TextIOBase):
     # -- called by other threads and by signal handlers -------------------------------------
 
     def take(self, order: TellDebugger) -> None:
-        """Hand over what the user does."""
+        """Forward the user's input."""
         self._orders.put(order)
 
     def expect_interrupt(self) -> None:
-        """Note that the next interrupt concerns only the command that runs."""
+        """Apply the next interrupt only to the running debugger command."""
         self._is_command_interrupted = True
 
     def note_interrupt(self) -> None:
@@ -106,13 +106,13 @@ class RemoteIO(io.TextIOBase):
         return self.is_open
 
     def leave(self) -> None:
-        """Tell the client that the debugger has closed, with what it wrote last."""
+        """Tell the client that the debugger has closed, and send its last output."""
         if self.is_open:
             self.is_open = False
             self._say_closed(self._take_written())
 
     def report_end(self) -> None:
-        """Tell the client that the task has ended, if an interrupt kept others from it."""
+        """Tell the client that the task has ended, if an interrupt prevented that earlier."""
         if self._is_announced:
             self._say_closed()
 
@@ -148,7 +148,7 @@ class RemoteIO(io.TextIOBase):
                     pass  # it arrived too late
 
     def write(self, text: str) -> int:
-        """Keep a text until the next prompt."""
+        """Buffer a string until the next prompt."""
         self._written.append(text)
         self._length += len(text)
         if self._length > 2 * TEXT_LENGTH_MAX:  # a loop that prints

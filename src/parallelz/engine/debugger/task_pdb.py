@@ -26,8 +26,8 @@ class TaskDebugger(Pdb):
     stdin, stdout
         The conversation with the user. (`Pdb` creates further debuggers with these arguments.)
     wait_for_user
-        Called with the place where the task has stopped, if nobody is there; returns whether
-        someone has come.
+        Called with the location where the task has stopped, if no user is attached; returns
+        whether one has attached.
     """
 
     def __init__(
@@ -48,7 +48,7 @@ class TaskDebugger(Pdb):
         self._wait_for_user = wait_for_user
 
     def interaction(self, frame: FrameType | None, tb_or_exc: Any) -> None:  # noqa: ANN401
-        """Let the user look around; raise KeyboardInterrupt if the task is interrupted."""
+        """Run the debugger's prompt; raise KeyboardInterrupt if the task is interrupted."""
         with self._remote_io.turn:
             if self._remote_io.is_open or self._wait_for_user(_place_of(frame, tb_or_exc)):
                 self._interact(frame, tb_or_exc)
@@ -86,12 +86,12 @@ class TaskDebugger(Pdb):
                     self.set_colors(names[name.lower()])  # type: ignore[no-untyped-call]
 
     def set_continue(self) -> None:
-        """Let the task go on without its debugger."""
+        """Continue the task without its debugger."""
         super().set_continue()
         self._remote_io.leave()
 
     def set_quit(self) -> None:
-        """End the task, or the look at a failed one."""
+        """End the task, or the post-mortem of a failed one."""
         super().set_quit()
         self._remote_io.leave()
 

@@ -23,7 +23,7 @@ class FreedMemory:
         self._next_s = 0.0
 
     def note_task(self) -> None:
-        """Note that a task has run, which may have freed memory."""
+        """Record that a task has run, which may have freed memory."""
         self._has_run = True
 
     def tick(self, now_s: float) -> float:

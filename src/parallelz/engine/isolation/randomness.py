@@ -23,7 +23,7 @@ _own_seeds: list[int] = []  # torch's seed, unless the user has chosen it
 
 
 def draw_other_numbers(*, unless_seeded: bool = False) -> None:
-    """Renew the generators of numpy and torch after a fork; `random` does this by itself.
+    """Reseed the generators of numpy and torch after a fork; `random` does this itself.
 
     Parameters
     ----------
@@ -45,7 +45,7 @@ def _note_torch() -> None:
 
 
 def _is_seeded(numpy_random: Any) -> bool:  # noqa: ANN401 - a module
-    """Return whether somebody has called ``numpy.random.seed``, even without a number."""
+    """Return whether ``numpy.random.seed`` was called, even without a number."""
     generator = numpy_random.mtrand._rand._bit_generator
     return getattr(generator, "_seed_seq", generator) is None
 

@@ -52,7 +52,7 @@ class SignalHandlers:
         self._seen: tuple[object, ...] = ()
 
     def guard(self) -> None:
-        """Guard what the last tasks have installed. Only for the main thread."""
+        """Wrap the handlers that the last tasks have installed. Only for the main thread."""
         handlers = tuple(map(getsignal, NUMBERS))
         if handlers == self._seen:
             return

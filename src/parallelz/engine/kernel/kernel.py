@@ -57,7 +57,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
 
     @property
     def kernel_info(self) -> Reply:
-        """What frontends learn first. (The base class would import a debugger.)"""
+        """The first reply to frontends. (The base class would import a debugger.)"""
         return {
             "protocol_version": kernel_protocol_version,
             "implementation": self.implementation,
@@ -106,7 +106,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
                 notice_s = float("inf")
                 shown.write("stderr", "The engine is running a task; this cell comes next.\n")
             self._send(shown)
-        self._send(shown)  # since Python 3.14, a short cell may end before the first look
+        self._send(shown)  # since Python 3.14, a short cell may end before the first poll
         self._cell = None
         error = KeyboardInterrupt() if reply.cancelled() else reply.exception()
         if error is None:
@@ -163,7 +163,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
         return await self._answer(ask, usual)
 
     async def _answer(self, function: Callable[[], Reply], usual: Reply) -> Reply:
-        """Return the answer of the main thread, or the usual one if that is busy."""
+        """Return the answer of the main thread, or a default if that is busy."""
         visit = MainThreadCall(function)
         self._engine.visit(visit)
         answer = asyncio.wrap_future(visit.future)
@@ -186,7 +186,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
         return {"status": status, "indent": " " * (indent or 0)}
 
     async def shutdown_request(self, stream: object, ident: object, parent: object) -> None:
-        """Detach the frontends. The engine goes on working for its cluster."""
+        """Detach the frontends. The engine keeps working for its cluster."""
         content = {"status": "ok", "restart": False}
         self.session.send(stream, "shutdown_reply", content, parent, ident=ident)
         self._on_shutdown()

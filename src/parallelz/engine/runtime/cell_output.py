@@ -16,7 +16,7 @@ class CellOutput:
     """Collects output in order until the kernel's thread takes it, many times per second.
 
     Any thread may add something. There is no lock, because a process that the cell forks could
-    find it locked for ever.
+    find it locked forever.
     """
 
     def __init__(self) -> None:

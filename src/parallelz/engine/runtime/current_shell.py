@@ -27,7 +27,7 @@ def hidden_names() -> dict[str, object]:
 
 
 def stops_at_errors() -> bool:
-    """Return whether the user wants to look at each error: ``%px %pdb on``."""
+    """Return whether the user wants to debug each error: ``%px %pdb on``."""
     return bool(_shell) and bool(_shell[0].call_pdb)
 
 

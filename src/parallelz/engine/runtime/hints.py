@@ -13,13 +13,13 @@ _replaces_another = False
 
 
 def note_replacement() -> None:
-    """Note that this engine was started because another one has ended."""
+    """Record that this engine was started to replace another."""
     global _replaces_another
     _replaces_another = True
 
 
 def add_hint(error: BaseException) -> None:
-    """Add to an error why the engine does not have something, and what to do."""
+    """Add a hint to an error: why the engine lacks something, and what to do."""
     if isinstance(error, ModuleNotFoundError) and isinstance(error.name, str):
         _add_module_hint(error, error.name.partition(".")[0])
     elif (

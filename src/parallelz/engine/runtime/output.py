@@ -213,7 +213,7 @@ def _encode_shown(item: dict[str, object], room: int = DISPLAYS_BYTES_MAX) -> by
 
 
 def _encode_note(text: str, item: Mapping[str, object]) -> bytes:
-    """Encode a text that replaces a displayed object."""
+    """Encode a message that replaces a displayed object."""
     note: dict[str, object] = {"data": {"text/plain": sendable_text(text)}, "metadata": {}}
     if "execution_count" in item:
         note["execution_count"] = item["execution_count"]
@@ -243,7 +243,7 @@ class TaskOutput:
     on_news
         Called from any thread when there is new output after a `take_live`.
     is_touched
-        Set whenever `is_used` may have become true; it is faster to look at. Callers reset it.
+        Set whenever `is_used` may have become true; it is faster to check. Callers reset it.
     """
 
     def __init__(self) -> None:
@@ -296,12 +296,12 @@ class TaskOutput:
         display: Callable[[dict[str, object]], object],
         clear: Callable[..., object],
     ) -> Iterator[None]:
-        """Pass on what is shown in the block, except by tasks that run in it.
+        """Divert the output of the block, except that of tasks which run in it.
 
         Parameters
         ----------
         write
-            Called with ``"stdout"`` or ``"stderr"`` and a text, from any thread.
+            Called with ``"stdout"`` or ``"stderr"`` and a string, from any thread.
         display
             Called with each displayed object.
         clear

@@ -18,7 +18,7 @@ class TruncatedText:
         self.cut_length = 0
 
     def text(self) -> str:
-        """Return the text, with a mark in place of the part that was cut."""
+        """Return the string, with a marker in place of the part that was cut."""
         middle = cut_mark(self.cut_length) if self.cut_length else ""
         return "".join(self._head) + middle + "".join(self._tail)
 

@@ -25,7 +25,7 @@ def lead_job(*, passes_signals: bool) -> int:
     """Fork a supervisor, and another one each time that it is killed.
 
     Only the supervisors return from this function. The leader exits with the status of the last
-    one. After SIGTERM it is 143, so that Kubernetes replaces pods that it has moved away.
+    one. After SIGTERM it is 143, so that Kubernetes replaces pods that it has evicted.
 
     Parameters
     ----------

@@ -22,7 +22,7 @@ INLINE_BACKEND = "module://matplotlib_inline.backend_inline"
 
 
 def watch_imports() -> None:
-    """Prepare for what the startup code or a task imports."""
+    """Install hooks for the libraries that the startup code or a task may import."""
     prevent_seeding_on_import()
     call_after_import("IPython", current_shell.shell)
     call_after_import("matplotlib", _draw_inline)
@@ -32,7 +32,7 @@ def watch_imports() -> None:
 
 
 class Imports:
-    """Tells when an interrupt would leave half an import of an installed package.
+    """Detects when an interrupt would leave an installed package half imported.
 
     Many packages, such as numpy, cannot be imported again afterwards, so that all later tasks
     that need them would fail.
@@ -68,7 +68,7 @@ def _draw_inline() -> None:
 
 
 def _connect_widgets() -> None:
-    """Let widgets of tasks appear in the notebooks of their clients."""
+    """Connect the widgets of tasks to the notebooks of their clients."""
     from parallelz.engine.widgets import comms
 
     comms.connect()

@@ -26,8 +26,8 @@ class Started(msgspec.Struct, gc=False):
 class LatestStarts:
     """Answers which run of a task was started last, for the latest tasks.
 
-    Starts are noted all the time, and questions are rare. So each question finds the single
-    tasks, and a start only adds what was started together.
+    Starts are frequent and queries are rare. So a start only records its batch, and a query
+    indexes the single tasks.
     """
 
     def __init__(self) -> None:

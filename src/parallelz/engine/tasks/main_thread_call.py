@@ -23,7 +23,7 @@ class MainThreadCall(Generic[T]):
     future
         The result. Cancelling it prevents a call that has not begun.
     task
-        What interrupts refer to, so that they hit this call and nothing else.
+        The target of interrupts, so that they hit this call and nothing else.
     """
 
     def __init__(self, function: Callable[[], T]) -> None:

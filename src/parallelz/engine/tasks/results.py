@@ -149,7 +149,7 @@ class Results:
     since_s
         No result in hand was finished earlier, by `time.monotonic` or the clock given.
     extra_s
-        How much longer than usual they may stay in hand; see `flush_interval`.
+        How much longer than usual they may be held back; see `flush_interval`.
     hold_buffers
         Whether `settle` may free buffers, so that it should be called soon.
     """

@@ -54,7 +54,7 @@ from parallelz.transport.sockets import belong_to
 INTERRUPTS_COUNT_MAX = 1000
 
 Outcome = tuple[PlainResult | TaskFinished, Sequence[Buffer]]
-"""What there is to report about a task, and the buffers of its result."""
+"""The report about a task, and the buffers of its result."""
 
 
 class Runner:
@@ -214,7 +214,7 @@ class Runner:
         deque(self._items, maxlen=0)
 
     def interrupt(self, task_id: TaskId, run: int) -> None:
-        """Note that a run of a task must be interrupted; called from any thread."""
+        """Request the interruption of a run of a task; called from any thread."""
         self.to_interrupt[task_id, run] = None
         if len(self.to_interrupt) > INTERRUPTS_COUNT_MAX:  # of a task that had already ended
             self.to_interrupt.pop(next(iter(self.to_interrupt)), None)
@@ -251,7 +251,7 @@ class Runner:
             raise UnknownFunction(f"the function of task {task.task_id} was never sent here")
         if task.session_id != self._client_id:
             self._serve(task.session_id)
-        function = task.function.resolve()  # first, because it may bring modules
+        function = task.function.resolve()  # first, because modules may come with it
         kind, args, kwargs = loaded or load_call(task, task.function)
         if is_joint := kind == JOINT:
             # `resolve` has replaced the global values that came with a call loaded earlier.
@@ -372,7 +372,7 @@ class Runner:
 
 
 class _Failure(NamedTuple):
-    """What the engine reports about a failed task."""
+    """The engine's report about a failed task."""
 
     info: ErrorInfo
     pickled: payload.Payload = payload.Payload(b"", ())

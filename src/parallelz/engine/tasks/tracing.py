@@ -36,7 +36,7 @@ class Tracing:
             self.expected.put(task_id_of(message.session_id, number), message)
 
     def call(self, task: QueuedTask, function: Callable[[QueuedTask], T]) -> T:
-        """Run a task in a span of its own, if its caller has one and this engine can."""
+        """Run a task in its own span, if its caller has one and this engine can."""
         message = self.expected.pop(task.task_id, None)
         if message is None:
             return function(task)

@@ -203,7 +203,7 @@ class WorkQueue:
             return list(runs), list(runs.values())
 
     def close(self, start: int, count: int) -> None:
-        """Note that the controller has the results of `count` starts, from `start` on."""
+        """Record that the controller has the results of `count` starts, from `start` on."""
         end: int | None = start + count
         with self._lock:
             self._closed_count += count

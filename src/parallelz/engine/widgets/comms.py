@@ -24,7 +24,7 @@ from parallelz.ids import SessionId, session_of
 from parallelz.protocol.messages import CommMessage
 
 COMMS_COUNT_MAX = 2000
-"""Widgets live until somebody closes them. An engine lives long, so it keeps the latest."""
+"""Widgets live until they are closed. An engine is long-lived, so it keeps only the latest."""
 
 
 def connect() -> None:
@@ -69,7 +69,7 @@ class EngineComm(BaseComm):
         if msg_type == "comm_open":
             _forget_oldest()
         if data.get("method") == "echo_update":
-            return  # it tells other browsers what one has changed, which the client does
+            return  # an echo for other browsers, which the client sends itself
         state = data.get("state")
         if msg_type == "comm_msg" and isinstance(state, dict) and "msg_id" in state:
             self._capture(is_on=bool(state["msg_id"]))
@@ -113,7 +113,7 @@ def _forget_oldest() -> None:
 
 
 def _handle() -> None:
-    """Pass on to widgets what users have done with them."""
+    """Forward the user's input to widgets."""
     comms = comm.get_comm_manager().comms
     for session_id, message in relay.used():
         target = comms.get(message.comm_id)

@@ -32,13 +32,13 @@ class CapturedOutput:
         self._is_to_clear = False
 
     def begin(self) -> None:
-        """Start to capture what the caller shows."""
+        """Start to capture the caller's output."""
         states = output.suspend()
         self._block.callback(output.resume, states)
         self._block.enter_context(output.diverted(self._write, self._display, self._clear))
 
     def end(self) -> None:
-        """Go on with what was before."""
+        """Stop capturing, and restore the previous target."""
         self._block.close()
 
     def take(self) -> list[Output] | None:

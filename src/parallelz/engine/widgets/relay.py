@@ -37,7 +37,7 @@ class CommRelay:
     Attributes
     ----------
     sidecar_id
-        The client whose user causes what happens now, if no task is running.
+        The client whose user caused the current activity, if no task is running.
     on_news
         Called when there is something to send.
     handle
@@ -82,7 +82,7 @@ class CommRelay:
         self._note_news()
 
     def show(self, session_id: SessionId, outputs: list[tuple[str, dict[str, object]]]) -> None:
-        """Send what a handler has printed and displayed."""
+        """Send the output of a handler."""
         if outputs and self.can_reach(session_id):
             with self._lock:
                 shown = self._clients.setdefault(session_id, _Client()).outputs
@@ -127,7 +127,7 @@ class CommRelay:
             return [each.sent for each in self._clients.values() if each.sent is not None]
 
     def receive(self, message: WidgetsUsed) -> bool:
-        """Take what a client says; return whether `handle` must be called."""
+        """Accept a client's messages; return whether `handle` must be called."""
         with self._lock:
             if not message.is_shown:
                 self._clients.pop(message.session_id, None)
@@ -142,7 +142,7 @@ class CommRelay:
         return was_idle and bool(self._used)
 
     def used(self) -> list[tuple[SessionId, CommMessage]]:
-        """Return what users have done, in order, and forget it."""
+        """Return the pending user input in order, and clear it."""
         return [self._used.popleft() for _ in range(len(self._used))]
 
 

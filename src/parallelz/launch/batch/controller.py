@@ -55,14 +55,14 @@ ENDS_WHEN_ASKED = (0, -signal.SIGTERM, 128 + signal.SIGTERM)
 
 
 class ControllerInJob(BatchJobs):
-    """A controller in a job; a subclass says what the job looks like.
+    """A controller in a job; a subclass defines the job.
 
     Parameters
     ----------
     place, options
         Which cluster it is of, and how it is started.
     launcher_options
-        What its job asks for.
+        The resources of its job.
     changing_facts
         None: another process started it.
     """
@@ -105,12 +105,12 @@ class ControllerInJob(BatchJobs):
 
     @staticmethod
     def needs_network(launcher_options: Mapping[str, Any]) -> bool:
-        """Whether it is to listen for other hosts: clients and engines are there."""
+        """Whether it must listen for other hosts, where clients and engines run."""
         return True
 
     @classmethod
     def from_facts(cls, facts: LaunchedFacts, place: Place) -> Self:
-        """Take up a job that was submitted by another process, or see that it ended."""
+        """Attach to a job that another process submitted; it may have ended."""
         controller = cls(place, launcher_options=facts.launcher_options)
         controller._follow(facts.details["jobs"].split())
         return controller
@@ -132,7 +132,7 @@ class ControllerInJob(BatchJobs):
         return self._ended.is_set and not is_meant
 
     def leave(self) -> None:
-        """Let it run: nothing here is needed for that."""
+        """Leave it running, which needs no action here."""
 
     # -- starting --------------------------------------------------------------------------
 
@@ -152,14 +152,14 @@ class ControllerInJob(BatchJobs):
             ).start()
 
     def _send_heartbeat(self) -> None:
-        """Tell the job that this process is still there."""
+        """Tell the job that this process is still alive."""
         raise NotImplementedError
 
     def _send_heartbeats(self) -> None:
         while not self._ended.wait(OWNER_SIGN_PERIOD_S):
             try:
                 self._send_heartbeat()
-            except (OSError, QueueError) as error:  # as of a file system that is away
+            except (OSError, QueueError) as error:  # such as an unreachable file system
                 logger.warning("! the controller's job gets no sign of this process: %s", error)
 
     def _private_variables(self) -> dict[str, str]:
@@ -174,8 +174,8 @@ class ControllerInJob(BatchJobs):
         Raises
         ------
         ClusterError
-            If its job ended instead, with its last words, or needs longer than `timeout_s`,
-            with the reason that the system tells.
+            If its job ended instead, with the end of its log, or needs longer than `timeout_s`,
+            with the reason that the system gives.
         """
         give_up_s = time.monotonic() + timeout_s
         info: ConnectionInfo | None = None
@@ -221,7 +221,7 @@ class ControllerInJob(BatchJobs):
     # -- its end ---------------------------------------------------------------------------
 
     def take(self, job_id: str, job: Job) -> None:
-        """Take in what is known of its job now."""
+        """Update the state of its job."""
         super().take(job_id, job)
         if self._was_ready and self.has_failed:
             logger.error("%s", self.explain_end())
@@ -233,7 +233,7 @@ class ControllerInJob(BatchJobs):
         self.terminate()
 
     def to_facts(self) -> LaunchedFacts:
-        """Return what another process needs to know of it."""
+        """Return the facts that another process needs to attach to it."""
         return LaunchedFacts(
             self.system.name,
             0,
@@ -253,7 +253,7 @@ class BatchController(ControllerInJob):
 
     @property
     def _owner_file(self) -> Path:
-        """The one that tells the job that we are there."""
+        """The heartbeat file, which tells the job that this process is alive."""
         return self._log_dir / "owner"
 
     def _send_heartbeat(self) -> None:

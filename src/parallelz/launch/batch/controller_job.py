@@ -46,7 +46,7 @@ STOPPED_BY = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, sign
 
 
 class OwnerFile:
-    """Tells whether the owner of the cluster, which touches a file regularly, is gone.
+    """Detects that the owner of the cluster, which touches a file regularly, is gone.
 
     Only the clock of this host is used, because clocks of other hosts may differ.
 

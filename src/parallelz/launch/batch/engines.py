@@ -49,7 +49,7 @@ from parallelz.system.cores import thread_variables
 
 logger = logging.getLogger(__name__)
 
-CANCEL_TIMEOUT_S = 120.0  # for a system to end what it was told to
+CANCEL_TIMEOUT_S = 120.0  # for a system to end the cancelled jobs
 REFUSAL_WAIT_S = 5.0  # to learn that jobs which cannot be cancelled have ended already
 EARLY_S = 60.0  # a job that fails so soon after its submission has done nothing useful
 CLOCK_MARGIN_S = 5.0  # between our clock and that of a job
@@ -106,7 +106,7 @@ class BatchJobs:
     # -- starting and ending ---------------------------------------------------------------
 
     def _scripts(self, variables: Path | None = None) -> list[tuple[JobPlan, str]]:
-        """Return what is to be submitted; scripts take variables from this file."""
+        """Return the scripts to submit, which read their variables from this file."""
         raise NotImplementedError
 
     def _private_variables(self) -> dict[str, str]:
@@ -171,7 +171,7 @@ class BatchJobs:
         return [job_id for job_id, job in self._jobs.items() if job.state != "ended"]
 
     def take(self, job_id: str, job: Job) -> None:
-        """Take in what is known of a job now."""
+        """Update the state of a job."""
         if job.state == "held" and self._jobs[job_id].state != "held":
             logger.warning("! %s", self._why_not_running(job_id, job))
         if UNSEEN in job.why and not self._terminated:
@@ -194,7 +194,7 @@ class BatchJobs:
 
     @property
     def log(self) -> Path:
-        """The file that names the jobs; what they print is in the directory beside it."""
+        """The file that names the jobs; their output is in the directory next to it."""
         return self._log
 
     def poll(self) -> int | None:
@@ -207,7 +207,7 @@ class BatchJobs:
         return self.state == "before" or self._ended.wait(timeout_s)
 
     def on_stop(self, callback: Callable[[], None]) -> None:
-        """Call `callback` once all have ended, from another thread or, if late, at once."""
+        """Call `callback` from another thread when all have ended, or now if they have."""
         self._ended.add_callback(callback)
 
     def signal(self, signum: int) -> None:
@@ -229,12 +229,12 @@ class BatchJobs:
         self.queue.signal(self.open_jobs, signal.Signals(signum).name.removeprefix("SIG"))
 
     def terminate(self) -> None:
-        """Cancel the jobs, without waiting. To ask twice is to ask once.
+        """Cancel the jobs, without waiting. Calling this again does nothing.
 
         Raises
         ------
         ClusterError
-            If the system does not let us; then they go on.
+            If the system refuses; then the jobs keep running.
         """
         self._cancel_unseen()
         job_ids = self.open_jobs
@@ -245,7 +245,8 @@ class BatchJobs:
         try:
             self.queue.cancel(job_ids)
         except QueueError as refusal:
-            # All systems but Slurm also refuse what has ended since we last asked.
+            # All systems but Slurm also refuse to cancel jobs that have ended since the last
+            # query.
             self.queue.hurry()
             if not self._ended.wait(REFUSAL_WAIT_S) and self.open_jobs == job_ids:
                 self._terminated = False
@@ -290,11 +291,11 @@ class BatchJobs:
     # -- what to tell ----------------------------------------------------------------------
 
     def explain_end(self) -> str:
-        """Return how the jobs ended and what they said last, for an error."""
+        """Return how the jobs ended and their last output, for an error."""
         return "\n".join(self._explained(job_id) for job_id in self._jobs)
 
     def why_waiting(self) -> str:
-        """Return why jobs have not started, as the system tells it; "": none waits."""
+        """Return the system's reason why jobs have not started; "": none waits."""
         lines = [
             self._why_not_running(job_id, job)
             for job_id, job in self._jobs.items()
@@ -326,7 +327,7 @@ class BatchJobs:
 
 
 class _Slot:
-    """The place of one job in a set, which its successors take in turn."""
+    """The position of one job in a set, which its replacements inherit."""
 
     def __init__(self) -> None:
         self.attempts = Attempts()
@@ -343,7 +344,7 @@ class _Slot:
 
 
 class JobEngines(BatchJobs):
-    """A set of engines in jobs; a subclass says what the jobs look like.
+    """A set of engines in jobs; a subclass defines the jobs.
 
     The process that has submitted the jobs can replace those that end (`Resubmitting`).
     """
@@ -367,7 +368,7 @@ class JobEngines(BatchJobs):
                 raise ClusterError(f"the option {name} must be 1 or more")
         if self.resubmit_limit < 0:
             raise ClusterError("the option resubmit_limit must be 0 or more")
-        self._slots: list[_Slot] = []  # in the order of the jobs; none if they were taken up
+        self._slots: list[_Slot] = []  # in the order of the jobs; none after `from_facts`
         self._is_unwanted = False
         self._changing = threading.RLock()  # held while a job ends or is replaced
         self.n = n
@@ -377,12 +378,12 @@ class JobEngines(BatchJobs):
 
     @staticmethod
     def needs_network(launcher_options: Mapping[str, Any]) -> bool:
-        """Whether the controller is to listen for other hosts: jobs run there."""
+        """Whether the controller must listen for other hosts, where the jobs run."""
         return True
 
     @classmethod
     def from_facts(cls, facts: LaunchedFacts, place: Place, *, set_id: str) -> Self:
-        """Take up jobs that were submitted by another process, or see that they ended."""
+        """Attach to jobs that another process submitted; they may have ended."""
         engines = cls(
             place,
             facts.n,
@@ -420,7 +421,7 @@ class JobEngines(BatchJobs):
             if job.state == "ended" and self._slots:
                 slot = self._slots[list(self._jobs).index(job_id)]
                 age_s = time.monotonic() - slot.submitted_s
-                # Other codes stand for signals, as at a preemption.
+                # Other codes mean signals, for example after a preemption.
                 slot.has_failed = 0 < (job.exit_code or 0) < 128 and age_s < EARLY_S
                 slot.why_final = self._why_final(job, age_s)
                 slot.is_lost = True
@@ -442,7 +443,7 @@ class JobEngines(BatchJobs):
 
     @property
     def resubmit_limit(self) -> int:
-        """How many jobs in a row may be submitted in vain."""
+        """How many jobs in a row may be submitted without success."""
         return getattr(self._batch, "resubmit_limit", 0)
 
     @property
@@ -504,7 +505,7 @@ class JobEngines(BatchJobs):
         try:
             job_id = self._submit(*self._planned[index])
         except QueueError:
-            with contextlib.suppress(FileNotFoundError):  # errors show its last words
+            with contextlib.suppress(FileNotFoundError):  # errors show the end of the log
                 log.with_suffix(".log.previous").replace(log)
             raise
         jobs = list(self._jobs.items())
@@ -528,7 +529,7 @@ class JobEngines(BatchJobs):
         return f"{text}\nIt is not replaced, because {slot.why_final}{refusal}"
 
     def explain_end(self) -> str:
-        """Return how the jobs ended and what they printed last, for an error."""
+        """Return how the jobs ended and their last output, for an error."""
         with self._changing:
             return super().explain_end()
 
@@ -545,7 +546,7 @@ class JobEngines(BatchJobs):
         return ""
 
     def to_facts(self) -> LaunchedFacts:
-        """Return what another process needs to know of them."""
+        """Return the facts that another process needs to attach to them."""
         return LaunchedFacts(
             self.system.name,
             0,
@@ -567,7 +568,7 @@ class BatchEngines(JobEngines):
 
     @classmethod
     def default_count(cls, launcher_options: Mapping[str, Any]) -> int:
-        """Return how many engines to start if nobody says: one for each node."""
+        """Return the default number of engines: one for each node."""
         return to_options(cls.Options, launcher_options, cls.system.name).nodes
 
     def _scripts(self, variables: Path | None = None) -> list[tuple[JobPlan, str]]:
@@ -596,13 +597,13 @@ def describe_job_end(job: Job) -> str:
 
 
 def state_of_jobs(facts: LaunchedFacts) -> str:
-    """Return what a system says now of the jobs of a set, for people.
+    """Return the current state of the jobs of a set, in readable form.
 
     Returns
     -------
     str
-        A state that all of them are in, such as ``waiting`` or, if nobody can tell,
-        ``unknown``; else how many are in which, such as ``1 ended, 3 running``.
+        Their common state, such as ``waiting`` or ``unknown``; otherwise a count per state,
+        such as ``1 ended, 3 running``.
     """
     launcher = engine_launcher(facts.launcher)
     assert isinstance(launcher, type)

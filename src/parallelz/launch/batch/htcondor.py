@@ -32,7 +32,7 @@ _REMOVED = 3
 
 
 class _Facts(msgspec.Struct, rename="pascal"):
-    """What HTCondor tells of a job, under the names that it uses."""
+    """HTCondor's attributes of a job, under its own names."""
 
     cluster_id: int
     job_status: int
@@ -73,7 +73,7 @@ class HTCondor(BatchSystem):
             f"output = {log}",
             f"error = {log}",
             f"request_cpus = {request.cores}",
-            # Many sites forbid True. What is secret is not there when the job is submitted.
+            # Many sites forbid True. Secret variables are not set when the job is submitted.
             f"getenv = {','.join(PUBLIC_VARIABLES)}",
             "max_retries = 0",
             "transfer_executable = false",  # the shell of this host may not run on another
@@ -81,7 +81,7 @@ class HTCondor(BatchSystem):
         if request.memory_mb:
             lines.append(f"request_memory = {request.memory_mb}MB")
         if request.walltime_s:
-            # With allowed_job_duration, it would hold the job, and for ever.
+            # With allowed_job_duration, HTCondor would hold the job forever.
             ran_s = "time() - JobCurrentStartDate"
             over = f"JobStatus == 2 && {ran_s} > {request.walltime_s}"
             lines.append(f"periodic_remove = {over}")
@@ -114,7 +114,7 @@ class HTCondor(BatchSystem):
         return ["condor_q", job_id, "-autoformat", "Out", "Arguments"]
 
     def end_commands(self, job_id: str) -> list[list[str]]:
-        """Return the command that tells how a job ended."""
+        """Return the command that shows how a job ended."""
         return [["condor_history", job_id, "-limit", "1", *_SHOW]]
 
     def end(self, output: str) -> Job | None:

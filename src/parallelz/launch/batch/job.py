@@ -137,7 +137,7 @@ def job_script(
     Raises
     ------
     ClusterError
-        If the template, or what it is to be filled with, makes no sense.
+        If the template or one of its values is invalid.
     """
     name = f"parallelz-{place.cluster_id or 'engines'}-{set_id}"
     request = request_of(system, options, name, log_dir / f"job-{plan.number}.log", plan.n)
@@ -159,7 +159,7 @@ def job_script(
 def request_of(
     system: BatchSystem, options: JobOptions, name: str, log: Path, count: int
 ) -> Request:
-    """Return what a job with `count` engines or controllers asks for.
+    """Return the resources of a job with `count` engines or controllers.
 
     Raises
     ------

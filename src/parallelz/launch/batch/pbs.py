@@ -91,7 +91,7 @@ class PBS(BatchSystem):
         return ["qstat", "-f", job_id]
 
     def end_commands(self, job_id: str) -> list[list[str]]:
-        """Return the command that tells how a job ended, if the server keeps a history."""
+        """Return the command that shows how a job ended, if the server keeps a history."""
         return [["qstat", "-x", "-f", job_id]]
 
     def end(self, output: str) -> Job | None:

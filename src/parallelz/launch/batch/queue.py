@@ -106,7 +106,7 @@ class BatchQueue:
         return done.stdout
 
     def query(self, command: Sequence[str], read: Callable[[str], T]) -> T:
-        """Run a command, and return what `read` makes of its output.
+        """Run a command, and return its output as parsed by `read`.
 
         Raises
         ------
@@ -292,7 +292,8 @@ class BatchQueue:
     def uses_directory(self, job_id: str, directory: Path) -> bool | None:
         """Return whether a job has files in a directory; None if there is no such job.
 
-        This tells our job from another with its number, as on a site's second cluster.
+        This distinguishes our job from another with the same number, as on a site's second
+        cluster.
 
         Raises
         ------
@@ -362,7 +363,7 @@ class BatchQueue:
 
 
 def _read(command: Sequence[str], output: str, read: Callable[[str], T]) -> T:
-    """Return what a command has printed, as read by its system; QueueError if that fails."""
+    """Return the output of a command, parsed by its system; raise QueueError if that fails."""
     try:
         return read(output)
     except (ValueError, KeyError, IndexError) as error:

@@ -86,7 +86,7 @@ class SGE(BatchSystem):
         return ["qstat", "-j", job_id]
 
     def end_commands(self, job_id: str) -> list[list[str]]:
-        """Return the command that tells how a job ended, a few seconds after its end."""
+        """Return the command that shows how a job ended, a few seconds after its end."""
         return [["qacct", "-j", job_id]]
 
     def end(self, output: str) -> Job | None:

@@ -145,7 +145,7 @@ class Slurm(BatchSystem):
         ]
 
     def end_commands(self, job_id: str) -> list[list[str]]:
-        """Return what tells how a job ended; each is asked if those before do not know."""
+        """Return commands that show how a job ended; later ones are fallbacks."""
         # The controller forgets after some minutes; not every site has accounts.
         asked = "--allocations --noheader --parsable2 --format=State,ExitCode --jobs"
         accounting = ["sacct", *_cluster_of(job_id), *asked.split(), self.listed_id(job_id)]
@@ -165,10 +165,10 @@ class Slurm(BatchSystem):
         job = _job(state, reason) if state else None
         if job is not None and job.state == "ended":
             return job._replace(exit_code=_exit_code(state, code))
-        return job if is_current else None  # sacct shows some lost jobs as running for ever
+        return job if is_current else None  # sacct shows some lost jobs as running forever
 
     def signal_command(self, job_ids: Sequence[str], signame: str) -> list[str]:
-        """Return what sends a signal, such as ``INT``, to what the script has become."""
+        """Return the command that sends a signal, such as ``INT``, to the script's process."""
         which = [*_cluster_of(job_ids[0]), *map(self.listed_id, job_ids)]
         return ["scancel", "--batch", f"--signal={signame}", *which]
 
@@ -189,11 +189,11 @@ def _job(state: str, reason: str) -> Job:
 
 
 def _exit_code(state: str, told: str) -> int | None:
-    """Return the exit code of a job, from a text such as ``0:15``; None: it is not told."""
+    """Return the exit code of a job from a string such as ``0:15``; None if it is missing."""
     code, _, signum = told.partition(":")
     if not code.isdecimal() or not signum.isdecimal():
         return None
-    # 125 stands for memory that ran out, and is no signal.
+    # 125 means out of memory, and is not a signal.
     exit_code = int(code) if int(signum) in (0, 125) else -int(signum)
     if exit_code == 0 and _bare(state) != "COMPLETED":  # as of a job that has not started
         return -signal.SIGTERM if _bare(state) in _STOPPED else 1

@@ -13,7 +13,7 @@ from typing import Literal, NamedTuple
 from parallelz.errors import ClusterError
 
 JobState = Literal["waiting", "held", "running", "ended"]
-"""A held job does not start before somebody releases it."""
+"""A held job does not start until it is released."""
 
 _PLAIN_PATH = re.compile(r"[\w%+,./:=@^~-]+")
 _CLOCK = re.compile(r"()(?:(\d+):)?(\d+):(\d{2})")
@@ -65,9 +65,9 @@ class JobSystem(ABC):
     sets_threads = False
     """Whether it sets OMP_NUM_THREADS for a whole job, whatever its engines need."""
     gone: tuple[str, ...] = ()
-    """Texts in error lines which say that a job no longer exists."""
+    """Substrings of error lines which mean that a job no longer exists."""
     cancelled: tuple[str, ...] = ()
-    """Texts in `Job.why` which say that a person has cancelled the job."""
+    """Substrings of `Job.why` which mean that a person has cancelled the job."""
     ignored_variables: tuple[str, ...] = ()
     """Patterns of variables that would make queries or `cancel` miss our jobs."""
     numbers_by_host = False
@@ -123,7 +123,7 @@ class JobSystem(ABC):
         return bool(lines) and all(any(text in line for text in self.gone) for line in lines)
 
     def end_commands(self, job_id: str) -> list[list[str]]:
-        """Return commands that tell how a job ended; later ones are fallbacks."""
+        """Return commands that show how a job ended; later ones are fallbacks."""
         return []
 
     def end(self, output: str) -> Job | None:
@@ -196,7 +196,7 @@ def job_in(
 
 
 def to_walltime_s(given: str | int) -> int:
-    """Convert a walltime to seconds: a number, or a text such as ``"1-12:00:00"``, ``"30:00"``.
+    """Convert a walltime to seconds: a number, or a string such as ``"1-12:00:00"``.
 
     As in Slurm, ``"30:00"`` is minutes and seconds, but hours come first after days.
 

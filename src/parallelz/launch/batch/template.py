@@ -28,9 +28,9 @@ def fill(template: str, fields: Mapping[str, str | int], *, data: Collection[str
     Parameters
     ----------
     template
-        ``${name}`` and ``{name}`` stand for a field. ``${n/4}`` computes with a numeric field:
-        one of ``* / + -`` and an integer; quotients are rounded up. ``$$`` is a dollar sign, so
-        the shell sees ``$${HOME}`` as its own variable. Other braces are not changed.
+        ``${name}`` and ``{name}`` insert a field. ``${n/4}`` computes with a numeric field: one
+        of ``* / + -`` and an integer; quotients are rounded up. ``$$`` is a dollar sign, so the
+        shell sees ``$${HOME}`` as its own variable. Other braces are not changed.
     data
         Names of fields whose values a shell must not take for code.
 

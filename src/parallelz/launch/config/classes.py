@@ -75,7 +75,7 @@ def _class(name: str, struct: type[msgspec.Struct]) -> type[Configurable]:
 def _trait(field: OptionField) -> AnyTrait:
     kinds = _alternatives(field.given_type)
     may_be_none = types.NoneType in _alternatives(field.type)
-    # If an option accepts several items, a text on a command line is one item.
+    # If an option accepts several items, a string on a command line is one item.
     many = [kind for kind in kinds if typing.get_origin(kind) in _MANY]
     traits = [_one(kind) for kind in many or kinds if kind in _SIMPLE or kind in many]
     default = field.written_default
@@ -83,7 +83,7 @@ def _trait(field: OptionField) -> AnyTrait:
     if len(traits) == 1:
         trait = traits[0](default_value=default, allow_none=may_be_none, help=field.sentence)
     else:
-        # Texts come last, so that a text that is a number becomes one.
+        # Strings come last, so that a numeric string becomes a number.
         alternatives = [make() for make in sorted(traits, key=lambda make: make is Unicode)]
         trait = Union(
             alternatives, default_value=default, allow_none=may_be_none, help=field.sentence
@@ -105,7 +105,7 @@ def _one(kind: object) -> Callable[..., AnyTrait]:
             (item,) = typing.get_args(kind)
             return functools.partial(List, _one(item)())
         case builtin if builtin in (dict, Mapping):
-            # The launcher converts mixed values, which may be texts from a command line.
+            # The launcher converts mixed values, which may be strings from a command line.
             _, value = typing.get_args(kind)
             value_trait = _SIMPLE[value]() if value in _SIMPLE else None
             return functools.partial(Dict, value_trait=value_trait, key_trait=Unicode())

@@ -58,7 +58,7 @@ class KubernetesController(KubernetesJob, ControllerInJob):
 
     Options: ClassVar[type[KubernetesControllerOptions]] = KubernetesControllerOptions
     _batch: KubernetesControllerOptions
-    ready_check_period_s = 0.5  # `kubectl` takes much longer than a look at a file
+    ready_check_period_s = 0.5  # `kubectl` takes much longer than checking a file
 
     def __init__(
         self,
@@ -89,7 +89,7 @@ class KubernetesController(KubernetesJob, ControllerInJob):
 
     @classmethod
     def from_facts(cls, facts: LaunchedFacts, place: Place) -> Self:
-        """Take up a Job that another process has created, or see that it ended."""
+        """Attach to a Job that another process has created; it may have ended."""
         controller = super().from_facts(facts, place)
         with contextlib.suppress(FileNotFoundError):  # it is not ready yet
             controller._secrets = read_secrets(place.profile_dir, place.cluster_id)
@@ -156,7 +156,7 @@ class KubernetesController(KubernetesJob, ControllerInJob):
         return answers(info.tcp_urls[0])
 
     def _forward(self, url: str) -> None:
-        """Let a port of this host lead to the controller, until that ends."""
+        """Forward a local port to the controller, until that ends."""
         ports = f"{Listening.of(url).port}:{Listening.of(self._secrets.bind_urls[-1]).port}"
         command = [*self.system.kubectl, "port-forward", f"job/{self._name}", ports]
         forwarding = Forwarding([*command, f"--address={LOOPBACK}"], self._forwarding_log)

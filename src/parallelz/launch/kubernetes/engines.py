@@ -56,7 +56,7 @@ def _queue(context: str, namespace: str) -> BatchQueue:
 
 
 class KubernetesJob(BatchJobs):
-    """One Job of Kubernetes with its Secret; a subclass says what runs in the pods."""
+    """One Job of Kubernetes with its Secret; a subclass defines what runs in the pods."""
 
     system: Kubernetes = Kubernetes()
     queue = BatchQueue(system)
@@ -115,7 +115,7 @@ class KubernetesJob(BatchJobs):
             log.write(f"What its pods print: {shlex.join(follow)}\n")
 
     def _choose_defaults(self) -> None:
-        """Keep what is current for `kubectl` now, because users change that at any time."""
+        """Pin the current defaults of `kubectl`, because users may change them at any time."""
         given = self._batch
         if shutil.which("kubectl") is None:
             raise ClusterError("the launcher kubernetes needs the program kubectl: install it")
@@ -210,7 +210,7 @@ class KubernetesEngines(KubernetesJob, JobEngines):
 
     @classmethod
     def default_count(cls, launcher_options: Mapping[str, Any]) -> int:
-        """Return how many engines to start if nobody says: one pod."""
+        """Return the default number of engines: one pod."""
         return to_options(cls.Options, launcher_options, cls.system.name).engines_per_pod
 
     def _scripts(self, variables: Path | None = None) -> list[tuple[JobPlan, str]]:
@@ -256,7 +256,7 @@ class KubernetesEngines(KubernetesJob, JobEngines):
         )
 
     def shortfall(self) -> str:
-        """Return which pods have failed for good while others run; "": none."""
+        """Return which pods have failed permanently while others run; "": none."""
         return super().shortfall() or "\n".join(
             f"kubernetes job {job_id} has {_with_failures(job.why, self._failures())}."
             f" {self._log_tail(job_id)}"

@@ -42,12 +42,12 @@ class _Status(msgspec.Struct, frozen=True, rename="camel"):
 
 class _Metadata(msgspec.Struct, frozen=True, rename="camel"):
     name: str = ""
-    creation_timestamp: str = ""  # in UTC, so the texts sort by time
+    creation_timestamp: str = ""  # in UTC, so the strings sort by time
     annotations: dict[str, str] = {}
 
 
 class _Object(msgspec.Struct, frozen=True, rename="camel"):
-    """What `kubectl` tells of a Job, a pod or an event; or a list of these."""
+    """A Job, a pod or an event as `kubectl` reports it; or a list of these."""
 
     kind: str
     metadata: _Metadata = _Metadata()
@@ -62,7 +62,7 @@ class Kubernetes(JobSystem):
     Parameters
     ----------
     context, namespace
-        Where the Jobs are; "": what is current for `kubectl`.
+        Where the Jobs are; "": the current default of `kubectl`.
     """
 
     name = "kubernetes"
@@ -124,7 +124,7 @@ class Kubernetes(JobSystem):
         return "".join(f"{part}\n" for part in parts)
 
     def end_commands(self, job_id: str) -> list[list[str]]:
-        """Return the command that tells how the pods of a Job ended."""
+        """Return the command that shows how the pods of a Job ended."""
         return [self.pods_command(job_id)]
 
     def end(self, output: str) -> Job | None:
@@ -137,7 +137,7 @@ class Kubernetes(JobSystem):
         return [self.pods_command(job_id), self.get("events", events)]
 
     def why(self, output: str) -> str:
-        """Return what keeps pods from running, each reason once."""
+        """Return the distinct reasons why pods are not running."""
         counts = Counter(reason for each in _listed(output) for reason in _obstacles(each))
         return "; ".join(
             f"{count} pods: {reason}" if count > 1 else reason
@@ -174,7 +174,7 @@ def _failure(status: _Status) -> Job | None:
 
 
 def _obstacles(found: _Object) -> Iterator[str]:
-    """Yield what keeps a pod from running, or what an event says."""
+    """Yield the reasons why a pod is not running, or the message of an event."""
     if found.kind == "Event":
         yield found.message
     for condition in found.status.conditions:

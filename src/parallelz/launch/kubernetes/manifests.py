@@ -159,7 +159,7 @@ def engines_manifest(
     Raises
     ------
     ClusterError
-        If the template, or what it is to be filled with, makes no sense.
+        If the template or one of its values is invalid.
     """
     pods = Pods.for_engines(n, options.engines_per_pod)
     if options.memory and not engine.memory_limit:
@@ -206,7 +206,7 @@ def controller_manifest(
     Raises
     ------
     ClusterError
-        If the template, or what it is to be filled with, makes no sense.
+        If the template or one of its values is invalid.
     """
     command = [options.python, "-P", "-m", "parallelz.launch.batch.controller_job"]
     command += ["--cluster-id", place.cluster_id, "--socket-dir", place.socket_dir]

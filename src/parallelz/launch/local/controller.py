@@ -91,7 +91,7 @@ class RestartLimit:
         return self._short_lives_count < SHORT_LIVES_MAX
 
     def forget_latest(self) -> None:
-        """Note that the last restart did not take place."""
+        """Undo the record of the last restart, which did not take place."""
         self._started_s = -math.inf
 
 
@@ -111,7 +111,7 @@ class LocalController(LocalProcess):
     """
 
     name = "local"
-    makes_files = False  # the connection files are there before it starts
+    makes_files = False  # the connection files exist before it starts
 
     def __init__(
         self,
@@ -144,7 +144,7 @@ class LocalController(LocalProcess):
 
     @staticmethod
     def needs_network(launcher_options: Mapping[str, Any]) -> bool:
-        """Whether it is to listen for other hosts wherever its engines are."""
+        """Whether it must listen for other hosts, wherever its engines are."""
         return False
 
     @classmethod
@@ -259,7 +259,7 @@ class LocalController(LocalProcess):
         self._tombstone = Tombstone(secrets, reason)
 
     def _start_again(self, returncode: int) -> Callable[[], int] | None:
-        """Restart the controller if it died; return what waits for its end, or None."""
+        """Restart the controller if it died; return a function that waits for it, or None."""
         is_meant = returncode in ENDS_WHEN_ASKED or not self._was_ready
         if is_meant or self._changing_facts is None:
             return None

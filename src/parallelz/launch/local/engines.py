@@ -64,7 +64,7 @@ def engines_command(
     """Return the command line of a supervisor with `n` engines."""
     file = settings.connection_file(place.profile_dir, place.cluster_id, "engine")
     command = [python, "-m", "parallelz.engine.process", "--file", str(file), "-n", str(n)]
-    # The file is there; if it is not, the cluster was stopped already.
+    # The file exists, unless the cluster was stopped already.
     command += ["--wait-s", "0", "--log-dir", str(log_dir), *as_arguments(options)]
     if place.parent_pid is not None:
         command += ["--parent-pid", str(place.parent_pid)]
@@ -72,7 +72,7 @@ def engines_command(
 
 
 class StoppingFacts(Protocol):
-    """What is written down of a cluster, as far as each of its processes needs it."""
+    """The part of the cluster file that each of its processes needs."""
 
     is_stopping: bool
 
@@ -81,7 +81,7 @@ F = TypeVar("F", bound=StoppingFacts)
 
 
 class LocalProcess:
-    """One process and its group; what controllers and sets of engines share.
+    """One process and its group; the base of local controllers and sets of engines.
 
     It is either ours (`_spawn`) or was started by a process before us (`_attach`).
     """
@@ -97,7 +97,7 @@ class LocalProcess:
         self._terminated = False
         self._ended = ExitEvent()
         self._may_start = threading.RLock()  # held while another is started in its place
-        self._is_unwanted = threading.Event()  # no other is to be started
+        self._is_unwanted = threading.Event()  # do not restart it
 
     @property
     def state(self) -> LaunchState:
@@ -108,7 +108,7 @@ class LocalProcess:
 
     @property
     def log(self) -> Path:
-        """The file that takes up its output."""
+        """The file that receives its output."""
         return self._log
 
     @property
@@ -125,7 +125,7 @@ class LocalProcess:
         return self.state == "before" or self._ended.wait(timeout_s)
 
     def on_stop(self, callback: Callable[[], None]) -> None:
-        """Call `callback` once it has ended, from another thread or, if late, at once."""
+        """Call `callback` from another thread when it has ended, or now if it has."""
         self._ended.add_callback(callback)
 
     def signal(self, signum: int) -> None:
@@ -135,7 +135,7 @@ class LocalProcess:
                 os.kill(self._pid, signum)
 
     def terminate(self) -> None:
-        """Ask it to end, without waiting. To ask twice is to ask once."""
+        """Ask it to exit, without waiting. Calling this again does nothing."""
         with self._may_start:  # either there is another by now, or there will not be
             self._is_unwanted.set()
             if not self._terminated:
@@ -158,13 +158,13 @@ class LocalProcess:
         return self._terminated
 
     def explain_end(self) -> str:
-        """Return how it ended and what it said last, for an error."""
+        """Return how it ended and its last output, for an error."""
         return describe_end(
             self._name, self.poll(), self._log, line_count=self._log_lines_shown
         )
 
     def to_facts(self) -> LaunchedFacts:
-        """Return what another process needs to know of it."""
+        """Return the facts that another process needs to attach to it."""
         return LaunchedFacts("local", self._pid, self._started, str(self._log))
 
     def _private_variables(self) -> dict[str, str]:
@@ -185,7 +185,7 @@ class LocalProcess:
     def _open(
         self, command: Sequence[str], pass_fds: Sequence[int] = (), *, heading: str = ""
     ) -> Callable[[], int]:
-        """Start a process, from now on ours; return what waits for its end."""
+        """Start a child process; return a function that waits for it to exit."""
         with open(self._log, "ab", opener=settings.open_private) as output:
             with contextlib.suppress(OSError):  # the disk is full: it can run all the same
                 output.write(heading.encode())
@@ -218,13 +218,13 @@ class LocalProcess:
         def follow() -> None:
             try:
                 self._follow(wait)
-            finally:  # whatever fails here, nobody must wait for ever
+            finally:  # whatever fails here, no waiter may hang
                 self._ended.set()
 
         threading.Thread(target=follow, name=f"waits for {self._name}", daemon=True).start()
 
     def _follow(self, wait: Callable[[], int]) -> None:
-        """Wait for the end, in a thread of its own."""
+        """Wait for the process to exit, in a separate thread."""
         self._end(wait())
 
     def _replace(
@@ -240,8 +240,8 @@ class LocalProcess:
         changing
             For writing down which one it is.
         start
-            Starts it with this heading for its log, and notes it in the facts. Returns what
-            waits for its end; None: there is to be no other.
+            Starts it with this heading for its log, and records it in the facts. Returns a
+            function that waits for it to exit; None: do not restart.
         how
             This one has ended.
 
@@ -282,7 +282,7 @@ class LocalProcess:
         except (ClusterError, FileNotFoundError) as error:
             if isinstance(error.__cause__, OSError):  # the cluster file cannot be read now
                 raise error.__cause__ from None
-            return None  # somebody has stopped the cluster and removed its files
+            return None  # another process has stopped the cluster and removed its files
         except OSError:
             if wait is not None:  # it is not written down, so nobody could stop it
                 self._kill_session()
@@ -379,17 +379,17 @@ class LocalEngines(LocalProcess):
 
     @staticmethod
     def needs_network(launcher_options: Mapping[str, Any]) -> bool:
-        """Whether the controller is to listen for other hosts."""
+        """Whether the controller must listen for other hosts."""
         return False
 
     @staticmethod
     def default_count(launcher_options: Mapping[str, Any]) -> int:
-        """Return how many engines to start if nobody says: one per usable core."""
+        """Return the default number of engines: one per usable core."""
         return usable_core_count()
 
     @classmethod
     def from_facts(cls, facts: LaunchedFacts, place: Place, *, set_id: str) -> Self:
-        """Take up engines that were started by another process, or see that they ended."""
+        """Attach to engines that another process started; they may have ended."""
         engines = cls(
             place,
             facts.n,
@@ -428,11 +428,11 @@ class LocalEngines(LocalProcess):
         self._end(returncode)
 
     def _was_killed(self, returncode: int) -> bool:
-        """Whether the set ended because something was killed, and not as it was told to."""
+        """Whether the set ended because a process was killed, and not on request."""
         return returncode < 0
 
     def _start_again(self, returncode: int, pause_s: float) -> Callable[[], int] | None:
-        """Start the set again after its process was killed; return what waits for its end."""
+        """Restart the set after its process was killed; return a function that waits for it."""
         if self._changing_facts is None or self._is_unwanted.wait(pause_s):
             return None
         with contextlib.suppress(OSError):  # no more files can be opened
@@ -476,7 +476,7 @@ class LocalEngines(LocalProcess):
         self._leftovers.kill()
 
     def shortfall(self) -> str:
-        """Return why some of them will not come while others run; "": all may."""
+        """Return why some engines will not join although others run; "": all may."""
         return ""
 
     def why_waiting(self) -> str:
@@ -488,7 +488,7 @@ class LocalEngines(LocalProcess):
         return ""
 
     def to_facts(self) -> LaunchedFacts:
-        """Return what another process needs to know of them."""
+        """Return the facts that another process needs to attach to them."""
         return LaunchedFacts(
             self.name,
             self._pid,
@@ -501,7 +501,7 @@ class LocalEngines(LocalProcess):
 
 
 class LocalWatcher(LocalProcess):
-    """The process that a cluster in the background leaves behind, to look after it."""
+    """The background process that restarts the controller of a daemonized cluster."""
 
     @classmethod
     def from_facts(cls, facts: LaunchedFacts) -> Self:
@@ -566,14 +566,14 @@ def _all_pids() -> list[int]:
 
 
 def keep_previous(log: Path) -> None:
-    """Let a log begin afresh and keep the one before it: two at most per process."""
+    """Rotate a log: start a new one and keep the previous one, two at most per process."""
     with contextlib.suppress(FileNotFoundError):
         log.replace(log.with_suffix(".log.previous"))
 
 
 @contextlib.contextmanager
 def _signals_held() -> Iterator[None]:
-    """Deliver what would end us only after the block, in the thread that gets signals."""
+    """Defer fatal signals until after the block, in the thread that handles signals."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return

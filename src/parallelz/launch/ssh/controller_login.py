@@ -66,7 +66,7 @@ GUARD = ("-P", "-m", "parallelz.controller.guard")
 
 
 def guard_command(options: SSHControllerOptions) -> tuple[str, bytes]:
-    """Return the remote shell command, and what it must read first."""
+    """Return the remote shell command, and the input that it must read first."""
     script, first = python_script(options, GUARD)
     return in_any_shell(script), first
 
@@ -331,7 +331,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         logger.error("! %s", error)
         return 1
     finally:
-        # Keep the files after a crash, because somebody may restart the controller.
+        # Keep the files after a crash, because the user may restart the controller.
         if is_orderly or args.parent_pid not in (None, os.getppid()):
             cluster_file.release(profile_dir, args.cluster_id, **which)
 

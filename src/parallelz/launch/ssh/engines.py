@@ -37,7 +37,7 @@ from parallelz.options.flags import add_flags
 from parallelz.options.option import Option, as_arguments, as_variables, changed
 from parallelz.transport.tunnel import PORT_MAX, SSHServer, is_user
 
-FAILED = " ! "  # in the keeper's log, before what it says of a host
+FAILED = " ! "  # in the keeper's log, before a message about a host
 LOGGED_IN = "= logged in"  # the first line that a host prints
 NOT_FORWARDED = "remote port forwarding failed; use the option tunnel=False for this host"
 SSH_FAILED = 255  # ssh's exit code if not the command failed, but ssh itself
@@ -54,7 +54,7 @@ NO_VARIABLES: Mapping[str, str] = {}
 LAUNCHER_VARIABLE = "PARALLELZ_LAUNCHER_OPTIONS"
 """The launcher's options for its keeper, as JSON: `environment` may hold secrets."""
 
-STOPPED_BY = signal.SIGTSTP  # to the keeper, which nothing can tell of a SIGSTOP
+STOPPED_BY = signal.SIGTSTP  # sent to the keeper, which could not catch a SIGSTOP
 
 
 class LoginOptions(msgspec.Struct, frozen=True):
@@ -104,7 +104,7 @@ class SSHOptions(LoginOptions, frozen=True):
 
 
 class HostEngines(NamedTuple):
-    """What is to run on one host."""
+    """The engines to run on one host."""
 
     host: str
     n: int
@@ -182,7 +182,7 @@ def server_of(options: LoginOptions, host: str) -> SSHServer:
 def remote_command(
     options: SSHOptions, host: HostEngines, engine: EngineOptions, socket_path: str = ""
 ) -> tuple[str, bytes]:
-    """Return what the shell of a host is to run: a supervisor that takes its orders from us.
+    """Return the command for a host's shell: a supervisor that takes its orders from us.
 
     The first of these orders is returned, too; see `python_script`.
 
@@ -205,7 +205,7 @@ def remote_command(
 
 
 def _options_there(engine: EngineOptions, host: HostEngines) -> EngineOptions:
-    """Return the options of engines, with what was given for one host; ClusterError if bad."""
+    """Return the engine options with one host's overrides; raise ClusterError if invalid."""
     parser = _HostParser(host.host, add_help=False)
     add_flags(parser, EngineOptions)
     return changed(engine, vars(parser.parse_args(host.arguments)))
@@ -219,7 +219,7 @@ class _HostParser(argparse.ArgumentParser):
 def python_script(
     options: LoginOptions, arguments: Sequence[str], variables: Mapping[str, str] = NO_VARIABLES
 ) -> tuple[str, bytes]:
-    """Return what a POSIX shell is to run: Python, with what is to be done before.
+    """Return a POSIX shell script that runs the setup commands, and then Python.
 
     Environment variables may hold secrets, and all users of a host can read command lines. So
     the shell reads them from its standard input.
@@ -285,12 +285,12 @@ class SSHEngines(LocalEngines):
 
     @staticmethod
     def needs_network(launcher_options: Mapping[str, Any]) -> bool:
-        """Whether the controller is to listen for other hosts."""
+        """Whether the controller must listen for other hosts."""
         return not to_ssh_options(launcher_options).tunnel
 
     @staticmethod
     def default_count(launcher_options: Mapping[str, Any]) -> int:
-        """Return how many engines to start if nobody says: as many as there is room for."""
+        """Return the default number of engines: as many as the hosts have room for."""
         return sum(host.n for host in _all_hosts(to_ssh_options(launcher_options)))
 
     def _command(self, log_dir: str) -> list[str]:
@@ -332,7 +332,7 @@ class SSHEngines(LocalEngines):
         LocalProcess.signal(self, signum)  # whose pid is the keeper's
 
     def shortfall(self) -> str:
-        """Return which hosts failed, and why, as the keeper tells it."""
+        """Return which hosts failed, and why, according to the keeper."""
         try:
             text = self.log.read_text(errors="replace")
         except FileNotFoundError:
@@ -357,5 +357,5 @@ def describe_login(code: int) -> str:
 
 
 def log_of(log_dir: Path, host: str) -> Path:
-    """Return where all is written that comes from a host."""
+    """Return the log that receives all output of a host."""
     return log_dir / f"{host.replace('/', '_')}.log"

@@ -75,7 +75,7 @@ class Login(NamedTuple):
             with self.log.open("rb") as file:
                 file.seek(self.log_start)
                 return LOGGED_IN.encode() in file.read(SEARCHED_BYTES)
-        except OSError:  # somebody has removed the log
+        except OSError:  # the log was removed
             return False
 
 

@@ -48,7 +48,7 @@ from parallelz.serialize.reducers.arrays import with_fixed_arrays
 
 
 class Placed(Protocol):
-    """Stands for a pickle that is sent as a part; arrives as a function that loads it."""
+    """A placeholder for a pickle sent as a part; unpickled as a function that loads it."""
 
     @property
     def digest(self) -> Digest:

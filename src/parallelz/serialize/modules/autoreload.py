@@ -19,7 +19,7 @@ from parallelz.serialize.reducers.decorated import CACHED
 
 
 def renew_variables(old: Imported) -> None:
-    """Replace what the engine's variables have of old modules by the present versions."""
+    """Replace old modules and their objects in the engine's variables with new versions."""
     old = {name: each for name, each in old.items() if sys.modules.get(name) is not each}
     if not old:
         return

@@ -24,7 +24,7 @@ Which = Literal["any", "with data", "received"]
 
 PAGE_COUNT_MAX = 10_000
 FETCH_COUNT = 32  # few, because their payloads may already fill a page
-TASK_BYTES = 500  # approximate size of a task without its payloads and texts
+TASK_BYTES = 500  # approximate size of a task without its payloads and strings
 
 # The update changes nothing, but makes PostgreSQL return the number of a known run.
 _PUT_RUN = f"""
@@ -104,7 +104,7 @@ class Old(NamedTuple):
 
     seq: int
     completed_s: float | None
-    size_bytes: int  # or that of its data, if only that is to go
+    size_bytes: int  # or that of its data, if only that is deleted
 
 
 class Usage(NamedTuple):

@@ -14,7 +14,7 @@ from parallelz.store.interface import StoreError
 
 _LOCK = 0x70617261  # an arbitrary number that other programs are unlikely to use
 
-# Texts are compared by code point, as in Python. Payloads are not compressed, because pickled
+# Strings are compared by code point, as in Python. Payloads are not compressed, because pickled
 # arrays hardly shrink. Never change the statements of a version; add a new version instead.
 _FIRST = """
 CREATE TABLE runs (

@@ -152,7 +152,7 @@ def _keyed(key: bytes, part: _Part) -> hashlib.blake2b:
 
 
 def _refusal(signature: object, cluster: str, adopt_flags: Sequence[str]) -> str:
-    # Somebody else may have written this name: it may be long, or contain control characters.
+    # Another user may have written this name: it may be long, or contain control characters.
     name = repr(cluster.rstrip(":")[:CLUSTER_LENGTH_MAX])
     if signature is None:
         is_plain = cluster.isprintable() and len(cluster) <= CLUSTER_LENGTH_MAX

@@ -150,13 +150,13 @@ class Pruning:
         return int(count)
 
     def forgot(self, db: sqlite3.Connection, deleted_count: int) -> None:
-        """Note that `deleted_count` tasks were deleted since the last call of `doomed`."""
+        """Record that `deleted_count` tasks were deleted since the last call of `doomed`."""
         if self._counted is not None:
             _, last = db.execute(_ENDS).fetchone()
             self._counted = (self._counted[0] - deleted_count, last, self._counted[2])
 
     def forget_count(self) -> None:
-        """Note that the number of tasks is unknown now."""
+        """Invalidate the cached number of tasks."""
         self._counted = None
 
 

@@ -68,7 +68,7 @@ class _Success(NamedTuple):
     shift: int  # from a task's place in the slice to its place in the record
 
 
-_ALONE = object()  # the fate of a task whose end goes into a row of its own
+_ALONE = object()  # the fate of a task whose end gets its own row
 
 
 class _Slice:

@@ -49,8 +49,8 @@ class Put:
     columns
         Names of the columns of these rows.
     usual
-        Usual values by column. The short statement sets those that are ""; None is the default
-        of the table.
+        Default values by column. The short statement sets those that are ""; None is the
+        default of the table.
     write
         Creates a statement from the columns that are passed, and those that are "".
     """

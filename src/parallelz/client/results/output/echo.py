@@ -98,7 +98,7 @@ class OutputEcho:
         self._cut_count += count
 
     def _write(self, kind: str, heading: str, text: str) -> bool:
-        """Write as much of a text as may appear; return whether that is all of it."""
+        """Write as much of a string as the limit allows; return whether that is all of it."""
         lines_left = self._lines_left[kind]
         if not lines_left:
             return False
@@ -110,7 +110,7 @@ class OutputEcho:
         return len(part) == len(text)
 
     def finish(self) -> None:
-        """Say how much has not appeared, and begin again for the next call."""
+        """Report how much was omitted, and reset for the next call."""
         if self._equal_count:
             tasks = _tasks_text(self._equal_count, "more ")
             _write("stderr", f"(The output of {tasks} was the same.)\n")

@@ -73,7 +73,7 @@ class HeadedWriter:
         ]
 
     def _begin(self, kind: str, stream_kind: str, engines: object) -> None:
-        """Write the heading of the output that follows, unless it is there already."""
+        """Write the heading of the output that follows, unless it is the current one."""
         heading = f"[{kind}:{engines}] "
         if not self._has_headings or heading == self._heading:
             return

@@ -40,7 +40,7 @@ def live_bars(
 
 
 class _LiveBars:
-    """Draws the bars in a thread of its own, which starts with the first of them."""
+    """Draws the bars in a separate thread, which starts with the first bar."""
 
     def __init__(
         self, lines: LiveLines, submissions: Sequence[Submission], writer: HeadedWriter
@@ -118,7 +118,7 @@ class _Widgets:
                             show_bundle(display["data"], "")
 
     def finish(self) -> None:
-        """Say how many were left out."""
+        """Report how many were omitted."""
         left_out = self._count - WIDGETS_COUNT_MAX
         if left_out > 0:
             streams.write(

@@ -56,7 +56,7 @@ class TerminalLines:
 
 
 class NotebookLines:
-    """Shows lines in a display of their own below the cell."""
+    """Shows lines in a separate display below the cell."""
 
     def __init__(self) -> None:
         self._shown = ""

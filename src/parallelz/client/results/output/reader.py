@@ -16,7 +16,7 @@ NOTHING = {"data": {"text/plain": ""}}
 
 
 class NewOutput(NamedTuple):
-    """What a task has shown since somebody looked last."""
+    """The output of a task since the last read."""
 
     engine_id: EngineId
     texts: tuple[str, str]  # of stdout and stderr
@@ -73,7 +73,7 @@ class OutputReader:
 
 
 def _last_of(text: str, length: int) -> str:
-    """Return the last `length` characters, after a mark if some of them are missing."""
+    """Return the last `length` characters, after a marker if some of them are missing."""
     if length <= 0:
         return ""
     if length > len(text):
@@ -87,7 +87,7 @@ def _rest_of(text: str, left_out: int, shown_length: int) -> str:
     Parameters
     ----------
     text
-        The output, with a mark in the place of what was left out.
+        The output, with a marker in place of the omitted part.
     left_out
         How many characters were left out.
     """

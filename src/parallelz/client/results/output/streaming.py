@@ -25,7 +25,7 @@ class OutputStream:
     Parameters
     ----------
     look
-        Called at the end. A result whose tasks are in the database looks for them then.
+        Called at the end. A result whose tasks are in the database polls for them then.
     """
 
     def __init__(

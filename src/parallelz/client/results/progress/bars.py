@@ -116,7 +116,7 @@ def progress_bar(
         "initial": done,
         "smoothing": 0,  # the rate since the start: several tasks often end together
         "bar_format": FORMAT if is_estimated else None,
-        "miniters": 0,  # the time goes on even if nothing else does
+        "miniters": 0,  # update the time even without progress
     }
     if not (is_notebook() or streams.is_terminal()):
         start |= {"file": _Lines(), "position": 0, "mininterval": LINE_PERIOD_S, "miniters": 1}

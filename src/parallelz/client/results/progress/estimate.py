@@ -15,11 +15,11 @@ from parallelz.protocol.answers import content_of
 from parallelz.protocol.messages import AskState
 
 ROUNDS_MEASURED = 2
-"""After each engine has run so many tasks, it is known how many of them run at once."""
+"""After each engine has run this many tasks, the concurrency is known."""
 
 
 class Estimate:
-    """Predicts the end of a result that somebody waits for.
+    """Predicts when an awaited result will be complete.
 
     Until its first task has ended, the controller may know the function from earlier tasks.
 
@@ -54,7 +54,7 @@ class Estimate:
             self._start_s = submission.submitted_s
 
     def close(self) -> None:
-        """Forget the tasks, and what was asked and not answered."""
+        """Forget the tasks and any unanswered request."""
         self._until_close.close()
         if self._request_id is not None:
             self._connection.drop_reply(self._request_id)

@@ -76,7 +76,7 @@ class Call:
 def without_partial(
     function: partial[object], call: payload.Call
 ) -> tuple[Callable[..., object], payload.Call]:
-    """Move the arguments of a `partial` to the call if they are numbers or short texts.
+    """Move the arguments of a `partial` to the call if they are numbers or short strings.
 
     Then its function is sent only once, and not with each new partial.
     """
@@ -115,7 +115,7 @@ class _Local(threading.local):
 
 
 class _Waiting:
-    """Stands for a call without a ledger, which waits for all results."""
+    """A stand-in for a call without a ledger, which waits for all results."""
 
 
 _local = _Local()
@@ -152,7 +152,7 @@ def pickling(
 
 
 def dump_waiting(call: payload.Call) -> payload.Payload:
-    """Pickle a call by itself; wait for all results in it."""
+    """Pickle a call on its own; wait for all results in it."""
     return pickling(None, payload.dump, call)[0]
 
 

@@ -166,7 +166,7 @@ class CallPickler:
         return pickled, graphs
 
     def _plan_copies(self, definition: Definition, call: Call, copies: list[Graph]) -> None:
-        """Offer engines a loan of what the first joint call has copied, or warn of the cost."""
+        """Offer engines a loan of the first joint call's copies, or warn of the cost."""
         count, nbytes = len(self._calls), sum(each.object_bytes for each in copies)
         if not parts_of(copies):  # the copies are cheap, and the history can keep the calls
             return

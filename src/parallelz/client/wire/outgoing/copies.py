@@ -23,7 +23,7 @@ from parallelz.protocol.buffers import Buffer, size_of
 from parallelz.serialize.payload import are_equal
 
 BYTES_MAX = 1024 * 1024 * 1024
-"""While the copies that wait take more memory, only what was sent before is copied."""
+"""While queued copies take more memory than this, only buffers sent before are copied."""
 PLACES_COUNT_MAX = 10_000
 
 
@@ -35,7 +35,7 @@ class Copies:
         self._nbytes = 0
         self._freed: deque[int] = deque()  # sizes of copies that nobody needs any more
         self._latest: Sequence[Callable[[], Buffer | None]] = ()
-        # What was sent lately, by its place in memory: the latest copy of it.
+        # The latest copy of each recently sent buffer, by its address.
         self._by_place: dict[int, Callable[[], Buffer | None]] = {}
 
     def of(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:

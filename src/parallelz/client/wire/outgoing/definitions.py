@@ -29,10 +29,10 @@ from parallelz.serialize.references import Reference
 from parallelz.system.warn_user import warn_user
 
 CHECK_S_MAX = 0.01
-"""Looking for changes in what a function reads should not take longer."""
+"""Checking the values that a function reads for changes should not take longer."""
 
 CHECKS_S_MAX = 3.0
-"""After this time in all, the user is told."""
+"""After this much time in total, the user gets a warning."""
 
 UserFunction = Callable[..., object] | Reference
 """What users can call on engines."""
@@ -143,7 +143,7 @@ class Definitions:
             )
 
     def with_classes(self, definition: Definition, classes: Classes) -> Definition:
-        """Return a definition that brings the classes of the arguments of its calls."""
+        """Return a definition that includes the classes of the arguments of its calls."""
         if not classes:
             return definition
         by_digest = {each.digest: each for each in classes.values()}

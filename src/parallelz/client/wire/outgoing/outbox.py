@@ -37,7 +37,8 @@ MERGED_COUNT_MAX = 250  # engines can begin after each message
 ALIKE_COUNT = 8  # so many tasks with the same options are a long series
 
 FOLLOWING = AskHistory | AskQueues
-"""Questions that go the way of submissions, so that their answers cover earlier ones."""
+"""Requests that follow submissions on their link, so that their answers include earlier
+ones."""
 
 
 class SmallTask(msgspec.Struct, frozen=True, gc=False):
@@ -49,7 +50,7 @@ class SmallTask(msgspec.Struct, frozen=True, gc=False):
 
 
 Unsent = Item | SmallTask
-"""What waits to be sent: a message with its buffers, or a task that becomes one."""
+"""An entry of the outbox: a message with its buffers, or a task that becomes one."""
 
 
 def unsent_of(submission: Submission, definition: Definition, payload: Payload) -> Unsent:

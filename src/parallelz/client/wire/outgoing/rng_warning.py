@@ -42,7 +42,7 @@ class SentGenerators:
         copies_count
             How many engines get each call.
         function
-            Its code tells which generators in the arguments it can reach.
+            Its code determines which generators in the arguments it can reach.
         """
         if not copied_generators:
             return
@@ -87,7 +87,7 @@ class SentGenerators:
 
 
 def _state_of(source: Any, generator: Any) -> bytes:  # noqa: ANN401 - of any library
-    """Return what changes when a generator, or the sampler that holds it, draws numbers."""
+    """Return the state that changes when a generator, or its sampler, draws numbers."""
     if library_of(generator) == "torch":  # whose pickle has the address of a tensor
         return bytes(generator.get_state().tolist())
     return pickle.dumps((generator, getattr(source, "num_generated", None)))

@@ -70,7 +70,7 @@ class Awaited(Mapping[int, Submission]):
             self._maps.append(submission)
 
     def end_in_map(self, submission: Submission, count: int) -> None:
-        """Note that a map has got `count` more answers."""
+        """Record that a map has received `count` more answers."""
         if count:
             self._ended_count += count
         if not submission.pending_count:

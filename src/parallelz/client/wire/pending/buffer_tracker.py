@@ -12,7 +12,7 @@ class BufferTracker:
     """Knows when the buffers of a call are not needed any more.
 
     Buffers are not copied, and are kept until the controller has acknowledged them. Everything
-    that needs a buffer refers to the same object. So a weak reference tells when it is free.
+    that needs a buffer refers to the same object. So a weak reference shows when it is free.
 
     Parameters
     ----------

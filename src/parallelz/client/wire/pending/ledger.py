@@ -85,13 +85,13 @@ class Ledger:
 
     def sweep(self) -> None:
         """Forget submissions whose results nobody holds. Any thread may call this."""
-        known = self.remembered.copy()  # at once, because other threads submit
+        known = self.remembered.copy()  # atomically, because other threads submit
         for number in [number for number, ref in known.items() if ref() is None]:
             self.remembered.pop(number, None)
         self.sweep_count = 2 * len(self.remembered) + REMEMBERED_SLACK
 
     def borrow(self, submission: Submission) -> None:
-        """Provide the result of another client's task while somebody holds it."""
+        """Provide the result of another client's task for as long as it is referenced."""
         self._borrowed[submission.task_id(0)] = submission
 
     def forget(self, submission: Submission) -> None:
@@ -148,7 +148,7 @@ class Ledger:
                 pass  # the link handles SayHello
 
     def welcome(self, welcome: Welcome, *, is_control: bool) -> None:
-        """Note that a link is open, and which engines are present."""
+        """Record that a link is open, and which engines are present."""
         self.welcomed["control" if is_control else "bulk"] = welcome.controller_id
         if is_control:
             present = {engine.engine_id for engine in welcome.engines}

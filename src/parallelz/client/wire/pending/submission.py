@@ -46,7 +46,7 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         The functions that the tasks call, as they were sent. A new controller may need them
         until the tasks have ended.
     sending
-        Tells when buffers of arguments that were not copied may be changed.
+        Tracks when uncopied buffers of arguments may be modified.
     failures
         Failures that may have to be logged. None: there were none.
     live
@@ -220,7 +220,7 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         self.failures.add(answer.error)
 
     def see_failures(self) -> None:
-        """Note that its failures, including later ones, need not be logged."""
+        """Mark its failures, including later ones, as seen, so that they are not logged."""
         if self.failures is None:
             self.failures = UnretrievedFailures(self.name)
         self.failures.see()

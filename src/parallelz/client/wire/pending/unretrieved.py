@@ -16,7 +16,7 @@ _counts: dict[tuple[str, ...], int] = {}  # dropped results by kind of failure
 
 
 class UnretrievedFailures:
-    """Logs the failures of a call when it is deleted, unless somebody has looked at them.
+    """Logs the failures of a call when it is deleted, unless they were retrieved.
 
     The rest is logged when the program exits. Only calls with a failure have such an object, so
     all others cost nothing.
@@ -36,7 +36,7 @@ class UnretrievedFailures:
         report.first = report.first or error
 
     def see(self) -> None:
-        """Note that the user has seen the failures or will be told in another way."""
+        """Record that the user has seen the failures or will be told in another way."""
         self._report.is_seen = True
 
 

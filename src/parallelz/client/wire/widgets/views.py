@@ -105,7 +105,7 @@ class WidgetViews:
                 known.comm.close(buffers=message.buffers, **told)
 
     def _use(self, engine_id: EngineId, request: dict[str, Any]) -> None:
-        """Tell an engine what the user has done, such as moved a slider."""
+        """Send the user's input, such as a moved slider, to an engine."""
         content = request["content"]
         copy = self._copies[content["comm_id"]]
         if content["data"].get("method") == "request_state":
@@ -126,7 +126,7 @@ class WidgetViews:
 
 
 def _show(outputs: Iterable[tuple[str, dict[str, Any]]]) -> None:
-    """Show what handlers of widgets have printed and displayed on their engine."""
+    """Show the output of the widgets' handlers on an engine."""
     from IPython.display import display
 
     for kind, content in outputs:
