@@ -5,13 +5,13 @@ FAST = "not slow and not process and not service and not extended"
 check:  ## before each commit: format, lint, layers, types, fast tests
 	$(MAKE) --jobs=2 lint fast
 fast:
-	pytest -q -n 2 -m $(FAST)
+	pytest -q -n 3 -m $(FAST)
 lint:  ## format, lint, layers, types
 	ruff format --check . && ruff check .
 	lint-imports
 	mypy
 test:  ## the fast tests only, while you work
-	pytest -q -x -n 2 -m $(FAST)
+	pytest -q -x -n 3 -m $(FAST)
 process:  ## tests with real processes
 	pytest -q -m "(slow or process) and not extended"
 extended:  ## the long variants of tests, and more examples for each property

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 from helpers_processes import processes_of, survivors
+from helpers_variants import extended
 
 from parallelz import settings
 from parallelz.client.client import Client
@@ -416,7 +417,7 @@ sys.stdin.readline()
 """
 
 
-@pytest.mark.parametrize("how", ["exit", "SIGINT", "SIGTERM", "SIGKILL"])
+@pytest.mark.parametrize("how", ["exit", "SIGKILL", *extended("SIGINT", "SIGTERM")])
 def test_a_cluster_ends_with_its_owner(profile_dir: Path, how: str) -> None:
     with subprocess.Popen(
         [sys.executable, "-c", OWNER, str(profile_dir)],

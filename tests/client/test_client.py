@@ -83,8 +83,9 @@ def test_a_notebook_shows_how_many_engines_have_come(
 ) -> None:
     shell = SimpleNamespace(kernel=object(), config={})
     monkeypatch.setattr(IPython, "get_ipython", lambda: shell)
+    monkeypatch.setattr("parallelz.client.engines.BAR_DELAY_S", 0.01)
     with pytest.raises(TimeoutError, match="3 engines not ready"):
-        rc.wait_for_engines(3, timeout=1.0)
+        rc.wait_for_engines(3, timeout=0.2)
     assert "2/3" in capsys.readouterr().err
 
 

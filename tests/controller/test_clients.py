@@ -60,6 +60,7 @@ def wait_until_queued(rc: Client, results: Sequence[AsyncResult]) -> None:
 
 
 @pytest.mark.filterwarnings("ignore:there are no engines")
+@pytest.mark.slow
 def test_tasks_find_their_functions_at_a_new_controller(secrets: ClusterSecrets) -> None:
     """Even if there are more than either end of a connection remembers."""
     large = np.zeros(INLINE_BYTES_MAX, np.uint8)  # so the client keeps the tasks, too

@@ -30,6 +30,7 @@ read word < go
 def test_a_tunnel_is_built_again_even_if_ssh_cannot_be_started_at_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
+    monkeypatch.setattr("parallelz.transport.tunnel.PAUSE_FIRST_S", 0.02)
     ssh, told, go = (tmp_path / name for name in ("ssh", "told", "go"))
     ssh.write_text(SSH)
     ssh.chmod(0o700)

@@ -7,8 +7,6 @@ import socket
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-import psutil
-
 from parallelz.errors import ClusterError
 
 ANY_ADDRESS = "*"
@@ -119,6 +117,8 @@ def _addresses_of(host: str) -> list[str]:
 
 def own_addresses(*, has_ipv6: bool) -> list[str]:
     """Return the addresses of this host, with loopback last."""
+    import psutil  # slow to import, and only needed for TCP
+
     families = [socket.AF_INET, socket.AF_INET6] if has_ipv6 else [socket.AF_INET]
     interfaces = psutil.net_if_addrs().values()
     found = [

@@ -123,6 +123,7 @@ def test_results_that_the_controller_has_are_not_told(started: CrashLog) -> None
     assert kept(started) == ["a-3", "a-4"]
 
 
+@pytest.mark.slow
 def test_the_latest_results_are_kept_if_there_is_no_room_for_all(started: CrashLog) -> None:
     count = 6 * CHUNKS_COUNT * CHUNK_BYTES // RESULT_BYTES_MAX
     for number in range(count):
@@ -178,6 +179,7 @@ def test_whatever_a_crashing_process_has_written_over_can_be_read(
     started.close()
 
 
+@pytest.mark.slow
 def test_the_phase_is_kept_however_many_have_finished(started: CrashLog) -> None:
     started.enter(Phase.WORKING)
     for number in range(SLOTS_COUNT + 1):

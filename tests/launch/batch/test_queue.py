@@ -171,6 +171,7 @@ def test_a_job_that_is_not_listed_for_a_moment_has_not_ended(
     programs: Programs, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(batch_queue, "UNSEEN_GRACE_S", 60.0)
+    monkeypatch.setattr(batch_queue, "PERIOD_MAX_S", 0.02)
     times = tmp_path / "times"
     first = f"printf x >> {times}; [ $(wc -c < {times}) = 4 ]"
     programs.write(qstat=f'[ "$1" = -x ] && exit 1\n{first} && {{ {LISTED}; exit; }}\n{GONE}')

@@ -29,9 +29,9 @@ def test_the_end_of_pods_is_noted_even_if_their_words_cannot_be_stored(
 def test_a_port_is_not_forwarded_again_and_again_while_that_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(controller, "FORWARDING_PAUSE_S", 0.01)
+    monkeypatch.setattr(controller, "FORWARDING_PAUSE_S", 0.005)
     log = tmp_path / "log"
     forwarding = Forwarding(["sh", "-c", "echo no route to host >&2"], log)
-    time.sleep(1.0)
+    time.sleep(0.5)
     forwarding.close()
     assert 2 <= len(log.read_text().splitlines()) <= 8

@@ -69,6 +69,7 @@ def test_a_signal_while_the_engines_end_changes_nothing(start: Start, tmp_path: 
     assert keeper.wait(TIMEOUT_S) == 0
 
 
+@pytest.mark.slow
 def test_a_signal_to_a_broken_login_does_not_end_the_others(
     start: Start, tmp_path: Path
 ) -> None:

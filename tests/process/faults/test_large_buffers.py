@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import msgspec
 import pytest
 from helpers_proxy import Proxy, Way
+from helpers_variants import extended
 from helpers_warnings import wait_until_warned
 
 from parallelz import Client, Cluster, Reference, settings
@@ -161,7 +162,7 @@ def engines_in(status: dict[Any, Any]) -> list[dict[str, int]]:
     return [each for name, each in status.items() if name != "unassigned"]
 
 
-@pytest.mark.parametrize("store", ["sqlite", "none"])
+@pytest.mark.parametrize("store", ["sqlite", *extended("none")])
 def test_the_least_limit_lets_everything_pass_one_by_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, store: str
 ) -> None:

@@ -9,6 +9,7 @@ import traceback
 from pathlib import Path
 
 import pytest
+from helpers_variants import extended
 
 from parallelz import Client, CompositeError, DirectView
 
@@ -183,7 +184,9 @@ def test_ipython_shows_a_chain_once(script: Path, profile_dir: Path) -> None:
 
 
 # Of one error pytest shows the source of the test as well as the traceback of the engine.
-@pytest.mark.parametrize(("call", "culprit_count"), [(ONE, 2), (ALL, 1)], ids=["one", "all"])
+@pytest.mark.parametrize(
+    ("call", "culprit_count"), [(ONE, 2), *extended((ALL, 1))], ids=["one", "all"]
+)
 def test_pytest_shows_the_test_and_the_engine_and_nothing_between(
     tmp_path: Path, profile_dir: Path, call: str, culprit_count: int
 ) -> None:

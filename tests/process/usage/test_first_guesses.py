@@ -8,6 +8,8 @@ import pytest
 
 from parallelz import Client, Cluster
 
+pytestmark = pytest.mark.process
+
 
 @pytest.mark.parametrize(
     ("guess", "advice"),

@@ -19,6 +19,7 @@ import pytest
 from helpers_controllers import wait_for
 from helpers_gate import note_start, starts_in, wait_at
 from helpers_postgres import PostgresServer, new_database
+from helpers_variants import extended
 
 from parallelz import (
     Client,
@@ -443,7 +444,9 @@ def test_shared_memory_is_given_back_while_the_results_are_kept(
 # -- processes that die --------------------------------------------------------------------
 
 
-@pytest.fixture(params=[[*KINDS], ["arrays"]], ids=["shared memory", "no shared memory"])
+@pytest.fixture(
+    params=[[*KINDS], *extended(["arrays"])], ids=["shared memory", "no shared memory"]
+)
 def kinds(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> dict[str, Kind]:
     if request.param == ["arrays"]:  # the others do not use shared memory anyway
         monkeypatch.setenv(settings.SHARED_MEMORY_VARIABLE, "0")
