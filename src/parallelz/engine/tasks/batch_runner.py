@@ -128,8 +128,7 @@ class BatchRunner:
         """Return the number of the last start, and its outcome unless that is in `results`."""
         runner, pickler, started = self._runner, self._pickler, self._started
         add_start, add_end = results.started_s.append, results.completed_s.append
-        add_item, clock = results.items.append, time.time
-        stop = pickle.STOP
+        add_item, clock, stop = results.items.append, time.time, pickle.STOP
         counters, write = started.counters, started.write
         times_s, ends, entries = started.columns
         numbers, after_task, is_general = batch.numbers, runner.after_task, True
@@ -139,7 +138,6 @@ class BatchRunner:
         began_s = started_s = clock()
         end_s = began_s + period_s
         data: Any
-        value: Any
         for place in places:
             counters[0] = number = number + 1
             task.number = numbers[place]
@@ -155,11 +153,10 @@ class BatchRunner:
                         data = pack_float(FLOAT_START, value, stop)
                     elif kind is int and -(2**31) <= value < 2**31:
                         data = pack_int32(INT_START, value, stop)
-                    else:
-                        if (data := pickler.dump(value)) is None:
-                            return number, runner.succeed(task, value, started_s)
-                        if pickler.head is not head:
-                            results.head, head, limit = pickler.head, pickler.head, 0
+                    elif (data := pickler.dump(value)) is None:
+                        return number, runner.succeed(task, value, started_s)
+                    elif pickler.head is not head:
+                        results.head, head, limit = pickler.head, pickler.head, 0
                     if after_task:
                         for each in after_task:
                             each()
@@ -190,7 +187,7 @@ class BatchRunner:
                 call, arguments = self._quick_call(batch, call, place + 1) or (call, arguments)
         return number, None
 
-    def _general_call(self, batch: QueuedBatch, task: QueuedTask) -> Callable[..., object]:
+    def _general_call(self, batch: QueuedBatch, task: QueuedTask) -> Callable[..., Any]:
         """Return a function that makes any call of a batch, given its place."""
 
         def call(place: int, loaded: Call | None = None) -> object:

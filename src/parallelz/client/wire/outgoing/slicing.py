@@ -2,28 +2,23 @@
 
 from __future__ import annotations
 
-import pickle
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain, islice, repeat
-from operator import itemgetter
+from itertools import islice, repeat
 
 from parallelz.client.wire.outgoing.call_pickler import CallPickler
 from parallelz.client.wire.outgoing.copies import BYTES_MAX
-from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.slices import SLICE_COUNT_MAX, RangeCalls, fits
 from parallelz.serialize.by_value.captured import members_of
 from parallelz.serialize.by_value.class_cache import Classes
-from parallelz.serialize.item_pickler import NUMBER_TYPES, ItemPickler
+from parallelz.serialize.item_pickler import ItemPickler, dump_flat
 from parallelz.serialize.payload import (
     PLAIN,
-    PLAIN_PROTOCOL,
     Call,
     members_of_classes,
 )
 
 SLICE_BYTES = 2 * 1024 * 1024  # a slice of this size gets no more items
-
-_args_of, _kwargs_of = itemgetter(1), itemgetter(2)
 
 
 def calls_of(kind: int, sequences: Sequence[Iterable[object]]) -> Iterator[Call]:
@@ -88,10 +83,8 @@ class Slicer:
         it can avoid further copies.
         """
         calls = self.calls
-        types = set(map(type, chain.from_iterable(map(_args_of, calls))))
-        if types <= NUMBER_TYPES and not any(map(_kwargs_of, calls)):
-            numbers = [*map(pickle.dumps, calls, repeat(PLAIN_PROTOCOL))]
-            return [*numbers] if max(map(len, numbers)) < INLINE_BYTES_MAX else None
+        if (flat := dump_flat(calls)) is not None:
+            return [*flat]
         if self._framed_bytes > BYTES_MAX:
             return None
         if self._pickler is None:
