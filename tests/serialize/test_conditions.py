@@ -10,7 +10,8 @@ from collections.abc import Callable
 import pytest
 
 from parallelz import UnmetDependency, depend, dependent, interactive, require
-from parallelz.serialize.functions.definitions import Definition, DefinitionCache, FunctionTable
+from parallelz.serialize.functions.cache import DefinitionCache
+from parallelz.serialize.functions.definitions import Definition, FunctionTable
 from parallelz.serialize.namespace.injected import (
     current_injected_globals,
     use_injected_globals,

@@ -18,7 +18,8 @@ from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.protocol.messages import TaskFinished
 from parallelz.serialize import payload
-from parallelz.serialize.functions.definitions import DefinitionCache, FunctionTable
+from parallelz.serialize.functions.cache import DefinitionCache
+from parallelz.serialize.functions.definitions import FunctionTable
 from parallelz.serialize.item_pickler import ItemPickler
 
 ME = SessionId("me")

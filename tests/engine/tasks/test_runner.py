@@ -26,11 +26,8 @@ from parallelz.errors import (
 from parallelz.ids import SessionId
 from parallelz.protocol.messages import TaskFinished
 from parallelz.serialize import payload
-from parallelz.serialize.functions.definitions import (
-    DefinitionCache,
-    FunctionTable,
-    named_definition,
-)
+from parallelz.serialize.functions.cache import DefinitionCache
+from parallelz.serialize.functions.definitions import FunctionTable, named_definition
 from parallelz.serialize.inputs import TaskInput
 from parallelz.serialize.payload import BOUND, CHUNK, PLAIN
 from parallelz.serialize.references import Reference

@@ -21,7 +21,7 @@ from helpers_warnings import wait_until_warned
 
 import parallelz
 from parallelz import Client, Cluster, DirectView, LoadBalancedView
-from parallelz.serialize.functions import definitions
+from parallelz.serialize.functions import cache
 
 pytestmark = pytest.mark.process
 
@@ -70,7 +70,7 @@ def test_objects_of_a_script_whose_class_has_slots_come_back(
 def test_data_of_a_cell_is_freed_when_the_cell_has_run_again(
     lv: LoadBalancedView, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(definitions, "_KEPT_BYTES_MAX", 1)
+    monkeypatch.setattr(cache, "_KEPT_BYTES_MAX", 1)
     cell = """
 @dataclass
 class Row: number: int

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from parallelz.serialize.by_value import class_states
-from parallelz.serialize.functions.definitions import DefinitionCache, FunctionTable
+from parallelz.serialize.functions.cache import DefinitionCache
+from parallelz.serialize.functions.definitions import FunctionTable
 from parallelz.serialize.namespace.injected import InjectedGlobals, use_injected_globals
 from parallelz.serialize.payload import dump, load
 

@@ -8,8 +8,8 @@ import weakref
 
 import pytest
 
-from parallelz.serialize.functions import definitions
-from parallelz.serialize.functions.definitions import DefinitionCache
+from parallelz.serialize.functions import cache as cache_module
+from parallelz.serialize.functions.cache import DefinitionCache
 
 PROGRAM = """
 import abc, enum, functools, random, types
@@ -242,7 +242,7 @@ def test_large_data_for_comparing_does_not_accumulate(
     program: Program, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The functions of a notebook's cells are new objects each time the cell runs."""
-    monkeypatch.setattr(definitions, "_KEPT_BYTES_MAX", 20_000_000)
+    monkeypatch.setattr(cache_module, "_KEPT_BYTES_MAX", 20_000_000)
     references = []
     for number in range(3):
         program.run(f"DATA = np.full(1_000_000, {number})\ndef f(): return DATA")

@@ -31,12 +31,8 @@ from parallelz.serialize import payload
 from parallelz.serialize.by_value import class_states
 from parallelz.serialize.conditions import depend
 from parallelz.serialize.exceptions import describe
-from parallelz.serialize.functions.definitions import (
-    DefinitionCache,
-    FunctionTable,
-    Named,
-    named_definition,
-)
+from parallelz.serialize.functions.cache import DefinitionCache
+from parallelz.serialize.functions.definitions import FunctionTable, Named, named_definition
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.namespace.injected import (
     InjectedGlobals,
@@ -850,7 +846,7 @@ def test_a_script_in_another_process_sends_what_works_here(
     script = tmp_path / "client.py"
     script.write_text(
         "import sys, math\n"
-        "from parallelz.serialize.functions.definitions import DefinitionCache\n"
+        "from parallelz.serialize.functions.cache import DefinitionCache\n"
         "class Box:\n"
         "    def __init__(self, x): self.x = x\n"
         "def helper(x): return Box(math.floor(x))\n"

@@ -14,7 +14,7 @@ import cloudpickle
 import numpy as np
 import pytest
 
-from parallelz.serialize.functions.definitions import DefinitionCache
+from parallelz.serialize.functions.cache import DefinitionCache
 
 SOURCE = """
 steps: int = 100

@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 
 from parallelz.serialize import payload
-from parallelz.serialize.functions.definitions import DefinitionCache, FunctionTable
+from parallelz.serialize.functions.cache import DefinitionCache
+from parallelz.serialize.functions.definitions import FunctionTable
 from parallelz.serialize.reducers import sentinels
 
 PROGRAM = """

@@ -1,101 +1,57 @@
 """Functions are sent as definitions, once per connection. Afterwards a digest names them.
 
-Functions that engines can import are pickled by name, and others by value (`pickling` has the
-rules). This module decides when a definition can be reused, so that sending the same function
-again costs a microsecond. If the user changes anything that a function refers to, the next call
-uses it.
-
-Theory of operation
--------------------
-*On the client*, the definition of a by-value function is stored with everything that it was
-made of: code, defaults, closure, and global values, including those of its helper functions
-and classes. While nothing of this has changed (`watch`), the definition is reused. Otherwise,
-or if it is large, the function is pickled again for each call. If the bytes and so the digest
-are the same, nothing is sent again.
+Importable functions are pickled by name, and others by value (`by_value.pickler`). Clients keep
+their definitions in a `cache`, and both ends of a connection know which ones the receiver has
+(`protocol.known_definitions`).
 
 A large global value is a *part*: a separate definition that is sent before the functions that
-read it. So it is sent once, even if several functions read it or change otherwise. A large
-argument of several tasks is a part, too (`parts`).
+read it. So it is sent once, even if several functions read it or their code changes. A large
+argument of several tasks is a part, too (`large_values`).
 
-*Between processes*, both ends of a connection know which definitions the receiver has
-(`known_definitions`).
-
-*On the engine*, a definition is unpickled when its first task runs, in the thread that runs it.
-If a call may change what the function carries, such as the object of a method, the definition
-is unpickled again for each task, so that no task sees what another one has done to its copy.
-`fresh_copies` makes that cheap.
+An engine unpickles a definition when its first task runs, in the thread that runs it. If a call
+may modify what the function carries, such as the object of a method, each task gets a fresh
+copy, so that no task sees the changes of another. `task_copies` makes that cheap.
 """
 
 from __future__ import annotations
 
 import contextlib
 import importlib
-import sys
-from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence, Set
-from functools import partial
-from inspect import CO_COROUTINE
-from types import FunctionType, MethodType, ModuleType
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from types import FunctionType
 from typing import NamedTuple, cast
 
 import msgspec
 
-from parallelz.errors import SerializationError, UnknownFunction
+from parallelz.errors import UnknownFunction
 from parallelz.ids import Digest, digest_of
-from parallelz.lru import LRU
 from parallelz.protocol.buffers import for_many_readers, own_views_of, view_of
 from parallelz.protocol.envelope import Buffer
-from parallelz.protocol.known_definitions import DEFINITIONS_MAX, KnownDefinitions
-from parallelz.protocol.safe_strings import printable
+from parallelz.protocol.known_definitions import KnownDefinitions
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.captured import (
-    data_carried_by,
-    has_own_parts,
     may_change,
     members_of,
-    own_parts,
 )
 from parallelz.serialize.by_value.class_cache import BroughtClass, PickledClass, bring
-from parallelz.serialize.by_value.copied_rng import held_by, warn_of_generators
 from parallelz.serialize.by_value.pickler import (
     VALUE_BYTES_MAX,
-    goes_by_value,
-    is_any_by_value,
-    is_importable,
 )
-from parallelz.serialize.by_value.snapshot import Snapshot, are_same
-from parallelz.serialize.functions.object_graph import Graph, Splitter
-from parallelz.serialize.functions.task_copies import Copyable, copyable
-from parallelz.serialize.lint.module_values import (
-    FunctionName,
-    ModuleConstant,
-    cheap_to_check,
-    constants_among,
-    functions_among,
-    values_read_by,
-    warn_of_assignments,
-)
-from parallelz.serialize.lint.seeded_rng import warn_of_seeded_rng
-from parallelz.serialize.modules import user_modules
+from parallelz.serialize.functions.object_graph import Graph
+from parallelz.serialize.functions.task_copies import Copyable
 from parallelz.serialize.modules.bundles import NO_MODULES, Modules
 from parallelz.serialize.modules.importer import importable
-from parallelz.serialize.mutable_members import Members, overlap
+from parallelz.serialize.mutable_members import overlap
 from parallelz.serialize.namespace.injected import (
     Globals,
     InjectedGlobals,
     set_namespace,
     use_injected_globals,
 )
-from parallelz.serialize.namespace.variables import COPY, SentTogether, SentVariables, Variable
+from parallelz.serialize.namespace.variables import COPY, Variable
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.references import Reference
-
-_CACHED_BYTES_MAX = 1024 * 1024  # the client does not keep larger definitions
-_WATCHED_BYTES_MAX = 32 * 1024 * 1024  # of what a function reads; larger data is pickled anew
-_KEPT_BYTES_MAX = 128 * 1024 * 1024  # for such data, and for comparing it
-_MODULES_BYTES_MAX = 512 * 1024  # larger ones are a part, which the history does not keep
-_OBJECTS_MAX = 16  # how many callable objects of the user the client keeps alive
 
 
 class Definition(msgspec.Struct, frozen=True, gc=False):
@@ -199,245 +155,14 @@ def with_classes(definition: Definition, classes: Iterable[PickledClass]) -> Def
     return define(definition.name, payload.dump(together), definition.parts)
 
 
-class DefinitionCache:
-    """Creates the definitions of a client, and reuses each while nothing about it changes.
-
-    Parameters
-    ----------
-    define_value
-        Returns the definition of a large global value in its current state.
-    owner
-        Distinguishes this program from others that use the same engines.
-
-    Attributes
-    ----------
-    variables
-        Assigns versions to the global values.
-    """
-
-    def __init__(
-        self,
-        define_value: Callable[[object, Payload], Definition] = lambda _, pickled: define(
-            "data", pickled
-        ),
-        owner: str = "",
-    ) -> None:
-        self._define_value = define_value
-        self.variables = SentVariables(owner)
-        # By the id of the code, or of the function itself if it is pickled by name.
-        self._kept: OrderedDict[int, _ByValue | _ByName] = OrderedDict()
-        self._kept_bytes = 0
-        self._objects: LRU[tuple[int, ...], _Held] = LRU(_OBJECTS_MAX)
-        self._user_modules = user_modules.current()
-        self._latest_ids: tuple[object, Set[int]] = (None, set())  # see `ids_reached_by`
-        self._run_there: set[FunctionName] = set()
-        self._with_modules: dict[tuple[Digest, int], Definition] = {}
-        self._modules_alone: dict[int, Definition] = {}  # by the id of `Modules`
-
-    def known(self, function: object) -> Definition | None:
-        """Return the definition of a function if nothing has changed since it was made.
-
-        Any thread may call this at any time. It runs for each task.
-        """
-        if user_modules.current() is not self._user_modules:
-            return None
-        if type(function) is not FunctionType:
-            held = self._objects.get(_key_of(function))
-            return held.definition if held is not None and held.is_unchanged() else None
-        kept = self._kept.get(id(function.__code__)) or self._kept.get(id(function))
-        return kept.definition if kept is not None and kept.holds(function) else None
-
-    def ids_reached_by(self, function: object) -> Set[int]:
-        """Return at least the ids of a function's members, just after its definition."""
-        kept: _ByValue | _ByName | _Held | None
-        if type(function) is FunctionType:
-            kept = self._kept.get(id(function.__code__)) or self._kept.get(id(function))
-            if kept is not None and kept.is_for(function):
-                return kept.members.keys()
-        elif (kept := self._objects.get(_key_of(function))) is not None:
-            return kept.watch.members.keys()
-        key, ids = self._latest_ids
-        return ids if key == _key_of(function) else members_of(function).keys()
-
-    def definition_of(self, function: Callable[..., object] | Reference) -> Definition:
-        """Return the definition of a callable or a `Reference` in its current state.
-
-        Raises
-        ------
-        SerializationError
-            If it refers to something that cannot be pickled. The message names it. Global
-            values that cannot be pickled are not an error; they are not sent.
-        TypeError
-            If it is a coroutine function.
-        """
-        own = user_modules.current()
-        if own is not self._user_modules:
-            self._forget_all(own)
-        if (known := self.known(function)) is not None:
-            return known
-        if isinstance(function, Reference):
-            return self._pickled(function)[0]
-        if not isinstance(function, FunctionType):
-            return self._of_object(function)
-        if function.__code__.co_flags & CO_COROUTINE:
-            raise TypeError(_coroutine_text(_name_of(function)))
-        values = list(values_read_by(function))
-        warn_of_seeded_rng(function.__name__, values)
-        self._run_there.update(functions_among(values))
-        self._run_there.add((function.__module__, function.__qualname__))
-        constants = constants_among(values, self._run_there)
-        warn_of_assignments(function.__name__, constants)
-        constants = cheap_to_check(constants)
-        if is_importable(function):
-            definition = self.with_modules(
-                named_definition(function.__module__, function.__qualname__)
-            )
-            self._keep(id(function), _ByName(function, constants, definition))
-            return definition
-        # First, because another thread may change something now.
-        watch = Snapshot(function, _WATCHED_BYTES_MAX)
-        self._forget(id(function.__code__))
-        definition, variables = self._pickled(function)
-        if user_modules.want(watch.imports):
-            definition, variables = self._pickled(function)  # which brings them along
-        if watch.is_complete and definition.payload.nbytes <= _CACHED_BYTES_MAX:
-            kept = _ByValue(function, watch, constants, variables, definition)
-            self._keep(id(function.__code__), kept)
-        return definition
-
-    def _of_object(self, function: Callable[..., object]) -> Definition:
-        """Return the definition of anything else that can be called, such as a method."""
-        watch = Snapshot(function)  # first, because another thread may change something now
-        self._objects.pop(_key_of(function), None)
-        wrapped = copyable(function) if watch.is_complete else None
-        definition, variables = self._pickled(function, wrapped)
-        if watch.is_complete and definition.payload.nbytes <= _CACHED_BYTES_MAX:
-            self._objects.put(_key_of(function), _Held(function, watch, variables, definition))
-        return definition
-
-    def _pickled(
-        self, function: Callable[..., object] | Reference, wrapped: Copyable | None = None
-    ) -> tuple[Definition, SentTogether]:
-        """Return a new definition, and the variables that are in it."""
-        name = printable(_name_of(function))
-        if type(function) is not FunctionType:
-            warn_of_generators(name, held_by(function), function)
-        try:
-            splitter = Splitter(self.variables)
-            carried = data_carried_by(function)
-            pickled, graphs = splitter.dump(wrapped or function, carried, self._place)
-            definition = self.with_modules(define(name, pickled, parts_of(graphs)))
-            self._latest_ids = (_key_of(function), set[int]().union(*splitter.members))
-            versioned = (
-                each for each in graphs if each.version not in ("", COPY) and not each.part
-            )
-            variables = [Variable(each.version, each.value) for each in versioned]
-            return definition, SentTogether(self.variables, variables)
-        except SerializationError as error:
-            raise SerializationError(f"function {name}, {error}") from error
-
-    def _place(self, graph: Graph) -> GraphPart | None:
-        """Return the part for a global value if it is large."""
-        if not graph.is_large:
-            return None
-        return GraphPart(self._define_value(graph.value, graph.pickled), graph.version == COPY)
-
-    def with_modules(self, definition: Definition) -> Definition:
-        """Return a definition that brings along the user's own modules that it may need."""
-        own = user_modules.current()
-        if own is not self._user_modules:
-            self._forget_all(own)
-        pickled = definition.payload
-        modules = own.needed_by(pickled.data or bytes(view_of(pickled.buffers[0])))
-        if modules is NO_MODULES:
-            return definition
-        if definition.parts:  # which keep the user's large data alive
-            return self._together(definition, modules)
-        key = (definition.digest, id(modules))
-        found = self._with_modules.get(key)
-        if found is None:
-            if len(self._with_modules) >= DEFINITIONS_MAX:
-                self._with_modules.clear()
-            found = self._with_modules[key] = self._together(definition, modules)
-        return found
-
-    def _together(self, definition: Definition, modules: Modules) -> Definition:
-        """Return the definition of a function that comes with its modules."""
-        alone = self._modules_alone.get(id(modules))
-        if alone is None:
-            alone = self._modules_alone[id(modules)] = define("modules", payload.dump(modules))
-        brought: Modules | Part = modules
-        parts = definition.parts
-        if alone.payload.nbytes > _MODULES_BYTES_MAX:
-            brought, parts = Part(alone.digest), (*parts, alone)
-        pickled = definition.payload
-        buffers = [memoryview(view_of(buffer)) for buffer in pickled.buffers]
-        together = _WithModules(brought, pickled.data, buffers)
-        return define(definition.name, payload.dump(together), parts)
-
-    def _forget_all(self, own: user_modules.UserModules) -> None:
-        """Forget all definitions, because the user's own modules have changed."""
-        self._user_modules = own
-        self._kept.clear()
-        self._kept_bytes = 0
-        self._objects.clear()
-        self._with_modules.clear()
-        self._modules_alone.clear()
-
-    def _forget(self, key: int) -> None:
-        if (before := self._kept.pop(key, None)) is not None:
-            self._kept_bytes -= before.nbytes
-
-    def _keep(self, key: int, kept: _ByValue | _ByName) -> None:
-        self._forget(key)
-        self._kept_bytes += kept.nbytes
-        self._kept[key] = kept
-        while len(self._kept) > DEFINITIONS_MAX or (
-            self._kept_bytes > _KEPT_BYTES_MAX and len(self._kept) > 1
-        ):
-            self._kept_bytes -= self._kept.popitem(last=False)[1].nbytes
-
-
-def _key_of(function: object) -> tuple[int, ...]:
-    """Return a key that identifies an object, or one method of an object."""
-    if type(function) is MethodType:
-        return (id(function.__self__), id(function.__func__))
-    return (id(function),)
-
-
-class _Held(NamedTuple):
-    """The definition of an object that can be called."""
-
-    function: object  # keeps it alive, so that its id is not reused
-    watch: Snapshot
-    variables: SentTogether
-    definition: Definition
-
-    def is_unchanged(self) -> bool:
-        return self.watch.is_unchanged() and self.variables.are_latest()
-
-
-def _name_of(function: Callable[..., object] | Reference) -> str:
-    """Return the name of a function for users; for a partial, that of the inner function."""
-    if isinstance(function, Reference):
-        return function.name
-    if isinstance(function, partial):
-        return _name_of(function.func)
-    name: str | None = getattr(function, "__name__", None)
-    owner = getattr(function, "__self__", None)
-    if name is None:
-        return type(function).__name__
-    if owner is None or isinstance(owner, ModuleType):
-        return name
-    kind = owner if isinstance(owner, type) else type(owner)
-    return f"{kind.__name__}.{name}"
-
-
-def _coroutine_text(name: str) -> str:
-    return (
-        f"{name} is a coroutine function (async def), and engines only call ordinary functions."
-        f" Write one that runs it, such as: lambda *args: asyncio.run({name}(*args))"
-    )
+def with_modules(
+    definition: Definition, modules: Modules | Part, parts: Iterable[Definition]
+) -> Definition:
+    """Return the definition of the same function, with the user's modules that it needs."""
+    pickled = definition.payload
+    buffers = [memoryview(view_of(buffer)) for buffer in pickled.buffers]
+    together = _WithModules(modules, pickled.data, buffers)
+    return define(definition.name, payload.dump(together), parts)
 
 
 class _WithModules:
@@ -467,87 +192,6 @@ class _WithClasses:
 
     def __reduce__(self) -> tuple[object, ...]:
         return (_WithClasses, (self.classes, *self.pickled))
-
-
-class _ByName:
-    """The definition of a function that can be imported."""
-
-    nbytes = 0  # not worth counting
-
-    def __init__(
-        self, function: FunctionType, constants: list[ModuleConstant], definition: Definition
-    ) -> None:
-        self.definition = definition
-        self._function = function
-        self._constants = constants
-        self._module = sys.modules[function.__module__]
-        self.members: Members = {}
-
-    def is_for(self, function: FunctionType) -> bool:
-        return function is self._function
-
-    def holds(self, function: FunctionType) -> bool:
-        if function is not self._function or not _are_unchanged(self._constants):
-            return False
-        is_as_it_was = (
-            getattr(self._module, function.__qualname__, None) is function
-            and sys.modules.get(function.__module__) is self._module
-            and not is_any_by_value()
-        )
-        return is_as_it_was or is_importable(function)
-
-
-class _ByValue:
-    """The definition of a function by value, and everything that it was made of.
-
-    A function that is created repeatedly, such as a lambda in a loop, is a new object with the
-    same code. So this compares the parts of the function and not the function itself.
-    """
-
-    def __init__(
-        self,
-        function: FunctionType,
-        watch: Snapshot,
-        constants: list[ModuleConstant],
-        variables: SentTogether,
-        definition: Definition,
-    ) -> None:
-        self.definition = definition
-        self.nbytes = watch.nbytes + sum(part.payload.nbytes for part in definition.parts)
-        self._variables = variables
-        self._code = function.__code__  # keeps it alive, so that its id is not reused
-        self._globals = function.__globals__
-        self._name = (function.__qualname__, function.__module__)
-        self._own = own_parts(function)
-        self._watch = watch
-        self.members = watch.members
-        self._constants = constants
-        self._is_by_choice = goes_by_value(function.__module__)
-
-    def is_for(self, function: FunctionType) -> bool:
-        if (
-            function.__code__ is not self._code
-            or function.__globals__ is not self._globals
-            or (function.__qualname__, function.__module__) != self._name
-            or (self._is_by_choice and not goes_by_value(function.__module__))
-        ):
-            return False
-        if self._own or has_own_parts(function):
-            return are_same(own_parts(function), self._own)
-        return True
-
-    def holds(self, function: FunctionType) -> bool:
-        return (
-            self.is_for(function)
-            and self._watch.is_unchanged()
-            and self._variables.are_latest()
-            and _are_unchanged(self._constants)
-        )
-
-
-def _are_unchanged(constants: list[ModuleConstant]) -> bool:
-    """Return whether the program has not assigned to these since; if so, it is warned."""
-    return not constants or all(each.is_unchanged() for each in constants)
 
 
 # -- on the engine ------------------------------------------------------------------------

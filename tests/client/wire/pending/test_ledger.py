@@ -21,7 +21,7 @@ from parallelz.protocol.messages import (
     Welcome,
 )
 from parallelz.protocol.slices import RangeCalls
-from parallelz.serialize.functions.definitions import DefinitionCache
+from parallelz.serialize.functions.cache import DefinitionCache
 
 ME = SessionId("me-too")
 

@@ -22,7 +22,8 @@ from parallelz.protocol.known_definitions import DEFINITIONS_MAX, SentDefinition
 from parallelz.protocol.messages import DefineFunction
 from parallelz.serialize.by_value.class_cache import Classes
 from parallelz.serialize.conditions import dependent
-from parallelz.serialize.functions.definitions import Definition, DefinitionCache, with_classes
+from parallelz.serialize.functions.cache import DefinitionCache
+from parallelz.serialize.functions.definitions import Definition, with_classes
 from parallelz.serialize.functions.large_values import LargeValues
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.references import Reference
