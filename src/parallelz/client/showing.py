@@ -121,7 +121,7 @@ def _functions(ledger: Ledger) -> str:
 
 
 def earlier_clusters_text(profile_dir: Path, new_id: str, running: Mapping[str, int]) -> str:
-    """Say which clusters keep running beside a new one, given their engine counts by id."""
+    """Return a message on the clusters still running, given their engine counts by id."""
     ordinal = "a second" if len(running) == 1 else "another"
     lines = [f"Starting {ordinal} cluster, with the id {new_id!r}."]
     for cluster_id, engine_count in running.items():

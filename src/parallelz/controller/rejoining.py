@@ -496,7 +496,7 @@ class Rejoining:
         return min(deadlines, default=None)
 
     def check_timers(self, now_s: float) -> None:
-        """Repeat queries that the database did not answer; forget clients that stay away."""
+        """Repeat queries that the database did not answer; forget absent clients."""
         for session_id, resume in list(self._resumes.items()):
             if self._sessions.by_id.get(session_id) is not resume.session:
                 del self._resumes[session_id]

@@ -42,7 +42,7 @@ class StoredWork(msgspec.Struct, array_like=True):
 
 
 class StoredValue(msgspec.Struct, array_like=True):
-    """What several tasks may need: a function, data that functions read, or a result."""
+    """A value that several tasks may need: a function, data that it reads, or a result."""
 
     key: Digest  # of a result: its task id
     name: str

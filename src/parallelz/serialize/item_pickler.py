@@ -1,4 +1,4 @@
-"""Pickles the items of a slice, each for itself, at about the speed of one pickle for all.
+"""Pickles the items of a slice, separately, at about the speed of one pickle for all.
 
 `payload.dump` spends microseconds on finding out how to pickle an object, and pickle on looking
 up its classes. The items of a map are alike, so both happen once here:

@@ -1,8 +1,8 @@
-"""Decides when records in the journal become rows.
+"""Decides when to fold the journal, that is, to turn its records into rows.
 
 Writing a row costs five times as much as appending to the journal, and ten times as much if the
 task ends later. So records stay in the journal during bursts of work, until nothing has arrived
-for `QUIET_S`, the oldest record is `AGE_S` old, or there are too many. While much arrives, they
+for `QUIET_S`, the oldest record is `AGE_S` old, or there are too many. Under heavy load, they
 may become `BUSY_AGE_S` old, because writing their rows would slow down the tasks.
 """
 

@@ -111,7 +111,7 @@ Record = (
 
 
 class WithFrames:
-    """The record of a slice whose larger items came beside it, perhaps in shared memory."""
+    """The record of a slice whose large items are separate frames, perhaps in shared memory."""
 
     def __init__(
         self, record: SubmissionRecord | BatchEndRecord, frames: Sequence[Buffer]

@@ -36,7 +36,7 @@ class Listening(NamedTuple):
 
     @classmethod
     def of(cls, url: str) -> Listening:
-        """Parse what `url` returned."""
+        """Parse the result of `url`."""
         host, _, port = url.removeprefix("tcp://").rpartition(":")
         return cls(host.strip("[]"), int(port))
 
@@ -148,7 +148,7 @@ def needs_ipv6(url: str) -> bool:
 def urls_to_try(urls: Iterable[str]) -> Iterator[str]:
     """Yield the URLs of a controller; after a host name, also its IPv6 addresses.
 
-    libzmq looks up a name for one kind of address only, and the controller may listen on the
+    libzmq resolves a name for one address family only, and the controller may listen on the
     other.
     """
     for url in urls:

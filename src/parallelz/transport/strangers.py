@@ -81,7 +81,7 @@ class Strangers:
 
 
 def _received_bytes(fd: int) -> int:
-    """Return how much has arrived on a connection; 0 if the system does not tell."""
+    """Return how many bytes have arrived on a connection; 0 if that is unknown."""
     if sys.platform != "linux":
         return 0
     try:

@@ -176,7 +176,7 @@ class Sidecars:
         return LOOPBACK
 
     def _answers(self, results: Sequence[AsyncResult]) -> list[Answer]:
-        """Wait for sidecars; if one has not started, say why and what to do."""
+        """Wait for sidecars; if one has not started, raise an error with advice."""
         answers: list[Answer] = [result.get_or_cancel() for result in results]
         if unfit := [answer for answer in answers if answer.versions]:
             raise ClusterError(self._advice(unfit))

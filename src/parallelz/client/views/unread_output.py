@@ -1,4 +1,4 @@
-"""What the tasks of an executor have printed, for programs that never take their results."""
+"""Keeps the output of an executor's tasks, for programs that never read their results."""
 
 from __future__ import annotations
 

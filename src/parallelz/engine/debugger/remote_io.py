@@ -86,7 +86,7 @@ class RemoteIO(io.TextIOBase):
     # -- called by the debugger ------------------------------------------------------------
 
     def wait_for_user(self, where: str, timeout_s: float) -> bool:
-        """Tell the client where the task has stopped; return whether someone comes in time."""
+        """Tell the client where the task stopped; return whether a user attaches in time."""
         self._is_announced = True
         self._say("stopped", where)
         until_s = time.monotonic() + timeout_s
@@ -117,7 +117,7 @@ class RemoteIO(io.TextIOBase):
             self._say_closed()
 
     def readline(self, size: int | None = -1, /) -> str:  # type: ignore[override]
-        """Send what was written, and return the user's answer; "" at the end of the input."""
+        """Send the buffered output; return the user's answer, or "" at the end of input."""
         if self.ending is not None:
             return ""
         self._say("prompt", self._take_written())

@@ -81,7 +81,7 @@ class BatchRunner:
         """Return for how long the next tasks may run before their results are sent."""
         results = self._results
         if not results:
-            results.since_s = time.monotonic()  # before the I/O thread looks
+            results.since_s = time.monotonic()  # before the I/O thread checks
             results.extra_s = (
                 flush_interval.period_s(queue.waiting_count, self._task_s) - PERIOD_S
             )

@@ -131,7 +131,7 @@ class HTCondor(BatchSystem):
         return [["condor_q", "-better-analyze", job_id]]
 
     def why(self, output: str) -> str:
-        """Return from the output of that command what no machine has, and what machines do."""
+        """Return from its output the requirements that no machine meets, and machine states."""
         wanted = attributes(output)
         conditions = [
             re.sub(r"\bRequest\w+", lambda name: _amount(wanted, name[0]), condition)

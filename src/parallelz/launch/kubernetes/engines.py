@@ -242,7 +242,7 @@ class KubernetesEngines(KubernetesJob, JobEngines):
         return {CONNECTION: there.encode().decode()}
 
     def why_silent(self) -> str:
-        """Return why engines may not join although their pods run, with their last words."""
+        """Return why engines may not join although their pods run, with their last output."""
         if not self.open_jobs:
             return ""
         self._fetch_log()

@@ -6,9 +6,9 @@ otherwise the end is an UPDATE. Because of write-ahead logging, readers such as 
 prompt do not disturb the recorder. Transactions survive the death of any process; only a crash
 of the machine can lose the last ones.
 
-After an error that does not pass by itself, the connection is closed, and the next call opens a
-new one. A damaged file is moved aside first, and a deleted or replaced file is abandoned. Then
-the current call raises a `DamageError`, and the next call creates a new file.
+After an error that is not transient, the connection is closed, and the next call opens a new
+one. A damaged file is moved aside first, and a deleted or replaced file is abandoned. Then the
+current call raises a `DamageError`, and the next call creates a new file.
 """
 
 from __future__ import annotations

@@ -93,7 +93,7 @@ class OutputEcho:
         return is_cut
 
     def leave_out(self, task_id: TaskId, count: int) -> None:
-        """Note that the output of `count` tasks is not available; one of them is `task_id`."""
+        """Record that the output of `count` tasks, one of them `task_id`, is not available."""
         self._cut = self._cut or {task_id: "stdout"}
         self._cut_count += count
 

@@ -32,7 +32,7 @@ class HeadedWriter:
         return all(self._is_at_line_start.values())
 
     def write(self, kind: str, engines: object, text: str) -> None:
-        """Write text to a stream; `engines` is the id of its engine, or a text for several."""
+        """Write to a stream; `engines` is the id of one engine, or a label for several."""
         if text:
             self._begin(kind, kind, engines)
             streams.write(kind, text)

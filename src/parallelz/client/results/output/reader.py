@@ -21,7 +21,7 @@ class NewOutput(NamedTuple):
     engine_id: EngineId
     texts: tuple[str, str]  # of stdout and stderr
     displays: list[tuple[int, dict[str, Any]]]  # with their places; an earlier one has changed
-    changing: tuple[str, str]  # what follows the texts for now, such as progress bars
+    changing: tuple[str, str]  # lines that may still change, such as progress bars
 
 
 class OutputReader:

@@ -5,8 +5,7 @@ if there is any. All others would still be read when the client sends them. A pr
 one image after another into the same array would then send the last one again and again.
 
 While many copies wait, arrays that are sent for the first time are not copied: a program that
-has large arrays could run out of memory. A buffer that is sent again is still copied, because
-it may be refilled.
+has large arrays could run out of memory. A reused buffer is always copied.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What one call has submitted."""
+"""The tasks that one call has submitted, and their answers."""
 
 from __future__ import annotations
 
