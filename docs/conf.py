@@ -37,7 +37,7 @@ TOP_LEVEL = {"class", "exception", "function", "data"}
 # Not linked, because builds need no network.
 ELSEWHERE = {*sys.stdlib_module_names, "distributed", "matplotlib", "ray"}
 # Type variables, and what users know as views and clients.
-UNLINKED = {"F", "N", "P", "R", "T", "Caller", "HasView"}
+UNLINKED = {"F", "N", "P", "R", "T", "Callback", "Caller", "HasView"}
 
 
 def resolve_reference(

@@ -6,6 +6,7 @@ from parallelz.core.board import Board
 from parallelz.core.events import EnginesMissed, Warn
 from parallelz.core.roster import Lane, Needs
 from parallelz.protocol.messages import ErrorInfo
+from parallelz.protocol.states import RETIRED
 
 HOW_TO_START = "start some with `ipclusterz engines -n 4` or `ipenginez -n 4`"
 
@@ -61,6 +62,8 @@ class Shortage:
         return is_special and needs.is_offered_by(event.lost) and not is_expected
 
     def _is_news(self, lane: Lane) -> bool:
+        if self._roster.last_loss.endswith(RETIRED):
+            return False
         has_none = bool(self._roster.last_loss) and not self._roster.engines
         return has_none or lane.needs in self._without_engines
 

@@ -24,6 +24,9 @@ FAILED = "failed"
 ABORTED = "aborted"
 UNFINISHED = "unfinished"
 
+RETIRED = "it has run its maxtasksperchild"
+"""Why the worker of a pool has ended on purpose; this needs no warning."""
+
 STATES = {
     "pending": UNFINISHED,
     "ok": DONE,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pickle
 import random
 import signal
 from functools import partial
@@ -14,6 +15,7 @@ from helpers_gate import wait_at
 import parallelz
 from parallelz import Client, Cluster
 from parallelz.client.views.seeds import Streams
+from parallelz.engine.isolation.seed_sequence import child_of
 from parallelz.engine.isolation.seeding import end_streams, seeded
 
 pytestmark = [pytest.mark.process]
@@ -47,6 +49,18 @@ def test_streams_are_the_children_of_a_seed_sequence():
     ]
     assert len({number for each in EXPECTED for number in each}) == 3 * COUNT
     assert len(set(call_here(lambda: (random.random(), np.random.random()), 0))) == 2
+
+
+@pytest.mark.parametrize("seed", [0, 1, 2**32, 2**127, 2**200, (1, 2), (0, 2**40, 3, 4, 5)])
+def test_children_are_those_of_numpy(seed):
+    for index in (0, 255, 256, 99_999, 2**32 - 1, 2**32):
+        ours = np.random.default_rng(child_of(seed, index))
+        theirs = np.random.default_rng(np.random.SeedSequence(seed, spawn_key=[index]))
+        assert ours.random() == theirs.random()
+        assert ours.spawn(2)[1].random() == theirs.spawn(2)[1].random()
+        copy = pickle.loads(pickle.dumps(ours))
+        assert copy.spawn(1)[0].random() == theirs.spawn(1)[0].random()
+        assert copy.bit_generator.seed_seq.entropy == ours.bit_generator.seed_seq.entropy
 
 
 def test_a_release_does_not_change_the_numbers():

@@ -22,7 +22,7 @@ from parallelz.client.views.unsendable import items_named
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CompositeError, RemoteError, as_original
-from parallelz.serialize.payload import CHUNK, PLAIN, SIMPLE_TYPES, Call
+from parallelz.serialize.payload import CHUNK, PLAIN, SIMPLE_TYPES
 from parallelz.serialize.reducers.unsendable import stays
 from parallelz.serialize.writable_arrays import wanting_writable
 
@@ -221,15 +221,14 @@ class ViewPool:
             size = check_chunksize(chunksize)
 
         def submit() -> list[Submission]:
-            calls: Iterable[Call]
-            if size > 1:
-                calls = ((CHUNK, args, {}) for args in chunks_of_columns(columns, size))
-            elif all(map(_are_simple, columns)):  # no arrays to make writable
+            if size == 1 and all(map(_are_simple, columns)):  # no arrays to make writable
                 return connection.submit_items(func, PLAIN, columns)
-            else:
-                calls = ((PLAIN, args, {}) for args in zip(*columns, strict=True))
+            parts = (
+                zip(*columns, strict=True) if size == 1 else chunks_of_columns(columns, size)
+            )
+            calls = [wanting_writable((PLAIN if size == 1 else CHUNK, k, {})) for k in parts]
             with items_named(2 if size == 1 else 3, lambda call, at: call * size + at % size):
-                return [connection.submit_map(func, [*map(wanting_writable, calls)])]
+                return [connection.submit_alike(func, calls)]
 
         return submit if count else list, list if size == 1 else _joined
 
@@ -253,7 +252,7 @@ class ViewPool:
             ]
             if len(calls) == 1:
                 return connection.submit_task(fixed, calls[0])
-            return connection.submit_map(fixed, calls)
+            return connection.submit_alike(fixed, calls)
 
         may_group = are_in_memory([iterable])
         return PoolIterator(

@@ -12,7 +12,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache, partial
-from itertools import chain, islice
+from itertools import islice
 from queue import Empty, SimpleQueue
 from typing import Any, Generic, NamedTuple, Protocol, Self, TypeVar, cast
 
@@ -136,18 +136,11 @@ class _Tasks:
     def watch(self, on_news: Callable[[int], object]) -> None:
         """Call a function with the index of a task that may have ended, until `unwatch`."""
         submission = self.submission
-
-        def look(index: int) -> None:
-            answer = (
-                submission.answer if submission.several is None else submission.several[index]
-            )
-            if answer is None or submission.live or getattr(answer, "outputs", None):
+        submission.live_watchers = (partial(self._look, on_news),)
+        if submission.live or submission.answer or submission.unsliced:  # it was faster
+            ended = [index for index, each in submission.notable_answers() if each.outputs]
+            for index in [*ended, *(submission.live or ())]:
                 self._print_soon(index)
-            on_news(index)
-
-        submission.live_watchers = (look,)
-        for index in self._printing_indices():
-            self._print_soon(index)
 
     def unwatch(self) -> None:
         self.submission.live_watchers = ()
@@ -168,11 +161,17 @@ class _Tasks:
 
     def values(self) -> tuple[list[Any], list[Failed]]:
         """Return the values of all tasks, and the failures among them."""
+        if self.submission.several is None:  # much faster for one task
+            value = self.value(0)
+            return [value], [value] if type(value) is Failed else []
         return self._sliced.all(self.submission.count, self.value)
 
-    def _printing_indices(self) -> list[int]:
-        ended = [index for index, each in self.submission.notable_answers() if each.outputs]
-        return [*ended, *(self.submission.live or ())]
+    def _look(self, on_news: Callable[[int], object], index: int) -> None:
+        submission = self.submission
+        answer = submission.answer if submission.several is None else submission.several[index]
+        if index in (submission.live or ()) or getattr(answer, "outputs", None):
+            self._print_soon(index)
+        on_news(index)
 
     def _print_soon(self, index: int) -> None:
         self._reader(index)
@@ -310,13 +309,14 @@ class PoolResult(Generic[T]):
 
     def _read(self) -> T | Failed:
         if not self._outcome:
-            found = [tasks.values() for tasks in self._tasks]
-            failure = next(chain.from_iterable(failures for _, failures in found), None)
-            if failure is None:
-                values = [*chain.from_iterable(values for values, _ in found)]
-                self._outcome.append(cast("T", with_writable_arrays(self._compose(values))))
+            values, failures = [], []
+            for more_values, more_failures in map(_Tasks.values, self._tasks):
+                values += more_values
+                failures += more_failures
+            if failures:
+                self._outcome.append(Failed(as_original(failures[0].error)))
             else:
-                self._outcome.append(Failed(as_original(failure.error)))
+                self._outcome.append(cast("T", with_writable_arrays(self._compose(values))))
         return self._outcome[0]
 
 

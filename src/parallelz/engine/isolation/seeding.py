@@ -122,8 +122,7 @@ class _Generators:
     def generator(self) -> Generator:
         stream, numpy_random = self.stream, self._numpy.random
         if stream.generator is None:
-            key = stream.index if type(stream.index) is tuple else (stream.index,)
-            sequence = numpy_random.SeedSequence(stream.seed, spawn_key=key)
+            sequence = _child_of()(stream.seed, stream.index)
             stream.generator = numpy_random.Generator(numpy_random.PCG64(sequence))
         return stream.generator
 
@@ -164,6 +163,13 @@ def _numpy() -> Library:
         error.add_note("seed= and parallelz.rng() need numpy where the task runs.")
         raise
     return numpy
+
+
+@functools.cache
+def _child_of() -> Callable[..., object]:
+    from parallelz.engine.isolation.seed_sequence import child_of  # it imports numpy
+
+    return child_of
 
 
 @functools.cache

@@ -12,6 +12,7 @@ from parallelz.engine.runtime.current_shell import (
     shell,
 )
 from parallelz.engine.runtime.namespace import Namespace
+from parallelz.protocol.states import RETIRED
 from parallelz.serialize.execute_reply import ExecuteReply
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.system.lending import lenders
@@ -34,7 +35,7 @@ def retire_after(count: int) -> None:
 
     def count_task() -> None:
         if next(numbers) >= count:
-            lenders[0]._stop("it has run its maxtasksperchild")  # type: ignore[attr-defined]
+            lenders[0]._stop(RETIRED)  # type: ignore[attr-defined]
 
     main_module().after_task.append(count_task)
 
