@@ -23,7 +23,7 @@ logger = logging.getLogger(__name__)
 
 ASK_AGAIN_S = 1.0
 GIVE_UP_S = 60.0
-PATIENCE_S = 2.0
+REPORT_WAIT_S = 2.0
 POLL_PERIOD_S = 0.1
 
 
@@ -32,10 +32,10 @@ class Restoring:
 
     Until everything is loaded, however long that takes, only the recorder is admitted. The
     grace periods for the return of other peers start afterwards. Before any task runs, clients
-    have `PATIENCE_S` to say which answers they have, and supervisors to report the engines that
-    the history does not know, or whose last results it lacks. New engines wait as long. If the
-    database fails for `GIVE_UP_S`, the cluster continues without the history, and clients learn
-    which of their tasks are lost.
+    have `REPORT_WAIT_S` to say which answers they have, and supervisors to report the engines
+    that the history does not know, or whose last results it lacks. New engines wait as long. If
+    the database fails for `GIVE_UP_S`, the cluster continues without the history, and clients
+    learn which of their tasks are lost.
 
     Parameters
     ----------
@@ -141,7 +141,7 @@ class Restoring:
         self._rejoining.expect(now_s)
         self._tasks.handle(RecoveryLoaded(), SessionId(""), now_s)
         self._is_holding = True
-        self._wait_until_s = now_s + PATIENCE_S
+        self._wait_until_s = now_s + REPORT_WAIT_S
         self._membership.open(now_s)
 
     def next_deadline_s(self) -> float | None:

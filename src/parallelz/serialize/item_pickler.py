@@ -242,7 +242,7 @@ class _Rules:
             return reduce_bare_array(obj)
         reduced = obj.__reduce_ex__(self._protocol) if reduce is None else reduce(obj)
         if type(reduced) is str:
-            self.marks = payload.marks_of_program()
+            self.marks = payload.by_value_markers()
         return reduced
 
     def _has_only_bare_arrays(self) -> bool:

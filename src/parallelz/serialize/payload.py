@@ -187,7 +187,7 @@ def dump(
                 stream = _dump_by_name(obj, buffers, found, links, memo)
             else:
                 stream = pickle.dumps(obj, 5)
-            by_value = any(stream.find(mark) >= 0 for mark in marks_of_program())
+            by_value = any(stream.find(mark) >= 0 for mark in by_value_markers())
     except Exception as error:  # noqa: BLE001 - the user's own __reduce__ may raise anything
         pass_on_signal_error(error)
         by_value = True
@@ -342,7 +342,7 @@ def lay_out(stream: bytes, buffers: Sequence[pickle.PickleBuffer]) -> Payload:
     return Payload(b"", (stream, *large))
 
 
-def marks_of_program() -> Sequence[bytes]:
+def by_value_markers() -> Sequence[bytes]:
     """Return the names of modules whose objects must be sent by value, as pickles have them."""
     registered = list_registry_pickle_by_value()
     return (

@@ -22,7 +22,7 @@ from parallelz.transport.unix import STOPPED_CHECKS_COUNT, is_stopped
 RETRY_PERIOD_S = 0.005  # an attempt to connect takes microseconds
 RETRY_PERIOD_MAX_S = 0.5
 RETRY_FACTOR = 1.5
-PATIENCE_S = 0.02
+SEND_WAIT_S = 0.02
 """How long a sender waits for room before it leaves the rest to a thread.
 
 The controller usually makes room at once. The thread could not run while the next task holds
@@ -187,7 +187,7 @@ class UnixClient:
                         stream.append(frames)
                         return
                 self._rest_thread = None  # it has just finished
-            if stream.send(frames) or stream.send_until(time.monotonic() + PATIENCE_S):
+            if stream.send(frames) or stream.send_until(time.monotonic() + SEND_WAIT_S):
                 return
             self._leave_rest(stream)
         except OSError:

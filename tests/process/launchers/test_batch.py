@@ -122,7 +122,7 @@ class TestPBSController(ControllerSuite):
     options: ClassVar[dict[str, Any]] = {"controller": "pbs", "engines": "pbs"}
     prelude = (
         "import parallelz.launch.batch.controller as b;"
-        " b.OWNER_SIGN_PERIOD_S, b.OWNER_SILENCE_S = 0.1, 2;"
+        " b.OWNER_HEARTBEAT_PERIOD_S, b.OWNER_SILENCE_S = 0.1, 2;"
     )
 
     @pytest.fixture(autouse=True)

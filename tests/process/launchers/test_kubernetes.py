@@ -271,7 +271,7 @@ class TestKubernetesController(ControllerSuite):
     section = "KubernetesController"
     prelude = (
         "import parallelz.launch.batch.controller as b;"
-        " b.OWNER_SIGN_PERIOD_S, b.OWNER_SILENCE_S = 0.1, 5;"
+        " b.OWNER_HEARTBEAT_PERIOD_S, b.OWNER_SILENCE_S = 0.1, 5;"
     )
 
     @pytest.fixture(autouse=True)

@@ -272,7 +272,7 @@ with parallelz.Cluster(profile_dir={str(tmp_path)!r}, **options) as rc:
 
 IMPATIENT = (
     "import parallelz.launch.batch.controller as b;"
-    " b.OWNER_SIGN_PERIOD_S, b.OWNER_SILENCE_S = 0.1, 2;"
+    " b.OWNER_HEARTBEAT_PERIOD_S, b.OWNER_SILENCE_S = 0.1, 2;"
 )
 
 

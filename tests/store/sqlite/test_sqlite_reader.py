@@ -79,7 +79,7 @@ def test_a_question_that_takes_too_long_is_given_up(store: SqliteStore, path: Pa
     endless = "SELECT count(*) FROM tasks a, tasks b, tasks c, tasks d"
     with (
         pytest.raises(StoreError, match="given up after 0 s"),
-        SqliteReader(path, patience_s=0.0).opened() as db,
+        SqliteReader(path, timeout_s=0.0).opened() as db,
     ):
         db.execute(endless).fetchone()
 

@@ -45,7 +45,7 @@ V = TypeVar("V")  # the class of a view
 
 Arguments = Any
 
-CANCEL_PATIENCE_S = 0.25
+CANCEL_WAIT_S = 0.25
 """How long to wait for an engine to report whether a task queued there has started."""
 
 _UNREAD = object()
@@ -451,7 +451,7 @@ class ViewExecutor(Executor, Generic[V]):
         if not waiting or self.connection.is_closed:
             return
         self._abort([future.msg_id for future in waiting])
-        self.wait_for(waiting, CANCEL_PATIENCE_S)
+        self.wait_for(waiting, CANCEL_WAIT_S)
         for future in waiting:
             if not future.done():
                 future.note_running()

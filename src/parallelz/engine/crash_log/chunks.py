@@ -27,7 +27,7 @@ class ChunkAllocator:
         self.used_count = 1
         self._latest = [0] * CHUNKS_COUNT  # the number of the last result in each
 
-    def go_on(self, size: int, number: int, settled: int) -> list[int]:
+    def advance(self, size: int, number: int, settled: int) -> list[int]:
         """Start to fill other chunks; return the numbers of results that are overwritten.
 
         Parameters

@@ -185,7 +185,7 @@ class CrashLog:
         entry = _SERIES.pack(-number, len(result.head), run, result.started_s)
         entry += result.head + result.data
         if self._position + len(entry) > self._end:
-            self._go_on(len(entry))
+            self._advance(len(entry))
         place, end, slot = self._position, self._position + len(entry), slot_of(number)
         if end > self._mapped_end:
             self._position += os.pwrite(self.fd, entry, place)
@@ -239,15 +239,15 @@ class CrashLog:
         if size > RESULT_BYTES_MAX:
             return
         if self._position + size > self._end:
-            self._go_on(size)
+            self._advance(size)
         place = self._position
         for part in [b"".join(parts)] if size <= CHUNK_BYTES else parts:
             os.pwrite(self.fd, part, self._position)  # releases the GIL
             self._position += len(part)
         self._places[slot_of(number)] = place
 
-    def _go_on(self, size: int) -> None:
-        for number in self._room.go_on(size, self.count, self._first_open() - 1):
+    def _advance(self, size: int) -> None:
+        for number in self._room.advance(size, self.count, self._first_open() - 1):
             self._places[slot_of(number)] = 0
         chunks = self._room.chunks
         self._position = _RESULTS_START + chunks.start * CHUNK_BYTES

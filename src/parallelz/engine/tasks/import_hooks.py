@@ -17,7 +17,7 @@ from parallelz.engine.runtime.figures import track_figures
 from parallelz.serialize.modules.files import is_own_file
 from parallelz.system.after_import import call_after_import
 
-PATIENCE_S = 60.0  # some packages take long, but one may also hang
+IMPORT_WAIT_S = 60.0  # some packages take long, but one may also hang
 INLINE_BACKEND = "module://matplotlib_inline.backend_inline"
 
 
@@ -44,9 +44,9 @@ class Imports:
     def must_end(self, frame: FrameType | None) -> bool:
         """Return whether to wait until the import in this frame has ended."""
         now_s = time.monotonic()
-        is_going_on = _is_importing_package(frame)
-        self._until_s = min(self._until_s, now_s + PATIENCE_S) if is_going_on else math.inf
-        return is_going_on and now_s < self._until_s
+        is_importing = _is_importing_package(frame)
+        self._until_s = min(self._until_s, now_s + IMPORT_WAIT_S) if is_importing else math.inf
+        return is_importing and now_s < self._until_s
 
 
 def _is_importing_package(frame: FrameType | None) -> bool:

@@ -49,7 +49,7 @@ from parallelz.transport.sockets import host_id
 logger = logging.getLogger(__name__)
 
 PROBE_TIMEOUT_S = 2.0
-OWNER_SIGN_PERIOD_S = 10.0
+OWNER_HEARTBEAT_PERIOD_S = 10.0
 OWNER_SILENCE_S = 180.0  # file systems of networks show times of files late
 ENDS_WHEN_ASKED = (0, -signal.SIGTERM, 128 + signal.SIGTERM)
 
@@ -156,7 +156,7 @@ class ControllerInJob(BatchJobs):
         raise NotImplementedError
 
     def _send_heartbeats(self) -> None:
-        while not self._ended.wait(OWNER_SIGN_PERIOD_S):
+        while not self._ended.wait(OWNER_HEARTBEAT_PERIOD_S):
             try:
                 self._send_heartbeat()
             except (OSError, QueueError) as error:  # such as an unreachable file system

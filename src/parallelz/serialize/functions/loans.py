@@ -65,7 +65,7 @@ class Offer:
 
         links = [(self._members[key], link(place)) for place, key in enumerate(common, 1)]
         pickled = payload.dump((JOINT, (*call, link(0)), {}), links=links)
-        has_code = any(mark in pickled.data for mark in payload.marks_of_program())
+        has_code = any(mark in pickled.data for mark in payload.by_value_markers())
         return None if pickled.buffers or has_code else pickled
 
 

@@ -47,13 +47,13 @@ class SqliteReader:
     ----------
     path
         The file, which need not exist yet.
-    patience_s
+    timeout_s
         A question that takes longer is given up with a `StoreError`.
     """
 
-    def __init__(self, path: Path, patience_s: float = 30.0) -> None:
+    def __init__(self, path: Path, timeout_s: float = 30.0) -> None:
         self.path = path
-        self._patience_s = patience_s
+        self._timeout_s = timeout_s
 
     @contextlib.contextmanager
     def opened(self) -> Iterator[sqlite3.Connection]:
@@ -66,7 +66,7 @@ class SqliteReader:
         """
         if not self.path.exists():
             raise StoreError(f"there is no history yet: {self.path} does not exist")
-        until_s = time.monotonic() + self._patience_s
+        until_s = time.monotonic() + self._timeout_s
         try:
             with contextlib.closing(open_for_reading(self.path)) as db:
                 self._adapt(db)
@@ -77,7 +77,7 @@ class SqliteReader:
                 yield db
         except sqlite3.Error as error:
             if time.monotonic() > until_s:
-                text = f"the question was given up after {self._patience_s:g} s"
+                text = f"the question was given up after {self._timeout_s:g} s"
                 raise StoreError(f"{text}; ask for fewer tasks") from error
             raise StoreError(f"{self.path}: {error}") from error
 
