@@ -28,7 +28,7 @@ KINDS = {
         "tests/engine/tasks/test_workqueue.py",
         "tests/protocol/test_envelope.py",
         "tests/client/wire/test_inbox.py",
-        "tests/controller/test_controller_lines.py",
+        "tests/controller/test_membership.py",
     ],
     "scenario": [*PYTEST, "tests/core/test_scenarios.py"],
     "property": [*PYTEST, "tests/core/test_scheduler_properties.py"],
