@@ -47,7 +47,7 @@ class LaunchedFacts(msgspec.Struct, frozen=True):
 
 
 class Launcher(Protocol):
-    """Starts one controller or one set of engines, watches it, and stops it."""
+    """Starts one controller or one set of engines, monitors it, and stops it."""
 
     @property
     def state(self) -> LaunchState:
@@ -126,7 +126,7 @@ class LaunchedController(Launcher, Protocol):
 
     @property
     def has_failed(self) -> bool:
-        """Whether it died unasked and was not started again."""
+        """Whether it died unexpectedly and was not restarted."""
         ...
 
     def wait_ready(self, timeout_s: float = settings.START_TIMEOUT_S) -> None:

@@ -50,7 +50,7 @@ logger = logging.getLogger(__name__)
 
 PROBE_TIMEOUT_S = 2.0
 OWNER_HEARTBEAT_PERIOD_S = 10.0
-OWNER_SILENCE_S = 180.0  # file systems of networks show times of files late
+OWNER_SILENCE_S = 180.0  # network file systems show modification times late
 ENDS_WHEN_ASKED = (0, -signal.SIGTERM, 128 + signal.SIGTERM)
 
 
@@ -60,7 +60,7 @@ class ControllerInJob(BatchJobs):
     Parameters
     ----------
     place, options
-        Which cluster it is of, and how it is started.
+        Its cluster, and how it is started.
     launcher_options
         The resources of its job.
     changing_facts
@@ -69,7 +69,7 @@ class ControllerInJob(BatchJobs):
 
     Options: ClassVar[type[JobNeeds]]
     makes_files = True
-    ready_check_period_s = 0.1  # a file of another host cannot be awaited
+    ready_check_period_s = 0.1  # a file from another host can only be polled
 
     def __init__(
         self,
@@ -117,7 +117,7 @@ class ControllerInJob(BatchJobs):
 
     @property
     def pid(self) -> int:
-        """There is no process of this host."""
+        """Always 0, because it has no process on this host."""
         return 0
 
     @property
@@ -127,7 +127,7 @@ class ControllerInJob(BatchJobs):
 
     @property
     def has_failed(self) -> bool:
-        """Whether it ended though nobody had asked for that."""
+        """Whether it ended unexpectedly."""
         is_meant = self._terminated or self.poll() in ENDS_WHEN_ASKED
         return self._ended.is_set and not is_meant
 
@@ -194,7 +194,7 @@ class ControllerInJob(BatchJobs):
     def _connection_info(self) -> ConnectionInfo | None:
         place = self._place
         path = settings.connection_file(place.profile_dir, place.cluster_id, "client")
-        # A name that was missing may be remembered as such; to read the directory helps.
+        # The file system may cache that a name was missing; listing the directory clears that.
         if path not in path.parent.iterdir():
             return None
         try:
@@ -227,7 +227,7 @@ class ControllerInJob(BatchJobs):
             logger.error("%s", self.explain_end())
 
     def signal(self, signum: int) -> None:
-        """Cancel the job; no other signal makes sense to a controller."""
+        """Cancel the job; no other signal makes sense for a controller."""
         if signum not in (signal.SIGTERM, signal.SIGKILL, signal.SIGINT):
             raise ClusterError("a controller in a job accepts only signals that end it")
         self.terminate()
@@ -286,13 +286,13 @@ class BatchController(ControllerInJob):
 
 
 def can_be_reached(info: ConnectionInfo) -> bool:
-    """Whether anybody listens at one of the addresses of a controller."""
+    """Whether anything listens at one of the addresses of a controller."""
     if info.ipc_url and info.host_id == host_id():
         return Path(info.ipc_url.removeprefix("ipc://")).exists()
     for url in info.tcp_urls:
         parts = urlsplit(url)
         if parts.hostname in LOOPBACKS:
-            continue  # of this host, which is another one
+            continue  # a loopback address, but the controller is on another host
         try:
             address = (parts.hostname or "", parts.port or 0)
             with socket.create_connection(address, PROBE_TIMEOUT_S):

@@ -57,7 +57,7 @@ NOT_OURS = "here these ids do not belong to this cluster"
 
 
 class BatchJobs:
-    """Jobs that one system runs, as a launcher; a subclass names the system."""
+    """The base of launchers whose jobs run on one system, which a subclass names."""
 
     system: JobSystem
     queue: BatchQueue
@@ -119,7 +119,8 @@ class BatchJobs:
         Raises
         ------
         ClusterError
-            If one is refused. Those before are cancelled; it names them if they cannot be.
+            If a job is refused. Earlier ones are cancelled, or named in the error if that
+            fails.
         """
         variables = self._private_variables()
         # Invalid options are refused before anything is changed.
@@ -167,7 +168,7 @@ class BatchJobs:
 
     @property
     def open_jobs(self) -> list[str]:
-        """Those that have not ended, as far as is known."""
+        """The jobs that are not known to have ended."""
         return [job_id for job_id, job in self._jobs.items() if job.state != "ended"]
 
     def take(self, job_id: str, job: Job) -> None:
@@ -182,7 +183,7 @@ class BatchJobs:
 
     @property
     def state(self) -> LaunchState:
-        """Whether it was started, runs (or waits to), or has ended."""
+        """Whether it has not started, is queued or running, or has ended."""
         if not self._jobs:
             return "before"
         return "after" if self._ended.is_set else "running"
@@ -198,7 +199,7 @@ class BatchJobs:
         return self._log
 
     def poll(self) -> int | None:
-        """Return the exit code, the first that is not 0; None while one of the jobs is left."""
+        """Return the first nonzero exit code, or 0; None while a job is left."""
         codes = [job.exit_code for job in self._jobs.values() if job.exit_code]
         return next(iter(codes), 0) if self._ended.is_set else None
 
@@ -216,7 +217,7 @@ class BatchJobs:
         Raises
         ------
         ClusterError
-            If the system cannot send signals, or does not let us.
+            If the system cannot send signals, or refuses.
         """
         if signum in (signal.SIGTERM, signal.SIGKILL):
             self.terminate()
@@ -257,7 +258,7 @@ class BatchJobs:
         self.queue.hurry()
 
     def _check_ids(self, job_ids: list[str]) -> None:
-        """Raise ClusterError if ids that another process got name other jobs for this one."""
+        """Raise ClusterError if the ids from another process name different jobs here."""
         template: str = getattr(self._batch, "template", "")  # its job may not name our files
         if self._planned or template or not self.system.numbers_by_host:
             return
@@ -274,12 +275,12 @@ class BatchJobs:
             self.queue.cancel(job_ids)
 
     def stop(self, grace_s: float = settings.STOP_GRACE_S) -> None:
-        """Cancel the jobs and wait for their end: to use force is up to the system.
+        """Cancel the jobs and wait until they have ended; the system decides when to kill them.
 
         Raises
         ------
         ClusterError
-            If it does not end them in the time that such a thing takes.
+            If the system does not end them in time.
         """
         self.terminate()
         if not self.wait(max(grace_s, CANCEL_TIMEOUT_S)):
@@ -334,13 +335,13 @@ class _Slot:
         self.occupy()
 
     def occupy(self) -> None:
-        """Begin with a job that was just submitted."""
+        """Assign a job that was just submitted."""
         self.submitted_s = time.monotonic()
         self.has_failed = False
         self.is_lost = False  # its job has ended, and is not replaced yet
-        self.is_counted = False  # `attempts` knows of that
+        self.is_counted = False  # `attempts` has counted that
         self.why_final = ""  # why its job is not replaced
-        self.refusal = ""  # of the last successor
+        self.refusal = ""  # why the last replacement was refused
 
 
 class JobEngines(BatchJobs):
@@ -542,7 +543,7 @@ class JobEngines(BatchJobs):
             return "\n".join(self._explained(job_id) for job_id in over)
 
     def why_silent(self) -> str:
-        """Return why engines that run may not join; "": unknown."""
+        """Return why running engines may be unable to join; "": unknown."""
         return ""
 
     def to_facts(self) -> LaunchedFacts:

@@ -98,7 +98,7 @@ class RestartLimit:
 class LocalController(LocalProcess):
     """A controller on this host. Its connection files must exist before it starts.
 
-    Launchers of controllers elsewhere that have a process on this host inherit from this class.
+    Launchers of remote controllers that keep a local process inherit from this class.
 
     Parameters
     ----------
@@ -107,7 +107,8 @@ class LocalController(LocalProcess):
     launcher_options
         Must be empty.
     changing_facts
-        Locks the cluster file, to note a replacement. None: a dead controller is not replaced.
+        Locks the cluster file, to record a replacement. None: a dead controller is not
+        replaced.
     """
 
     name = "local"
@@ -130,7 +131,7 @@ class LocalController(LocalProcess):
         self._ready_fd: int | None = None
         self._was_ready = False
         self._limit = RestartLimit()
-        self._verdict = ""  # why it was not started again
+        self._verdict = ""  # why it was not restarted
         self._tombstone: Tombstone | None = None
 
     @classmethod
@@ -165,7 +166,7 @@ class LocalController(LocalProcess):
 
     @property
     def has_failed(self) -> bool:
-        """Whether it died unasked and was not started again."""
+        """Whether it died unexpectedly and was not restarted."""
         return self._verdict != "" and self.state == "after"
 
     def start(self) -> None:

@@ -44,9 +44,9 @@ from parallelz.system.cores import usable_core_count
 
 logger = logging.getLogger(__name__)
 
-RETRY_PAUSE_MIN_S = 0.5  # between attempts to start another process while there is no room
+RETRY_PAUSE_MIN_S = 0.5  # between attempts to restart while the system lacks resources
 RETRY_PAUSE_MAX_S = 10.0
-POLL_PERIOD_S = 0.1  # for the end of a process that the system does not announce
+POLL_PERIOD_S = 0.1  # for a process whose exit the system does not announce
 NO_LAUNCHER_OPTIONS: Mapping[str, Any] = {}
 ANOTHER_BEGINS = "another one begins here"  # in a log that several processes have written
 
@@ -83,7 +83,7 @@ F = TypeVar("F", bound=StoppingFacts)
 class LocalProcess:
     """One process and its group; the base of local controllers and sets of engines.
 
-    It is either ours (`_spawn`) or was started by a process before us (`_attach`).
+    It is either our child (`_spawn`) or was started by another process (`_attach`).
     """
 
     _log_lines_shown = settings.LOG_LINES_SHOWN
@@ -96,12 +96,12 @@ class LocalProcess:
         self._returncode: int | None = None
         self._terminated = False
         self._ended = ExitEvent()
-        self._may_start = threading.RLock()  # held while another is started in its place
+        self._may_start = threading.RLock()  # held while a replacement is started
         self._is_unwanted = threading.Event()  # do not restart it
 
     @property
     def state(self) -> LaunchState:
-        """Whether it was started, runs, or has ended."""
+        """Whether it has not started, is running, or has ended."""
         if not self._pid:
             return "before"
         return "after" if self._ended.is_set else "running"
@@ -136,20 +136,20 @@ class LocalProcess:
 
     def terminate(self) -> None:
         """Ask it to exit, without waiting. Calling this again does nothing."""
-        with self._may_start:  # either there is another by now, or there will not be
+        with self._may_start:  # a replacement either exists by now, or never will
             self._is_unwanted.set()
             if not self._terminated:
                 self._terminated = True
                 self.signal(signal.SIGTERM)
 
     def stop(self, grace_s: float = settings.STOP_GRACE_S) -> None:
-        """Ask it to end, wait, and end its whole group by force after `grace_s`."""
+        """Ask it to exit and wait; after `grace_s`, kill its whole process group."""
         if self.state != "running":
             return
         self.terminate()
         if not self._ended.wait(grace_s):
             self._kill_group()
-            self.signal(signal.SIGKILL)  # if it leads no group, as a shell's command may not
+            self.signal(signal.SIGKILL)  # in case it leads no group, like a command of a shell
             self._ended.wait()
 
     @property
@@ -233,12 +233,12 @@ class LocalProcess:
         start: Callable[[F, str], Callable[[], int] | None],
         how: str,
     ) -> Callable[[], int] | None:
-        """Start another in the place of this one, as soon as the system lets us.
+        """Start a replacement, as soon as the system has the resources.
 
         Parameters
         ----------
         changing
-            For writing down which one it is.
+            For recording the new process.
         start
             Starts it with this heading for its log, and records it in the facts. Returns a
             function that waits for it to exit; None: do not restart.
@@ -254,7 +254,7 @@ class LocalProcess:
         while True:
             try:
                 wait = self._replace_now(changing, start, how)
-            except OSError as error:  # no room on the disk, no memory: that passes
+            except OSError as error:  # no disk space or no memory, which is transient
                 logger.warning(
                     "%s %s. It cannot be started again yet; the next attempt follows soon: %s",
                     *(self._name, how, error),
@@ -284,7 +284,7 @@ class LocalProcess:
                 raise error.__cause__ from None
             return None  # another process has stopped the cluster and removed its files
         except OSError:
-            if wait is not None:  # it is not written down, so nobody could stop it
+            if wait is not None:  # it is not recorded, so no command could stop it
                 self._kill_session()
                 wait()
                 self._pid, self._started = before
@@ -296,19 +296,19 @@ class LocalProcess:
         self._ended.set()
 
     def _kill_group(self) -> None:
-        # Gone already, or (macOS) only zombies are left of it.
+        # Already gone, or (macOS) only zombies are left.
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(self._pid, signal.SIGKILL)
 
     def _kill_session(self) -> None:
-        """Kill all that was started from it, in whatever group, unless it chose to leave."""
+        """Kill all its descendants, in any process group, unless they left the session."""
         for pid in _session_pids(self._pid):
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.kill(pid, signal.SIGKILL)
 
 
 class SetFacts(StoppingFacts, Protocol):
-    """The same, as far as sets of engines need it."""
+    """The part of the cluster file that sets of engines need."""
 
     engine_sets: dict[str, LaunchedFacts]
 
@@ -317,14 +317,14 @@ ChangingFacts = Callable[[], AbstractContextManager[SetFacts]]
 
 
 class Leftovers:
-    """Processes whose parent was killed. They may end by themselves, or are killed later."""
+    """Orphans whose parent was killed. They either exit on their own, or are killed later."""
 
     def __init__(self) -> None:
         self._started: dict[int, str] = {}  # by pid
         self._timers: list[threading.Timer] = []
 
     def add(self, pids: Iterable[int], linger_s: float) -> None:
-        """Kill these processes in so many seconds if they still run."""
+        """Kill these processes after a delay, if they are still running."""
         found = {pid: started for pid in pids if (started := process_started(pid))}
         if not found:
             return
@@ -347,7 +347,7 @@ class Leftovers:
 class LocalEngines(LocalProcess):
     """A set of engines on this host, under one supervisor.
 
-    Launchers of other sets that depend on one process of this host inherit from it.
+    Launchers whose sets depend on one local process inherit from this class.
     """
 
     name = "local"
@@ -403,15 +403,15 @@ class LocalEngines(LocalProcess):
 
     def start(self) -> None:
         """Start them, without waiting until they are ready."""
-        # One file per engine, in a directory that belongs to the set, so that they do not
-        # add up: those of the set before are of use until there is another one.
+        # One log per engine, in a directory that belongs to the set, so that logs do not pile
+        # up. Those of the previous set are kept until the next one starts.
         log_dir = self._log.with_suffix("")
         shutil.rmtree(log_dir, ignore_errors=True)
         log_dir.mkdir()
         self._spawn(self._command(str(log_dir)))
 
     def keep_alive(self, changing_facts: ChangingFacts) -> None:
-        """Replace the process if it is killed from now on, and write down by which one."""
+        """From now on, replace the process if it is killed, and record the replacement."""
         if self.options.restart:
             self._changing_facts = changing_facts
 
@@ -458,7 +458,7 @@ class LocalEngines(LocalProcess):
         return engines_command(self._place, self.n, log_dir=Path(log_dir), options=self.options)
 
     def signal(self, signum: int) -> None:
-        """Send a signal to each engine, or to the supervisor if it is about their end."""
+        """Send a signal to each engine, or to the supervisor if it would terminate them."""
         if signum in (signal.SIGTERM, signal.SIGKILL):
             super().signal(signum)
             return
@@ -468,7 +468,7 @@ class LocalEngines(LocalProcess):
                     os.kill(pid, signum)
 
     def stop(self, grace_s: float = settings.STOP_GRACE_S) -> None:
-        """Ask the supervisor to end its engines, wait, and end all by force."""
+        """Ask the supervisor to stop its engines and wait; then kill what is left."""
         was_running = self.state == "running"
         super().stop(grace_s)
         if was_running:
@@ -484,7 +484,7 @@ class LocalEngines(LocalProcess):
         return ""
 
     def why_silent(self) -> str:
-        """Return why engines that run may not join; "": unknown."""
+        """Return why running engines may be unable to join; "": unknown."""
         return ""
 
     def to_facts(self) -> LaunchedFacts:
@@ -505,22 +505,23 @@ class LocalWatcher(LocalProcess):
 
     @classmethod
     def from_facts(cls, facts: LaunchedFacts) -> Self:
-        """Take it up, or see that it ended."""
+        """Attach to a watcher that another process started; it may have ended."""
         watcher = cls("the watcher", Path(facts.log))
         watcher._attach(facts)
         return watcher
 
     def wait_for_exit(self) -> None:
-        """Wait until it has seen that its cluster was stopped, and has ended."""
+        """Wait until it has noticed that its cluster was stopped, and has exited."""
         if not self.wait(settings.STOP_GRACE_S):
             self.stop()
 
 
 def _wait_for_non_child(pid: int, started: str) -> int:
-    # Unlike `wait` of psutil, this does not wait for its parent to notice, which may never.
+    # Unlike psutil's `wait`, this does not wait for the parent to reap it, which may never
+    # happen.
     try:
         descriptor = open_pidfd(pid)
-    except OSError:  # it has just ended, or this is no Linux, or an old one
+    except OSError:  # it has just exited, or this system has no pidfds
         while is_alive(pid, started):
             time.sleep(POLL_PERIOD_S)
         return 0
@@ -548,7 +549,7 @@ def _kill(started: Mapping[int, str]) -> None:
 
 
 def _session_pids(session_id: int) -> list[int]:
-    """Return the processes of a session, which has the pid of its first one."""
+    """Return the processes of a session, whose id is the pid of its leader."""
     found: list[int] = []
     for pid in _all_pids():
         with contextlib.suppress(ProcessLookupError, PermissionError):

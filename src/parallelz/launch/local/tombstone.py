@@ -37,7 +37,7 @@ class Tombstone:
     secrets
         The secrets of the controller, which include its addresses.
     reason
-        The text for the peers.
+        The message for the peers.
     """
 
     def __init__(self, secrets: ClusterSecrets, reason: str) -> None:

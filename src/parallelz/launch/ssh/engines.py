@@ -40,7 +40,7 @@ from parallelz.transport.tunnel import PORT_MAX, SSHServer, is_user
 FAILED = " ! "  # in the keeper's log, before a message about a host
 LOGGED_IN = "= logged in"  # the first line that a host prints
 NOT_FORWARDED = "remote port forwarding failed; use the option tunnel=False for this host"
-SSH_FAILED = 255  # ssh's exit code if not the command failed, but ssh itself
+SSH_FAILED = 255  # ssh's exit code if ssh itself failed, and not the command
 PASSED_ON = (
     signal.SIGINT,
     signal.SIGHUP,
@@ -117,7 +117,7 @@ def to_ssh_options(launcher_options: Mapping[str, Any]) -> SSHOptions:
     Raises
     ------
     ClusterError
-        If one makes no sense, or there is no host.
+        If an option is invalid, or there is no host.
     """
     options = to_options(SSHOptions, launcher_options, "ssh")
     if not options.hosts:
@@ -150,7 +150,7 @@ def chosen_hosts(options: SSHOptions, n: int) -> list[HostEngines]:
     Raises
     ------
     ClusterError
-        If they have no room for so many.
+        If they have no room for that many.
     """
     chosen: list[HostEngines] = []
     for host in _all_hosts(options):
@@ -227,7 +227,7 @@ def python_script(
     Parameters
     ----------
     variables
-        Those to set besides the option `environment`.
+        Variables to set besides the option `environment`.
 
     Returns
     -------
@@ -247,7 +247,7 @@ def python_script(
 
 
 def exports_line(variables: Mapping[str, str]) -> bytes:
-    """Return one line of a POSIX shell's script that exports variables, whatever is in them."""
+    """Return a line of POSIX shell that exports variables, whatever they contain."""
     # A quoted line break would end the line. `$(...)` drops those at the end, hence the x.
     before = "parallelz_n=$(printf '\\nx') && parallelz_n=${parallelz_n%x} && export"
     quoted = (
@@ -258,12 +258,12 @@ def exports_line(variables: Mapping[str, str]) -> bytes:
 
 
 def in_any_shell(script: str) -> str:
-    """Return the same script of a POSIX shell for a login's own shell, whatever that is."""
+    """Wrap a POSIX shell script so that any login shell can run it."""
     return shlex.join(["exec", "sh", "-c", script])
 
 
 class SSHEngines(LocalEngines):
-    """A set of engines on hosts that are logged in to."""
+    """A set of engines on hosts that are reached through SSH."""
 
     name = "ssh"
     linger_s = 0.0
@@ -315,12 +315,12 @@ class SSHEngines(LocalEngines):
         return super()._private_variables() | {LAUNCHER_VARIABLE: told}
 
     def signal(self, signum: int) -> None:
-        """Send a signal to each engine, or to the keeper if it is about their end.
+        """Send a signal to each engine, or to the keeper if it would terminate them.
 
         Raises
         ------
         ClusterError
-            If it is none that can be passed on.
+            If this signal cannot be forwarded.
         """
         if signum == signal.SIGSTOP:
             signum = STOPPED_BY
