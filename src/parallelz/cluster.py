@@ -275,7 +275,7 @@ class Cluster:
         self._controller: LaunchedController | None = None
         self._engine_sets = EngineSets(self._changing_facts)
         self._client: Client | None = None  # the client of the `with` block
-        # Of the clients made here, even if the program has dropped them: their tasks continue.
+        # The connections of the clients created here, even dropped ones, whose tasks continue.
         self._connections: list[Connection] = []
 
     @classmethod

@@ -65,7 +65,7 @@ def number_of(task_id: TaskId) -> int:
 
 
 def parse_task_id(text: str) -> tuple[SessionId, int] | None:
-    """Return the session and the number in a task id; None if the text is not a task id."""
+    """Return the session and the number in a task id; None if it is not a task id."""
     session_id, _, digits = text.rpartition("-")
     if not (digits.isascii() and digits.isdecimal()):
         return None

@@ -374,7 +374,7 @@ def logs(args: argparse.Namespace) -> int:
 
 
 def _is_replaced(path: Path, file: BinaryIO) -> bool:
-    """Return whether a log has begun afresh, as when its cluster is started again."""
+    """Return whether a log was replaced, for example after a restart of its cluster."""
     with contextlib.suppress(FileNotFoundError):
         return not os.path.samestat(path.stat(), os.fstat(file.fileno()))
     return False

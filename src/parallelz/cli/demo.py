@@ -100,7 +100,7 @@ def _run_on_cluster(
         try:
             ready_s = time.perf_counter() - started_s
             _say("engines", f"{len(rc)} on {os.cpu_count()} cores, ready after {ready_s:.2f} s")
-            # To read all of it once also means that nobody has to wait for the disk later.
+            # Reading all of it once also warms the disk cache for the later steps.
             size = sum(len((root / file).read_bytes()) for file in files)
             _say("input", f"{len(files):,} files, {size / 1e6:.1f} MB, Python", end=" ")
             print(f"{platform.python_version()}, in {root}")

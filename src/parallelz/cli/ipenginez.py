@@ -110,7 +110,7 @@ def run(args: argparse.Namespace) -> int:
         argv += ["--mpi", args.mpi]
     if args.log_dir:
         argv += ["--log-dir", str(args.log_dir)]
-    elif not args.file:  # which may be of a cluster that has its profile on another host
+    elif not args.file:  # the file may belong to a cluster whose profile is on another host
         argv += ["--log-file", str(_log_file(args))]
     if args.ssh is None:
         return process.main(

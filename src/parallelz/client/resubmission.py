@@ -37,7 +37,7 @@ from parallelz.store.restored import (
     RestoredFunction,
 )
 
-FUNCTIONS_COUNT_MAX = 100  # ids per question
+FUNCTIONS_COUNT_MAX = 100  # ids per request
 TASK_KEYS = (
     "queue",
     "name",

@@ -29,7 +29,7 @@ class Hold:
     Attributes
     ----------
     number
-        Of the last of these envelopes.
+        The number of the last of these envelopes.
     target
         Number of the recorder's envelope if that is the only reason; -1: there are others.
     """
@@ -59,7 +59,7 @@ class PendingAcks:
         self._links: dict[int, tuple[Link, deque[Hold]]] = {}
         # By the recorder's envelope they wait for.
         self._recorded: deque[tuple[int, Hold]] = deque()
-        # Calls to make then, likewise.
+        # Callbacks, by the same key.
         self._calls: deque[tuple[int, Callable[[], None]]] = deque()
         self._until_ended: dict[TaskId, list[Hold]] = {}
         self._undelivered: dict[int, tuple[Link, deque[_Undelivered]]] = {}

@@ -67,7 +67,7 @@ STUCK_S = 60.0  # longer than the recorder may take for one transaction or answe
 ASKERS_COUNT_MAX = 10_000
 DEFINED_COUNT_MAX = 10_000
 CALLS_COUNT_MAX = 10_000
-# Records that may wait when another large result is added, which nobody has received.
+# How many records may wait when another large unclaimed result is added.
 UNCLAIMED_WAITING_BYTES_MAX = 128 * 1024 * 1024
 BACKLOG_BYTES_MAX = 256 * 1024 * 1024  # for one client; engines keep the rest
 
@@ -88,7 +88,7 @@ class RecorderProcess(Protocol):
 
 
 OnAnswer = Callable[[Reply, Sequence[Buffer], float], None]
-"""Called with the answer to one of the controller's own questions, and the time."""
+"""Called with the answer to one of the controller's own queries, and the time."""
 
 
 class Recording:
@@ -503,7 +503,7 @@ class Recording:
         return self._target
 
     def _has_room_for_more(self) -> bool:
-        """Whether the next large result that nobody has received can be recorded now.
+        """Whether the next large unclaimed result can be recorded now.
 
         If recording has failed, `_add` drops what exceeds its limit.
         """
@@ -581,7 +581,7 @@ class Recording:
     # -- questions -------------------------------------------------------------------------
 
     def ask(self, session: Session, message: AskHistory) -> bool:
-        """Pass a question on to the recorder, behind all records.
+        """Forward a query to the recorder, after all queued records.
 
         Returns
         -------
@@ -598,7 +598,7 @@ class Recording:
         return True
 
     def inquire(self, question: Question, what: object, on_answer: OnAnswer) -> bool:
-        """Ask a question of the controller's own; otherwise like `ask`.
+        """Send one of the controller's own queries; otherwise like `ask`.
 
         It also waits for results that are still to be recorded: tasks that have ended would
         otherwise seem to be lost.
@@ -619,7 +619,7 @@ class Recording:
         return self._next_question
 
     def answered(self, reply: Reply, buffers: Sequence[Buffer], now_s: float) -> bool:
-        """Handle the answer to a question of the controller's own.
+        """Handle the answer to one of the controller's own queries.
 
         Return whether it was one.
         """
@@ -630,7 +630,7 @@ class Recording:
         return True
 
     def asker(self, question: int) -> tuple[Session, int] | None:
-        """Return who asked a question, and the request id; forget both."""
+        """Return who sent a query, and the request id; forget both."""
         return self._askers.pop(question, None)
 
     @property
@@ -646,7 +646,7 @@ class Recording:
 
     @property
     def question_count(self) -> int:
-        """Number of questions without an answer."""
+        """Number of unanswered queries."""
         return len(self._askers) + len(self._own)
 
     @property

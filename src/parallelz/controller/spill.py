@@ -153,7 +153,7 @@ class SpilledArguments:
         self._places: dict[Digest, int] = {}  # in which files values are
         self._unneeded: list[int] = []
         self._put_count = self._written_count = 0
-        # To be called when so many files are written.
+        # To be called when this many files are written.
         self._calls: deque[tuple[int, SessionId, Callable[[str], None]]] = deque()
         self._throttled_log: dict[SessionId, str] = {}
         self._check_s = 0.0
@@ -197,7 +197,7 @@ class SpilledArguments:
         Parameters
         ----------
         results
-            Those that tasks need as inputs.
+            The results that tasks need as inputs.
         """
         works = self._works.pop(client, {})
         if self._store is None or not works:
@@ -253,7 +253,7 @@ class SpilledArguments:
         return draft
 
     def _with_room(self, draft: _Draft, nbytes: int) -> _Draft:
-        """Return a draft for so much more: this one, or another one if it is full."""
+        """Return a draft with room for this much more: the current one, or a new one."""
         if not (draft.nbytes and nbytes) or draft.nbytes + nbytes <= FILE_BYTES:
             return draft
         self._put(draft)

@@ -8,7 +8,7 @@ from parallelz.protocol.messages import AskStacks, ErrorInfo, Reply, StacksTaken
 
 
 class StackRequests:
-    """The questions that no peer has answered yet."""
+    """The requests that no peer has answered yet."""
 
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
@@ -18,7 +18,7 @@ class StackRequests:
         return len(self._open)
 
     def ask(self, session: Session, message: AskStacks) -> None:
-        """Pass on a question of a client."""
+        """Forward the request of a client."""
         engine = self._sessions.by_engine.get(message.engine_id)
         if engine is None:
             self._refuse(session, message.request_id, "it is gone")
@@ -33,13 +33,13 @@ class StackRequests:
         told.control.put(TakeStacks(key, engine.id, message.seconds))
 
     def answer(self, message: StacksTaken) -> None:
-        """Pass on the answer of an engine or a supervisor."""
+        """Forward the answer of an engine or a supervisor."""
         if message.request_key in self._open:
             session, request_id, _ = self._open.pop(message.request_key)
             session.control.put(Reply(request_id, message.data))
 
     def engine_is_gone(self, engine_id: EngineId) -> None:
-        """Answer the questions about an engine that is gone."""
+        """Answer the open requests about an engine that is gone."""
         for key, (session, request_id, asked_id) in list(self._open.items()):
             if asked_id == engine_id:
                 del self._open[key]

@@ -28,7 +28,7 @@ class Demand:
     Parameters
     ----------
     count_min, count_max
-        How many engines there are always, the oldest ones, and how many there may be.
+        The minimum number of engines, which the oldest ones fill, and the maximum.
     idle_s
         After this time without a task, another engine is not needed, unless a task was for
         this engine and may have left something there.

@@ -77,7 +77,7 @@ class Wait:
         self._judge()
 
     def count_success(self) -> None:
-        """Count an awaited task that had succeeded before, as far as that is enough to know."""
+        """Count an awaited task that succeeded earlier, if no more details are needed."""
         self.left -= 1
         self.met += 1
         self._judge()

@@ -161,7 +161,7 @@ class LiveTasks:
         Parameters
         ----------
         number
-            Of a task in the batch.
+            The number of a task in the batch.
         end
             Greater than `number`. It may be beyond the end of the batch.
         """

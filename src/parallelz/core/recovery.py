@@ -110,7 +110,7 @@ class Recovery:
         self._is_loading = False
         self._waits_for_clients = False  # clients may still report which results they await
         self._absent: dict[SessionId, EngineInfo] = {}
-        # Of all engines from before the restart.
+        # The ids of all engines from before the restart.
         self._engine_ids: dict[SessionId, EngineId] = {}
         self._held: list[tuple[SessionId, int, int]] = []  # ranges of numbers, as they arrived
         self._claims: dict[SessionId, dict[TaskId, Claim | ErrorInfo]] = {}  # by client

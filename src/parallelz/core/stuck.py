@@ -11,7 +11,7 @@ from parallelz.ids import SessionId, session_of
 
 
 def why_stuck(scheduler: Scheduler, session_id: SessionId, now_s: float) -> str:
-    """Return why no task of a client can run on the present engines, by an example.
+    """Return why no task of a client can run on the current engines, using one as an example.
 
     Returns "" if one of them runs or may run later, also if that is not certain.
     """

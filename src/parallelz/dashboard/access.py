@@ -64,7 +64,7 @@ class Access:
         return name in self._host_names or _is_address(name)
 
     def refusal(self, headers: Mapping[str, str]) -> str:
-        """Return why a question is not answered; "" if it is."""
+        """Return why a request is refused; "" if it is not."""
         if not self._is_token(headers.get(TOKEN_HEADER, "")):
             return "the token in the address is wrong; use the address that the dashboard shows"
         origin = headers.get("origin", "")
@@ -88,7 +88,7 @@ class Access:
 
 
 def kept_token(path: Path) -> str:
-    """Return the token in a file. Without such a file, make one.
+    """Return the token in a file, which is created if it does not exist.
 
     Raises
     ------

@@ -44,7 +44,7 @@ FOUND_COUNT = 200
 ENDED = "ended"  # the last state in the story of a task
 FAILURES_COUNT_MAX = 20_000
 LISTED_COUNT = 500  # failed tasks in one answer
-ASKED_COUNT_MAX = 20_000  # tasks in one question to a recorder, which does nothing else then
+ASKED_COUNT_MAX = 20_000  # tasks in one query to a recorder, which does nothing else then
 FOUND_KEYS = (
     *("msg_id", "name", "label", "status", "submitted", "started", "completed", "engine_id"),
     *("host", "error", "retries"),
@@ -55,7 +55,7 @@ ONE_KEYS = (*(set(USUAL_KEYS) - {"outputs"}), "payload", "payload_frames", "data
 
 
 class Records:
-    """Answers the questions of the pages about recorded tasks.
+    """Answers the requests of the pages about recorded tasks.
 
     Every method raises `ParallelzError` if the history cannot be read.
     """
@@ -154,7 +154,7 @@ class Records:
         run
             Only tasks of this run; 0: the latest. None: of all runs.
         count
-            Return at most so many.
+            Return at most this many.
         """
         parts: list[dict[str, object]] = []
         if text:

@@ -65,7 +65,7 @@ class DashboardServer:
 
         self._socket = _listen(ip, port)
         self.port: int = self._socket.getsockname()[1]
-        # A proxy passes on the name in the browser's address, which nobody here knows.
+        # A proxy forwards the host name from the browser's address, which is unknown here.
         names = [*host_names, socket.gethostname()]
         self._access = Access(None if is_in_jupyter() and not host_names else names, token)
         self._watch = LiveState(cluster)

@@ -31,7 +31,7 @@ class WatchedCluster(msgspec.Struct, frozen=True):
 
     @property
     def title(self) -> str:
-        """How people call it."""
+        """Its name for display."""
         if self.directory is None:
             return self.connection.host if self.connection else ""
         profile = self.directory.name.removeprefix("profile_")

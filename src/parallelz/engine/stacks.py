@@ -45,7 +45,7 @@ TRANSFER: Call = ("parallelz", 0, "<reads arguments or packs a result>")
 
 
 class StackTaker(threading.Thread):
-    """Carries out one `TakeStacks` and ends.
+    """Performs one `TakeStacks` and exits.
 
     Parameters
     ----------
@@ -126,7 +126,7 @@ def calls_in_task(calls: Sequence[Call]) -> list[Call]:
 
 
 def _calls_in_thread(calls: Sequence[Call]) -> list[Call]:
-    """Return the calls that a thread has made; none if it is not one of the user."""
+    """Return the stack of a thread; empty if it is not one of the user's threads."""
     rest = list(calls)
     while rest and rest[0][0] in _THREAD_FILES:
         del rest[0]

@@ -186,7 +186,7 @@ class EngineSets:
             ):
                 self._sets.pop(set_id, None)  # another process has stopped or restarted it
                 return True
-            # Another thread may have just read these facts, and must not take them for news.
+            # Another thread may have just read these facts, and must not treat them as new.
             self._outdated[set_id] = facts.engine_sets[set_id]
             is_accepted = engines.resubmit(finished_count, is_last_chance=is_last_chance)
             facts.engine_sets[set_id] = engines.to_facts()

@@ -24,7 +24,7 @@ def add_flags(
     Parameters
     ----------
     names
-        Of the options to add; None: all.
+        The names of the options to add; None: all.
     """
     for name, field in options_of(struct).items():
         if field.flags and (names is None or name in names):

@@ -177,7 +177,7 @@ def changed(options: T, arguments: Mapping[str, object]) -> T:
     Raises
     ------
     ClusterError
-        If a value makes no sense; names the argument.
+        If a value is invalid. The message names the argument.
     """
     changes: dict[str, object] = {}
     for name, field in options_of(type(options)).items():

@@ -31,7 +31,7 @@ MAPPINGS_COUNT_MAX = 512
 """Each mapping takes a file descriptor. Beyond this number, data is copied instead."""
 
 _mappings: weakref.WeakSet[mmap.mmap] = weakref.WeakSet()
-"""Those of arguments for many readers."""
+"""The mappings of arguments that have many readers."""
 
 HUGE_PAGE_BYTES = 2 * 1024 * 1024
 _MADV_HUGEPAGE: int | None = getattr(mmap, "MADV_HUGEPAGE", None)  # only Linux has it
@@ -61,7 +61,7 @@ class MemoryHolder(Protocol):
         """
 
     def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
-        """Return writable bytes that nobody else sees. Raises the same errors as `view`."""
+        """Return a private, writable view of the bytes. Raises the same errors as `view`."""
 
 
 class SharedBuffer:
@@ -124,7 +124,7 @@ class MappedFile:
     def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
         """Return the bytes of buffers for one reader, who may change them.
 
-        The system copies each page that is written, so that nobody else sees the changes.
+        The system copies each page that is written (copy-on-write), so changes stay private.
         """
         if len(self._mappings) < MAPPINGS_COUNT_MAX:
             with contextlib.suppress(OSError):  # no more files can be opened
@@ -281,7 +281,7 @@ def view_of(buffer: Buffer) -> memoryview:
 
 
 def own_views_of(buffers: Sequence[Buffer], *, are_ours: bool) -> list[memoryview]:
-    """Return writable bytes of buffers, which nobody else sees.
+    """Return private, writable views of buffers.
 
     Parameters
     ----------

@@ -38,7 +38,7 @@ class ConnectionInfo(msgspec.Struct, frozen=True, kw_only=True):
     Attributes
     ----------
     version
-        Of this format; another one is refused.
+        The version of this format; any other is refused.
     cluster_id
         Empty for the default cluster of a profile.
     token
@@ -76,7 +76,7 @@ class ConnectionInfo(msgspec.Struct, frozen=True, kw_only=True):
     secret_key: str = ""
 
     def encode(self) -> bytes:
-        """Return the content of the file: JSON, indented for people."""
+        """Return the content of the file: JSON, indented for reading."""
         return msgspec.json.format(msgspec.json.encode(self), indent=2) + b"\n"
 
     @classmethod

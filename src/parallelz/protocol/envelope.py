@@ -175,7 +175,7 @@ class Sender:
         How many envelopes were ever made, and how many of these were acknowledged. Unlike their
         numbers, these counts continue when another process takes over the other side.
     number
-        Of the last envelope.
+        The number of the last envelope.
     shares_memory
         Whether the other side can read shared memory. If not, such buffers are sent as frames.
     """

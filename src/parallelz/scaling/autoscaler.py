@@ -39,11 +39,11 @@ class Autoscaler:
     demand
         Decides how many engines are needed.
     engine_sets
-        Those of the cluster.
+        The engine sets of the cluster.
     connect
         Returns a new client.
     start_engines
-        Starts so many engines; returns the id of their set.
+        Starts this many engines; returns the id of their set.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class Autoscaler:
         self._start_engines = start_engines
         # For each set that was started here, how many tasks had finished by then.
         self._started: dict[str, int] = {}
-        # How many engines there are when the latest have joined, which may take until then.
+        # The expected number of engines once the latest have joined, and their deadline.
         self._expected_count = demand.count_min
         self._expected_by_s = time.monotonic() + settings.START_TIMEOUT_S
         self._backoff = Backoff()

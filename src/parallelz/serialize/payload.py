@@ -57,7 +57,7 @@ T = TypeVar("T")
 _BLOCK = 1
 _PICKLE = 0x80  # the first bytes of every pickle
 PLAIN_PROTOCOL = 3
-"""A pickle with this protocol has only built-in types, so nobody has to search it."""
+"""A pickle with this protocol has only built-in types, so it need not be searched."""
 _LARGE = 2**62
 _CHANGEABLE = 2**63
 _ALIGNMENT = 16  # marks arrays and the memory of bytes objects

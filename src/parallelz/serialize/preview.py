@@ -20,7 +20,7 @@ from parallelz.serialize.payload import CHUNK, JOINT, SEEDED, pickle_in
 from parallelz.serialize.writable_arrays import WRITABLE
 
 ITEMS_COUNT_MAX = 20  # of each container
-TEXT_LENGTH_MAX = 500  # of each text
+TEXT_LENGTH_MAX = 500  # of each string
 LENGTH_MAX = 4000  # of a description
 DEPTH_MAX = 6
 

@@ -81,7 +81,7 @@ def wait_for_end(link: socket.socket, timeout_s: float) -> None:
 
 
 class Nanny:
-    """Watches one sidecar, and everybody who may want its end."""
+    """Monitors one sidecar, and all peers that may ask for it to stop."""
 
     def __init__(self, order: Order) -> None:
         self._order = order
@@ -154,7 +154,7 @@ class Nanny:
 
 @contextlib.contextmanager
 def running(order: Order, ip: str) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a sidecar; at the end, end it and all processes that it has left behind."""
+    """Run a sidecar; afterwards, kill it and all processes that it has left behind."""
     directory = socket_directory = tempfile.mkdtemp(prefix="parallelz-")
     if len(os.fsencode(directory)) > SOCKET_DIRECTORY_BYTES_MAX:  # as on every Mac
         socket_directory = tempfile.mkdtemp(prefix="parallelz-", dir="/tmp")
@@ -194,7 +194,7 @@ def _stop(number: int, frame: FrameType | None) -> None:
 
 
 def main() -> None:
-    """Keep a sidecar until nobody needs it any more."""
+    """Run a sidecar until it is no longer needed."""
     order: Order = pickle.load(sys.stdin.buffer)
     if os.fork():
         os._exit(0)  # so that no process has to wait for the nanny

@@ -14,7 +14,7 @@ class Given(NamedTuple):
     Attributes
     ----------
     options
-        Those of the client, pickled.
+        The client's options, pickled.
     ip
         The address of this host in the network of the sidecars.
     memory_limit

@@ -117,7 +117,7 @@ def start_beside(order: Order, versions: Mapping[str, str], towards: str) -> Ans
     Parameters
     ----------
     versions
-        Those of the client, which must be the same here.
+        The client's package versions, which must be the same here.
     towards
         The client's address, as far as the controller's host can tell. "": all is on one host.
     """

@@ -55,7 +55,7 @@ class Folding:
         return bool(self._entries)
 
     def appended(self, record_count: int, nbytes: int, now_s: float) -> None:
-        """Note a new entry."""
+        """Record a new entry."""
         self._entries.append(_Entry(now_s, record_count, nbytes))
         self._record_count += record_count
         self._bytes += nbytes

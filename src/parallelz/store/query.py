@@ -261,7 +261,7 @@ def _equal(key: str, value: object) -> Compare:
 
 
 def _statuses(values: Sequence[object]) -> tuple[object, ...]:
-    """Replace the states that users see, such as "failed", by the statuses they include."""
+    """Replace the states that users see, such as "failed", with their statuses."""
     groups: list[Sequence[object]] = [statuses_in(str(value)) or (value,) for value in values]
     return tuple(status for group in groups for status in group)
 

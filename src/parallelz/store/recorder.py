@@ -220,7 +220,7 @@ class Recorder:
         now_s
             The time by any monotonic clock.
         frames
-            Those of all messages, in order.
+            The buffers of all messages, in order.
         """
         frames = iter(frames)
         for message in messages:

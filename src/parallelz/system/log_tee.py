@@ -21,7 +21,7 @@ class _LogCopy(logging.StreamHandler[TextIO]):
 def copy_log(path: Path, *names: str) -> None:
     """Copy the records of these loggers to a file; without a name, those of all loggers.
 
-    If the file cannot be written, this logs a warning, and the process can run all the same.
+    If the file cannot be written, this logs a warning, and the process can still run.
     """
     try:
         path.parent.mkdir(mode=0o700, exist_ok=True)

@@ -6,7 +6,7 @@ import re
 
 LINES_MAX = 50
 LENGTH_MAX = 10_000
-"""How many characters may change. More than that is no progress bar."""
+"""How many characters may change. More than that is not a progress bar."""
 
 _GOES_BACK = re.compile(r"[\r\b]|\x1b\[\d*[AFGH]")
 _PARTS = re.compile(r"\x1b\[([\d;?]*)([@-~])|[\r\n\b]|[^\r\n\b\x1b]+|\x1b")

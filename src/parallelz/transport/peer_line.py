@@ -25,7 +25,7 @@ class LineOwner(Protocol):
 
 
 class PeerLine(Protocol):
-    """A connection to the controller that is made again whenever it breaks.
+    """A connection to the controller that reconnects whenever it breaks.
 
     `unix_client` connects by plain Unix sockets, and `zmq_client` by ZeroMQ. One thread at a
     time owns a line.

@@ -39,9 +39,9 @@ logger = logging.getLogger(__name__)
 
 SEGMENTS_COUNT_MAX = 512
 UNUSED_S = 1.0
-"""A segment that has been unused for so long is returned to the system."""
+"""A segment that has been unused for this long is returned to the system."""
 
-PACKING_S = 0.1  # after so long without a new item, a segment gets no more
+PACKING_S = 0.1  # after this long without a new item, a segment gets no more
 PACKED_BYTES = 4 * 1024 * 1024  # the size of a segment for packed items
 ALIGNMENT = 64
 WRITE_BYTES = 64 * 1024 * 1024  # in one call, so that other threads get a turn

@@ -43,7 +43,7 @@ class StartOrder(msgspec.Struct, frozen=True):
     options
         `ControllerOptions` as JSON.
     secrets
-        Those of an earlier controller that this one replaces; None: make new ones.
+        The secrets of an earlier controller that this one replaces; None: create new ones.
     resume
         Whether unfinished tasks in the history continue.
     """

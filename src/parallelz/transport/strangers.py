@@ -17,7 +17,7 @@ from parallelz.transport.sockets import hang_up
 COUNT_MAX = 1000
 """Connections of strangers that may be open; the oldest are closed first.
 
-Before its handshake each can make libzmq hold one piece. A real peer is let in within
+Before its handshake each can make libzmq hold one piece. A real peer is admitted within
 milliseconds, and reconnects if its connection was closed.
 """
 

@@ -128,7 +128,7 @@ class Stream:
         return []
 
     def send(self, frames: Sequence[WireFrame]) -> bool:
-        """Send a message after those before it, as far as the system takes it now.
+        """Send a message after the queued ones, as far as the kernel accepts it now.
 
         Returns
         -------

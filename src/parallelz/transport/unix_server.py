@@ -98,7 +98,7 @@ class UnixServer:
     Parameters
     ----------
     path
-        Of the socket. A file that a killed controller has left is replaced.
+        The path of the socket. A file left by a killed controller is replaced.
     epoll
         Reports what is ready; pass that to `take_events`.
 
@@ -116,7 +116,7 @@ class UnixServer:
     Raises
     ------
     ClusterError
-        The socket cannot be made.
+        The socket cannot be created.
     """
 
     def __init__(self, path: str, epoll: select.epoll) -> None:

@@ -84,7 +84,7 @@ class ZmqClient:
         return dealer
 
     def note_poll(self, seen: Collection[object]) -> None:
-        """Note which pollables were ready a moment ago."""
+        """Record which pollables were ready a moment ago."""
         self._has_arrived = self.socket in seen
         self._is_quiet = self._monitor not in seen
 

@@ -27,7 +27,7 @@ class AutoPx:
         self.is_paused = False
 
     def __call__(self, lines: list[str]) -> list[str]:
-        """Return the lines that run here in the place of a cell."""
+        """Return the lines that run here instead of a cell."""
         cell = "".join(lines)
         if self.is_paused or not cell.strip() or _STAYS_HERE.match(cell.lstrip()):
             return lines

@@ -55,7 +55,7 @@ def coloured(text: str) -> str:
     from pygments.lexers import PythonTracebackLexer
     from pygments.token import Generic
 
-    # Notebooks show errors on a red ground, on which a red name can hardly be read.
+    # Notebooks show errors on a red background, on which a red name can hardly be read.
     colours = {**TERMINAL_COLORS, Generic.Error: ("**", "**")}  # bold
     formatter = TerminalFormatter(colorscheme=colours)
     return str(highlight(text, PythonTracebackLexer(), formatter)).rstrip("\n")

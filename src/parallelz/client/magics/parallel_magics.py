@@ -52,7 +52,7 @@ class ParallelMagics:
         self._auto = AutoPx(suffix)
 
     def register(self) -> None:
-        """Give the magics to IPython, in the place of earlier ones with the same names."""
+        """Register the magics in IPython, replacing earlier ones with the same names."""
         suffix = self._suffix
         names = {
             f"px{suffix}": self.px,

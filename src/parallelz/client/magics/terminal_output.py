@@ -19,7 +19,7 @@ class TerminalOutput:
     Parameters
     ----------
     readers
-        Those of the tasks whose output to show. May be empty.
+        The readers of the tasks whose output to show. May be empty.
     count
         The number of tasks.
     bar_after_s

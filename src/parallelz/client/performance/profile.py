@@ -26,7 +26,7 @@ class Profile:
     Attributes
     ----------
     seconds
-        How long they were watched.
+        How long they were sampled.
     by_engine
         The samples of each engine: each distinct stack, and how long it lasted.
     """

@@ -17,7 +17,7 @@ from parallelz.store.rows import PENDING, Row
 
 
 class RemoteHistory:
-    """Answers questions about the tasks of a cluster that is running.
+    """Queries the tasks of a running cluster.
 
     Every method raises `RemoteError` if the cluster has no history, or its database fails.
     """

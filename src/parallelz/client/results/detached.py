@@ -29,7 +29,7 @@ class DetachedResult:
         return f"<DetachedResult({self.name}): {count} task{'' if count == 1 else 's'}>"
 
     def parts(self) -> tuple[object, ...]:
-        """Return the arguments that make an equal object."""
+        """Return the arguments that recreate this object."""
         return tuple(getattr(self, field.name) for field in fields(self))
 
     def get(self, timeout: float | None = None) -> NoReturn:

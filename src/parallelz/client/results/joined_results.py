@@ -40,7 +40,7 @@ class AsyncJoinedResult(AsyncResult):
         return DetachedResult(tuple(self.msg_ids), self._name, "joined", dist=self._dist)
 
     def _arrivals(self) -> Generator[Arrival]:
-        """Yield everything together, because the order of items may go across all parts."""
+        """Yield everything together, because the items may be interleaved across all parts."""
         yield self.ready, lambda: iter(self)
 
     def _part(self, index: int) -> Iterable[Value]:

@@ -57,7 +57,7 @@ def is_part(candidate: object) -> TypeGuard[Iterable[Item]]:
 
 
 def items_of(parts: Iterable[Iterable[T]], dist: str = "b") -> Iterator[T]:
-    """Yield the items of parts as they were before the cut; asks for a part when it must.
+    """Yield the items of parts in their original order, fetching each part when needed.
 
     >>> "".join(items_of(["ad", "be", "c"], "r"))
     'abcde'

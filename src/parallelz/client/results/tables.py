@@ -30,7 +30,7 @@ def cut(sequence: Table, part: int | slice | list[int]) -> Table:
 
 
 def kind_of(candidate: object) -> Kind | None:
-    """Return how to join parts such as this; None: it is of no kind that is known here."""
+    """Return how to join parts of this type; None if the type is unknown."""
     if getattr(candidate, "ndim", 1) == 0:
         return None  # a single value
     for base in type(candidate).__mro__:

@@ -40,7 +40,7 @@ class Sidecars:
     Parameters
     ----------
     library
-        The name of the library, for people.
+        The name of the library, for messages.
     packages
         The packages that must have the same version here and on the engines.
     """
@@ -208,7 +208,7 @@ class Sidecars:
         return self._watcher.is_alive()
 
     def _watch(self) -> None:
-        """Wait until the head is gone; leave it then, however that happened."""
+        """Wait until the head is gone, for whatever reason, and then disconnect."""
         assert self._link is not None
         with contextlib.suppress(OSError):
             self._link.recv(1)
@@ -248,7 +248,7 @@ class Sidecars:
 
 
 def chosen_engines(connection: Connection, targets: engines.Targets) -> list[EngineInfo]:
-    """Return the present engines that the user means."""
+    """Return the connected engines that the user has selected."""
     ids = engines.resolve_to_list(connection, targets)
     return [connection.ledger.engines[engine_id] for engine_id in ids]
 

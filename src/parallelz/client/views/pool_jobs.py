@@ -181,7 +181,7 @@ class _Tasks:
         return self.readers.setdefault(index, OutputReader((self.submission, index)))
 
     def _print(self, index: int) -> None:
-        # The stream may be closed or unable to encode the text, but the results are worth more.
+        # The stream may be closed or unable to encode the text, but the results matter more.
         with _printing, contextlib.suppress(OSError, ValueError):
             new = self._reader(index).read()
             for kind, text in zip(KINDS, () if new is None else new.texts, strict=False):

@@ -47,8 +47,8 @@ class Debuggers:
     Attributes
     ----------
     stopped
-        Tasks that wait for someone to open their debugger, the first one first. Only the thread
-        that receives messages adds some, and the one that opens a debugger removes it.
+        Tasks that wait for a user to open their debugger, the oldest first. Only the thread
+        that receives messages adds tasks, and the one that opens a debugger removes its task.
     """
 
     def __init__(self, send: Callable[[Message], object], registration: Registration) -> None:

@@ -16,7 +16,7 @@ from parallelz.ids import TaskId
 from parallelz.protocol.answers import content_of
 from parallelz.protocol.messages import AskHistory, Question
 
-IDS_COUNT_MAX = 5_000  # ids per question
+IDS_COUNT_MAX = 5_000  # ids per query
 NO_STORE = "NoStore"  # the error if the cluster has no history
 
 Record = dict[str, object]

@@ -171,7 +171,7 @@ class Pump:
         self.wake()
 
     def put_urgent(self, outgoing: Item) -> None:
-        """Append a question or a value, which overtakes messages that wait for room."""
+        """Append a request or a value, which overtakes messages that wait for room."""
         self.waiting.append(outgoing)
         self._has_urgent = True  # last, so that a thread that checks too early checks again
 
@@ -284,7 +284,7 @@ class Pump:
             raise ClusterError(self.obstacle)
 
     def _became_driver(self, is_done: Callable[[], bool], left_s: float) -> bool:
-        """Become the driver if there is none; otherwise wait for news and return False."""
+        """Become the driver if there is none; otherwise wait for a change and return False."""
         with self._lock:
             if is_done():  # the driver has just handled the answer, and woken the waiters
                 return False

@@ -58,10 +58,10 @@ class Receipts:
 
     def confirm(self, number_end: int, *, is_leaving: bool = False) -> None:
         """Record that the tasks below this number are safe."""
-        if is_leaving == self._is_leaving:  # otherwise it answers an earlier question
+        if is_leaving == self._is_leaving:  # otherwise it answers an earlier request
             self._confirmed_end = max(self._confirmed_end, number_end)
 
     def ask_again(self) -> None:
-        """Repeat an unanswered question to a new controller."""
+        """Repeat an unanswered request to a new controller."""
         if self._asked_end > self._confirmed_end:
             self._put(ConfirmTasks(self._asked_end, self._is_leaving))

@@ -68,7 +68,7 @@ class Registration:
         self._waiting = waiting
         self.next_number = 0
         self._is_open = False  # whether a thread is in the context
-        # Of the thread that has the lock.
+        # These belong to the thread that holds the lock.
         self._is_holding = False
         self._has_paused = False
         self._first = 0

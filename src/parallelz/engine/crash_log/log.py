@@ -30,7 +30,7 @@ from parallelz.protocol.messages import TaskFinished
 from parallelz.system.calls import new_memory_file
 
 SLOTS_COUNT = 65_536
-"""How many of the latest starts are remembered; an engine has at most so many open tasks."""
+"""How many of the latest starts are remembered; an engine has at most this many open tasks."""
 RESULT_BYTES_MAX = CHUNKS_COUNT * CHUNK_BYTES // 4
 """A larger result is lost with its engine, unless it is in the host's shared memory."""
 

@@ -125,7 +125,7 @@ class Debugging:
         Returns
         -------
         str
-            Why there is nothing to see, or "".
+            Why there is nothing to debug, or "".
         """
         error, task_id = self.kept.find(failed_id), output.task_id
         if isinstance(error, str) or task_id is None:

@@ -139,7 +139,7 @@ class TaskDebugger(Pdb):
 
 
 def _place_of(frame: FrameType | None, error: BaseException | None) -> str:
-    """Return where a task has stopped, for people."""
+    """Return where a task has stopped, in readable form."""
     trace = None if error is None else error.__traceback__
     line, reason = 0 if frame is None else frame.f_lineno, ""
     while trace is not None:

@@ -19,7 +19,7 @@ SIGALRM = int(signal.SIGALRM) if HAS_ALARMS else 0
 
 
 def stop_alarm() -> None:
-    """Stop a timer that the last task has left behind."""
+    """Stop a timer that the last task has left running."""
     if HAS_ALARMS and callable(getsignal(SIGALRM)):
         left_s, period_s = signal.getitimer(signal.ITIMER_REAL)
         if left_s and not period_s:

@@ -113,7 +113,7 @@ class _Generators:
 
     def __init__(self) -> None:
         self._numpy = _numpy()
-        # To continue from a number that it has drawn is faster than to copy its state.
+        # Reseeding from a number that it has drawn is faster than copying its state.
         self._python_before = random.getrandbits(128)
         self._numpy_before = self._numpy.random.get_bit_generator()
         self._torch_before: Library = None

@@ -41,7 +41,7 @@ class CellOutput:
         self.add("display_data", {**item, "transient": {}})
 
     def clear(self, *, wait: bool) -> None:
-        """Have everything removed that was shown before; see `IPython.display.clear_output`."""
+        """Remove all earlier output; see `IPython.display.clear_output`."""
         self.add("clear_output", {"wait": wait})
 
     def take(self) -> list[tuple[str, dict[str, object]]]:

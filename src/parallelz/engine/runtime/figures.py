@@ -18,7 +18,7 @@ _returned: list[object] = []
 
 
 def track_figures() -> None:
-    """Note from now on which figures the engine pickles, anywhere inside a result."""
+    """From now on, record which figures the engine pickles, anywhere inside a result."""
     figure_class = sys.modules["matplotlib.figure"].Figure
     get_state = figure_class.__getstate__
 

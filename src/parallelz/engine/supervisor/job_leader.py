@@ -30,8 +30,8 @@ def lead_job(*, passes_signals: bool) -> int:
     Parameters
     ----------
     passes_signals
-        Whether the batch system sends signals only to the leader, which then passes them on.
-        SIGTERM is always passed on, and ends the job.
+        Whether the batch system sends signals only to the leader, which then forwards them.
+        SIGTERM is always forwarded, and ends the job.
 
     Returns
     -------

@@ -39,7 +39,7 @@ class LatestStarts:
         self._indexed_count = 0  # in `_runs`
 
     def add(self, started: Started) -> None:
-        """Note tasks that were started."""
+        """Record tasks that were started."""
         self._new.append(started)
         self._new_count += len(started.numbers)
         if self._new_count > REMEMBERED_COUNT_MAX:

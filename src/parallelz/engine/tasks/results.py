@@ -160,7 +160,7 @@ class Results:
         self._queue = queue
         self._lock = threading.Lock()
         self._in_hand: list[_Report] = []
-        self._latest: ResultList | None = None  # also in hand, behind the others
+        self._latest: ResultList | None = None  # also unsent, after the others
         self._put: dict[LinkName, deque[tuple[int, list[_Report]]]] = {
             "bulk": deque(),
             "control": deque(),
@@ -187,7 +187,7 @@ class Results:
     def begin_list(
         self, task: QueuedTask, now_s: float | None = None, numbers: Sequence[int] = ()
     ) -> ResultList:
-        """Return a new list in hand, which begins with this task; see `ResultList`."""
+        """Return a new unsent list, which begins with this task; see `ResultList`."""
         with self._lock:
             self._close_latest(now_s)
             self._latest = latest = ResultList(task, numbers)
@@ -203,7 +203,7 @@ class Results:
 
     @property
     def held_s(self) -> float:
-        """For how long results have been in hand, beyond `extra_s`."""
+        """How long results have been waiting to be sent, beyond `extra_s`."""
         return time.monotonic() - self.since_s - self.extra_s
 
     def __bool__(self) -> bool:
@@ -211,7 +211,7 @@ class Results:
         return bool(self._in_hand or self._latest)
 
     def put_on(self, link: ResultLink) -> None:
-        """Put all results in hand on a link of the calling thread, which must flush it."""
+        """Put all unsent results on a link of the calling thread, which must flush it."""
         with self._lock:
             reports, self._in_hand = self._in_hand, []
             self.extra_s = 0.0

@@ -30,7 +30,7 @@ class Tracing:
         self._is_used = False
 
     def expect(self, message: TraceTasks) -> None:
-        """Note the span of a caller."""
+        """Record the span of a caller."""
         end = message.first_number + message.count
         for number in range(message.first_number, end):
             self.expected.put(task_id_of(message.session_id, number), message)

@@ -294,7 +294,7 @@ class WorkQueue:
             return None if batch is None else batch.task(next(batch.places))
 
     def _note_started(self, session_id: SessionId, numbers: Sequence[int], run: int) -> None:
-        """Note the starts of tasks that are not in the queue any more."""
+        """Record the starts of tasks that have left the queue."""
         if numbers:
             end = self._noted_count + len(numbers)
             started = Started(self._noted_count, end, session_id, numbers, run)

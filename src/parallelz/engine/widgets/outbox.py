@@ -12,7 +12,7 @@ from parallelz.protocol.messages import CommMessage
 from parallelz.protocol.safe_strings import repr_of
 
 CUSTOM_BYTES_MAX = 16 * 1024 * 1024
-"""Of messages that cannot be combined. Further ones are dropped until the client has these."""
+"""The limit for messages that cannot be merged. More are dropped until the client has these."""
 
 Kind = Literal["comm_open", "comm_msg", "comm_close"]
 _Buffers = dict[str, list[tuple[Sequence[object], bytes]]]
@@ -119,5 +119,5 @@ def packed(value: object) -> msgspec.Raw:
 
 
 def _plain(value: Any) -> object:  # noqa: ANN401 - any object that is no JSON
-    """Return the number that a scalar of numpy holds, or the text of another object."""
+    """Return the number in a numpy scalar, or the string of any other object."""
     return value.item() if hasattr(value, "item") else repr_of(value)

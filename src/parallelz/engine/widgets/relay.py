@@ -147,4 +147,4 @@ class CommRelay:
 
 
 relay = CommRelay()
-"""The one of this engine."""
+"""The relay of this engine."""

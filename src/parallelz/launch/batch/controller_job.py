@@ -55,7 +55,7 @@ class OwnerFile:
     path
         The file that the owner touches.
     silence_s
-        The owner counts as gone if the file does not change for so long.
+        The owner counts as gone if the file does not change for this long.
     now_s
         The current time of a monotonic clock.
     """

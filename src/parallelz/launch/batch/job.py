@@ -207,7 +207,7 @@ def script_of(
     fields
         That templates may use, besides those of all jobs.
     variables
-        The file of those that are nobody's business; None: there are none.
+        The file with the private variables; None: there are none.
     """
     body = "\n".join(
         [

@@ -92,7 +92,7 @@ class BatchQueue:
     ) -> str:
         """Run a command and return its output.
 
-        By default, it gets all variables but those that would make it miss our jobs.
+        By default, it gets all variables except those that would make it miss our jobs.
 
         Raises
         ------

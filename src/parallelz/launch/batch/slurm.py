@@ -118,8 +118,8 @@ class Slurm(BatchSystem):
 
     def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
         """Return the command that lists the states of jobs."""
-        # By user: for a single job that it has forgotten squeue fails. Without --all, it leaves
-        # out hidden partitions.
+        # Query by user, because squeue fails for a single job that it has forgotten. Without
+        # --all, it omits hidden partitions.
         which = ["--all", "--states=all", f"--user={user}", *_cluster_of(job_ids[0])]
         return ["squeue", "--noheader", *which, "--format=%i|%T|%r"]
 
@@ -195,7 +195,7 @@ def _exit_code(state: str, told: str) -> int | None:
         return None
     # 125 means out of memory, and is not a signal.
     exit_code = int(code) if int(signum) in (0, 125) else -int(signum)
-    if exit_code == 0 and _bare(state) != "COMPLETED":  # as of a job that has not started
+    if exit_code == 0 and _bare(state) != "COMPLETED":  # for example, a job that never started
         return -signal.SIGTERM if _bare(state) in _STOPPED else 1
     return exit_code
 

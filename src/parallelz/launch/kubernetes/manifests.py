@@ -201,7 +201,8 @@ def controller_manifest(
     Parameters
     ----------
     owner_silence_s
-        The controller ends if nobody has changed the Secret for so long. None: it stays.
+        The controller exits if the Secret has not changed for this long. None: it keeps
+        running.
 
     Raises
     ------
@@ -227,7 +228,7 @@ def controller_manifest(
         "pods": 1,
         "n": 1,
         "retries": 0,
-        "if_moved": "FailJob",  # nobody would find it elsewhere
+        "if_moved": "FailJob",  # peers would not find it elsewhere
         "grace_s": int(settings.STOP_GRACE_S) + END_MARGIN_S,
         "probe": json.dumps(probe),
         "resources": _resources(options, 1),

@@ -130,7 +130,7 @@ _brought: WeakValueDictionary[Digest, BroughtClass] = WeakValueDictionary()
 
 
 def bring(digest: Digest, data: bytes) -> BroughtClass:
-    """Note a class that arguments may need while the caller keeps the returned object."""
+    """Register a class that arguments may need, while the returned object is alive."""
     brought = _brought.get(digest)
     if brought is None:
         brought = _brought[digest] = BroughtClass(data)

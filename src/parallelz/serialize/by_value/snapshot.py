@@ -60,7 +60,7 @@ class Snapshot:
     imports
         Names of modules that the functions import when they run.
     members
-        Those of its data.
+        The members of its data.
     """
 
     def __init__(self, watched: object, nbytes_max: int = VALUE_BYTES_MAX) -> None:

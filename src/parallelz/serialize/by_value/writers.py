@@ -15,7 +15,7 @@ from parallelz.serialize.by_value.pickler import words_of
 
 _STORING = frozenset(["STORE_SUBSCR", "DELETE_SUBSCR", "STORE_ATTR", "DELETE_ATTR"])
 _CHANGING = frozenset(["add", "append", "extend", "insert", "setdefault", "update"])
-"""Methods of containers that leave something in them."""
+"""Methods of containers that store something in them."""
 
 
 def writers_among(functions: Iterable[FunctionType]) -> dict[str, set[CodeType]]:

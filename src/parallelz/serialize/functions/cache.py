@@ -173,7 +173,7 @@ class DefinitionCache:
         self._forget(id(function.__code__))
         definition, variables = self._pickled(function)
         if user_modules.want(snapshot.imports):
-            definition, variables = self._pickled(function)  # which brings them along
+            definition, variables = self._pickled(function)  # now including them
         if snapshot.is_complete and definition.payload.nbytes <= _CACHED_BYTES_MAX:
             kept = _ByValue(function, snapshot, constants, variables, definition)
             self._keep(id(function.__code__), kept)
@@ -219,7 +219,7 @@ class DefinitionCache:
         return GraphPart(self._define_value(graph.value, graph.pickled), graph.version == COPY)
 
     def with_modules(self, definition: Definition) -> Definition:
-        """Return a definition that brings along the user's own modules that it may need."""
+        """Return a definition that includes the user's modules that it may need."""
         own = user_modules.current()
         if own is not self._user_modules:
             self._forget_all(own)

@@ -16,7 +16,7 @@ from parallelz.serialize.functions.definitions import Definition, define
 from parallelz.serialize.payload import Payload
 
 REMEMBERED_COUNT_MAX = 64
-"""For how many values the last sent state is remembered."""
+"""The number of values whose last sent state is remembered."""
 
 ARGUMENT = "argument"
 

@@ -184,7 +184,7 @@ class Splitter:
     Attributes
     ----------
     members
-        Those of the latest object and of its global values.
+        The members of the latest object and of its global values.
     """
 
     def __init__(self, variables: SentVariables) -> None:
@@ -231,7 +231,7 @@ class Splitter:
         return payload.dump(obj, self, links=links), list(final.values())
 
     def note(self, function: FunctionType) -> bool:
-        """Note a function that is pickled by value; return whether it is new."""
+        """Record a function that is pickled by value; return whether it is new."""
         is_new = function not in self._functions
         self._functions[function] = None
         return is_new

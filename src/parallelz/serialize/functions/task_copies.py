@@ -20,7 +20,7 @@ _BYTES_MAX = 128 * 1024  # larger objects are not worth sending twice
 
 
 class Copyable:
-    """A callable object, the code in it that goes by value, and a pickle of the rest."""
+    """A callable object, its by-value code, and a pickle of the rest."""
 
     def __init__(
         self, function: object, code: Sequence[object], data: bytes, *buffers: memoryview

@@ -163,7 +163,7 @@ def functions_among(values: Iterable[ModuleValue]) -> Iterator[FunctionName]:
 
 
 def _at_home(value: ModuleValue) -> ModuleValue:
-    """Return the variable of another own module from which an object was imported."""
+    """Return the variable in another user module from which an object was imported."""
     if isinstance(value.value, _SHARED) or value.name in _constants_of(value.module):
         return value
     for module in user_modules.current().sources:

@@ -36,7 +36,7 @@ def renew_variables(old: Imported) -> None:
 
 
 def _newer(value: Any, old: Imported) -> object:  # noqa: ANN401 - any object
-    """Return the present version of a module, function or class of old modules."""
+    """Return the current version of a module, function or class of old modules."""
     # Not `isinstance`, which asks the object: the user's class may raise anything.
     kind = type(value)
     if issubclass(kind, ModuleType):
@@ -57,7 +57,7 @@ def _attribute(found: object, qualname: str) -> object:
 
 
 def _renew_instances(old: Imported) -> None:
-    """Make all instances of old classes instances of the present ones."""
+    """Change the class of all instances of old classes to the current version."""
     kinds = {kind for module in old.values() for kind in _classes_in(module, "")}
     if not kinds:
         return

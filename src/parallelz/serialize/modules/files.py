@@ -89,7 +89,7 @@ def source_with(spec: ModuleSpec, text: str) -> Source:
 def add_late(
     sources: dict[str, Source], wanted: Iterable[str], known: dict[str, Source]
 ) -> None:
-    """Add the own modules that others import only when their functions run.
+    """Add the user modules that others import only when their functions run.
 
     Their files may change while a program is running, so they are read once, as at an import.
     """
@@ -152,7 +152,7 @@ def _find(name: str, sources: Mapping[str, Source]) -> ModuleSpec | None:
 
 
 def add_namespaces(sources: dict[str, Source]) -> None:
-    """Add the packages without a file in which own modules are."""
+    """Add the namespace packages that contain user modules."""
     for name in list(sources):
         while name := name.rpartition(".")[0]:
             spec = getattr(sys.modules.get(name), "__spec__", None)

@@ -27,10 +27,10 @@ from parallelz.serialize.modules.bundles import NO_MODULES, Bundle, Imported, Mo
 from parallelz.serialize.modules.program_settings import EngineSettings
 
 STATES_COUNT_MAX = 3
-"""Of how many states of a bundle an engine keeps the imported modules: the latest ones."""
+"""For this many of the latest versions of a bundle, an engine keeps the imported modules."""
 
 PROGRAMS_COUNT_MAX = 16
-"""Of how many programs an engine remembers the bundles: the latest ones."""
+"""For this many of the latest programs, an engine remembers the bundles."""
 
 
 class Importable:
@@ -39,7 +39,7 @@ class Importable:
     Attributes
     ----------
     modules
-        Those of the running task. None: the last change was interrupted.
+        The modules of the running task. None: the last change was interrupted.
     placed
         The bundles that are in `sys.modules`, by name.
     started_s
@@ -192,13 +192,13 @@ class _Loader(SourceFileLoader):
         self._text = text
 
     def get_data(self, path: str) -> bytes:
-        """Return the text, which a task may send on, or the content of another file."""
+        """Return the source, which a task may ship in turn, or the content of another file."""
         if path == self.path and self._text is not None:
             return self._text.encode()
         return super().get_data(path)
 
     def get_source(self, fullname: str) -> str | None:
-        """Return the text, for tracebacks."""
+        """Return the source, for tracebacks."""
         return self._text
 
     def get_code(self, fullname: str) -> CodeType:

@@ -57,7 +57,7 @@ class UserModules:
     uploads
         The files or directories of those that the user has uploaded.
     settings
-        Those of the program, which go with its functions.
+        The program's settings, which are shipped with its functions.
     """
 
     def __init__(
@@ -96,7 +96,7 @@ class UserModules:
         return made
 
     def _calling(self) -> set[str]:
-        """Return the own module that is making the present call, if there is one."""
+        """Return the user module that is making the current call, if there is one."""
         frame: FrameType | None = sys._getframe()
         while frame is not None:
             name = _top(frame.f_globals.get("__name__") or "")
@@ -190,7 +190,7 @@ class _ModuleTracker:
         self._uploaded: dict[str, Source] = {}
 
     def current(self) -> UserModules:
-        """Return the own modules, which are the same object until one of them changes.
+        """Return the user's modules; the result is the same object until one of them changes.
 
         This runs for each task. It suffices to look at the end of `sys.modules`, because each
         import and each reload puts its module there.
@@ -214,7 +214,7 @@ class _ModuleTracker:
         return self._refresh()
 
     def want(self, names: Iterable[str]) -> bool:
-        """Send these modules, too, if they are own ones, even if they are not imported here.
+        """Also ship these modules if they are the user's, even if they are not imported here.
 
         Return whether this changes anything.
         """
@@ -242,7 +242,7 @@ class _ModuleTracker:
         self._late.clear()
 
     def _refresh(self) -> UserModules:
-        """Read the modules that are new or have changed; return the present state."""
+        """Read the modules that are new or have changed; return the current state."""
         known = {name: self._read(name, spec) for name, spec in _own_specs()}
         self._known = {name: each for name, each in known.items() if each is not None}
         sources = self._uploaded | {name: each.source for name, each in self._known.items()}
@@ -297,7 +297,7 @@ def _own_specs() -> Iterator[tuple[str, ModuleSpec]]:
 
 
 def _patched_text(name: str) -> str | None:
-    """Return the text that IPython's autoreload has last seen of a module.
+    """Return the source of a module as IPython's autoreload last saw it.
 
     It often changes the functions of a module in place, without importing the module again.
     """

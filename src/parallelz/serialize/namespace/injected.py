@@ -29,7 +29,7 @@ _HOME_OF_EXIT = "IPython.core.autocall"  # and of `quit`; users may have set the
 class Globals(NamedTuple):
     """Values that were sent with a function and its helpers, and why others were not."""
 
-    injected: dict[str, object]  # also `Restored`, by keys that are no names
+    injected: dict[str, object]  # also `Restored`, under keys that are not names
     withheld: dict[str, str]  # reasons; "": the program has no such variable
 
 
@@ -167,7 +167,7 @@ class InjectedGlobals:
         return known
 
     def withhold(self, reasons: Mapping[str, str]) -> None:
-        """Note why these names were not sent, and delete earlier injected values."""
+        """Record why these names were not sent, and delete earlier injected values."""
         self._withheld.update(reasons)
         for name in reasons.keys() & self.namespace.keys():
             present = self.namespace[name]
@@ -180,7 +180,7 @@ class InjectedGlobals:
                 del self.namespace[name]
 
     def explain(self, reasons: Mapping[str, str]) -> None:
-        """Note why these names were not sent with a function of another module."""
+        """Record why these names were not sent with a function of another module."""
         self._withheld.update(reasons)
 
     def renew(self, name: str, value: object) -> None:

@@ -16,7 +16,7 @@ PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 
 
 def reduce_code(code: CodeType) -> tuple[object, ...]:
-    """Return how to make equal code.
+    """Return the reduce tuple of a code object.
 
     cloudpickle would drop the file name, and with it the source lines.
     """

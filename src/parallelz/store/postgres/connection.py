@@ -12,7 +12,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from parallelz.store.postgres.schema import prepare
 
 CONNECT_TIMEOUT_S = 10
-STATEMENT_TIMEOUT_S = 60  # the server stops statements that this process has given up
+STATEMENT_TIMEOUT_S = 60  # the server stops statements that this process has abandoned
 
 # With keepalives, both sides notice when the other host is gone.
 _CONNECTION: dict[str, str | int] = {

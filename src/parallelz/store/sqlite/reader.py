@@ -41,14 +41,14 @@ _BETWEEN = f"{_ROWS} rowid >= ? AND rowid < ? {_ENDED} ORDER BY rowid DESC"
 
 
 class SqliteReader:
-    """Answers questions about the tasks in an SQLite file.
+    """Queries the tasks in an SQLite file.
 
     Parameters
     ----------
     path
         The file, which need not exist yet.
     timeout_s
-        A question that takes longer is given up with a `StoreError`.
+        A query that takes longer is aborted with a `StoreError`.
     """
 
     def __init__(self, path: Path, timeout_s: float = 30.0) -> None:

@@ -137,7 +137,7 @@ def echo_outputs(submissions: Iterable[Submission], *, has_headings: bool) -> No
 
 
 def _write(kind: str, text: str) -> None:
-    # The stream may be closed or unable to encode the text, but the results are worth more.
+    # The stream may be closed or unable to encode the text, but the results matter more.
     with contextlib.suppress(OSError, ValueError):
         streams.write(kind, text)
 

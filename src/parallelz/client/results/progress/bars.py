@@ -10,7 +10,7 @@ from parallelz.client.wire.widgets.views import is_notebook
 from parallelz.system import streams
 
 FORMAT = "{l_bar}{bar}| {n_fmt}/{total_fmt} [{elapsed}<{left}, {rate_fmt}{postfix}]"
-"""As tqdm has it, but with our own estimate of the time that is left."""
+"""The format of tqdm, but with our own estimate of the remaining time."""
 
 LINE_PERIOD_S = 5.0
 """Between two lines of a progress bar, where stderr is no terminal."""
@@ -73,7 +73,7 @@ def progress_bar(
     Parameters
     ----------
     done
-        How much was done before. It does not count for the rate.
+        The initial progress. It does not count for the rate.
     is_estimated
         Whether to show `Bar.left_s`, and not the estimate of tqdm, which expects a steady rate.
     """

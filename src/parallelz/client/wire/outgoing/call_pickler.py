@@ -67,14 +67,14 @@ class CallPickler:
     Parameters
     ----------
     seen
-        For a single call: is updated. None: its large arguments are sent with it.
+        For a single call, which updates it. None: its large arguments are sent with it.
 
     Attributes
     ----------
     classes
         Those that the function must bring for the calls that have kept its definition.
     ids
-        Of the objects that the function refers to, and perhaps of others.
+        The ids of the objects that the function refers to, and perhaps of others.
     """
 
     def __init__(

@@ -34,7 +34,7 @@ from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import Payload
 
 MERGED_COUNT_MAX = 250  # engines can begin after each message
-ALIKE_COUNT = 8  # so many tasks with the same options are a long series
+ALIKE_COUNT = 8  # this many tasks with the same options are a long series
 
 FOLLOWING = AskHistory | AskQueues
 """Requests that follow submissions on their link, so that their answers include earlier
@@ -122,7 +122,7 @@ def pop_merged(
 
 
 def pop_urgent(waiting: deque[Unsent]) -> list[Item]:
-    """Take out messages that must not wait for room: questions, and values for other tasks.
+    """Remove the messages that must not wait for room: requests, and values for other tasks.
 
     Room appears when tasks end. A user who asks about tasks cannot wait for that, and tasks
     that wait for a value would never end.

@@ -28,7 +28,7 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
     Attributes
     ----------
     engine_ids
-        Of direct tasks. None: the tasks are balanced.
+        The engines of direct tasks. None: the tasks are balanced.
     name
         That of the function.
     answer

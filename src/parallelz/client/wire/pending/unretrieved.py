@@ -28,7 +28,7 @@ class UnretrievedFailures:
         self._report = _Report(name)
 
     def add(self, error: ErrorInfo | None) -> None:
-        """Note another failed task."""
+        """Record another failed task."""
         report = self._report
         if report.count == 0 and not report.is_seen:
             weakref.finalize(self, report.log)

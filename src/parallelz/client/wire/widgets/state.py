@@ -29,7 +29,7 @@ class WidgetState:
             widgets[self.model_id] = self
 
     def take(self, data: Mapping[str, Any], buffers: Sequence[Any]) -> None:
-        """Note new values, which the engine or the user has set."""
+        """Store new values, which the engine or the user has set."""
         if not isinstance(state := data.get("state"), Mapping):
             return
         new = {
