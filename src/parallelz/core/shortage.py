@@ -22,7 +22,7 @@ class Shortage:
     def __init__(self, board: Board) -> None:
         self._board = board
         self._roster = board.roster
-        self._seen: dict[Needs, None] = {}  # lanes without engines at the last look
+        self._seen: dict[Needs, None] = {}  # lanes without engines at the last check
         self._warned: dict[Needs, None] = {}
         # Lanes that had engines when their tasks arrived.
         self._without_engines: dict[Needs, None] = {}

@@ -104,5 +104,5 @@ def complete(namespace: Namespace, line: str, column: int) -> tuple[str, list[st
 
 
 def debug(namespace: Namespace, task_id: str, theme: str) -> str:
-    """Let the user look at a failed task; see `Debugging.look_at`."""
+    """Open the debugger on a failed task; see `Debugging.look_at`."""
     return debugging.look_at(task_id, theme)
