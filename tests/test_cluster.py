@@ -53,6 +53,7 @@ def test_a_cluster_in_a_with_statement_is_ready_and_leaves_nothing(profile_dir: 
     assert processes_of(profile_dir) == []
 
 
+@pytest.mark.extended
 def test_a_cluster_ends_when_its_block_fails(profile_dir: Path) -> None:
     with (
         pytest.raises(ZeroDivisionError),
@@ -182,7 +183,7 @@ def test_a_script_that_ends_waits_for_its_tasks(profile_dir: Path) -> None:
     assert len(list(profile_dir.glob("out*"))) == 10
 
 
-@pytest.mark.parametrize("text", [BLOCK, AWAITED_BLOCK, END_OF_SCRIPT])
+@pytest.mark.parametrize("text", [BLOCK, *extended(AWAITED_BLOCK), END_OF_SCRIPT])
 def test_an_interrupt_ends_the_wait_for_tasks(profile_dir: Path, text: str) -> None:
     with script(text, 1000, profile_dir) as process:
         assert process.stderr is not None
@@ -233,6 +234,7 @@ def test_a_profile_is_shown_by_its_name() -> None:
     assert repr(Cluster(profile="mpi")) == "<Cluster(cluster_id='', profile='mpi')>"
 
 
+@pytest.mark.extended
 def test_a_second_cluster_of_a_profile_gets_an_id_of_its_own(profile_dir: Path) -> None:
     with Cluster(1, profile_dir=profile_dir, store="none") as first:
         second = Cluster(1, profile_dir=profile_dir, store="none")
@@ -306,6 +308,7 @@ def test_a_wait_for_engines_ends_although_its_time_is_over_already(cluster: Clus
             cluster.wait_for_engines_sync(client, 2)
 
 
+@pytest.mark.extended
 def test_restarted_engines_are_others(cluster: Cluster) -> None:
     with cluster.start_and_connect_sync() as rc:
         before = rc.ids

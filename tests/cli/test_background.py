@@ -59,6 +59,7 @@ def watcher_log(shell: Shell) -> str:
     return log_file(shell.profile_dir, "", "watcher").read_text()
 
 
+@pytest.mark.extended
 def test_the_foreground_starts_a_killed_controller_again_and_says_so(shell: Shell) -> None:
     with shell.popen(START) as process:
         read_until(process, "Stop it with: Ctrl-C")

@@ -133,6 +133,7 @@ def test_a_controller_is_found_whose_launcher_was_killed_before_it_had_written_i
     assert list((shell.profile_dir / "security").iterdir()) == []
 
 
+@pytest.mark.extended
 def test_stopping_a_cluster_ends_its_foreground(shell: Shell) -> None:
     with shell.popen("ipclusterz start -n 1 --store=none") as process:
         read_until(process, "Stop it with: Ctrl-C")
@@ -204,6 +205,7 @@ def leave_killed_cluster(shell: Shell) -> None:
     assert survivors(killed, 10) == []
 
 
+@pytest.mark.extended
 def test_what_was_killed_is_cleaned_up(shell: Shell) -> None:
     leave_killed_cluster(shell)
     assert shell.ask("ipclusterz status").returncode == 11
@@ -312,6 +314,7 @@ def test_a_port_that_is_taken_is_told_in_one_line(shell: Shell) -> None:
     assert list((shell.profile_dir / "security").iterdir()) == []
 
 
+@pytest.mark.extended
 def test_engines_wait_for_a_controller_that_comes_later(shell: Shell) -> None:
     shell.profile_dir.mkdir()
     with shell.popen("ipenginez -n 1") as engines, shell.popen("ipcontrollerz") as controller:

@@ -43,6 +43,7 @@ def test_a_cluster_is_as_the_files_of_its_profile_say(shell: Shell) -> None:
             assert view.apply_sync(lambda: 1) == 1
 
 
+@pytest.mark.extended
 def test_short_options_count_more_than_files(shell: Shell) -> None:
     write(shell, "ipclusterz_config.py", "c.Cluster.n = 2\nc.Scheduler.scheme = 'lru'\n")
     started = shell.run("ipclusterz start --daemonize -n 1 --scheme=weighted")

@@ -132,7 +132,7 @@ def test_a_running_cluster_is_used_and_left_as_it_was(tmp_path: Path) -> None:
         assert len(rc.hub_history()) > 0
 
 
-@pytest.mark.parametrize("interrupt_count", [*extended(1), 3])
+@pytest.mark.parametrize("interrupt_count", extended(1, 3))
 def test_an_interrupt_leaves_nothing(tmp_path: Path, interrupt_count: int) -> None:
     process = subprocess.Popen(
         command("dag_of_waits", "--engines", 2, "--output", tmp_path, "--wait", 100),

@@ -143,8 +143,7 @@ def values_and_failures(result: AsyncResult) -> tuple[list[object], set[str]]:
     "what",
     [
         "controller and recorder",
-        "all engines",
-        *extended("recorder", "controller", "an engine"),
+        *extended("all engines", "recorder", "controller", "an engine"),
     ],
 )
 def test_nothing_is_lost_and_nothing_runs_twice(

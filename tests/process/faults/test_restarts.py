@@ -16,6 +16,7 @@ from pathlib import Path
 import numpy
 import pytest
 from helpers_processes import processes_of
+from helpers_variants import extended
 
 from parallelz import Client, Cluster, ClusterError, TaskLost
 
@@ -134,6 +135,7 @@ def test_a_stop_right_after_the_kill_leaves_nothing(cluster: Cluster, rc: Client
     assert processes_of(cluster.profile_dir) == []
 
 
+@pytest.mark.extended
 def test_a_stop_by_another_process_right_after_the_kill_leaves_nothing(
     cluster: Cluster, rc: Client
 ) -> None:
@@ -164,7 +166,7 @@ os.kill(cluster.controller.pid, signal.SIGKILL)
 """
 
 
-@pytest.mark.parametrize("ends", [True, False])
+@pytest.mark.parametrize("ends", [True, *extended(False)])
 def test_an_interpreter_that_ends_right_after_the_kill_leaves_no_stranger(
     tmp_path: Path, ends: bool
 ) -> None:

@@ -82,7 +82,10 @@ class _WithoutSignals(_LikeOthers):
     test_a_signal_reaches_what_engines_do = None  # type: ignore[assignment]
 
 
+@pytest.mark.extended
 class TestPBS(_Fake):
+    """By default, `TestLSF` has engines in jobs, and this suite runs with local ones."""
+
     name = "pbs"
     options: ClassVar[dict[str, Any]] = {"engines": "pbs", "launcher_options": {"nodes": 2}}
 

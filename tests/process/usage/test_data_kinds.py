@@ -226,12 +226,16 @@ def all_kinds(kinds: dict[str, Make]) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("make", kinds.values(), ids=kinds)
 
 
+SLOW_TO_IMPORT = {"scaler", "pipeline", "model", "spline", "figure"}
+
+
 def all_ways(name: str, values: dict[str, Any], by_sockets: set[str]) -> pytest.MarkDecorator:
     """Combine all ways and values; by default, only some values go by sockets.
 
     The others would make the second cluster import every library again.
     """
     long = {("sockets", key) for key in values.keys() - by_sockets}
+    long |= {(way, key) for way in WAYS for key in SLOW_TO_IMPORT}
     combinations = [
         pytest.param(
             *(way, value),
