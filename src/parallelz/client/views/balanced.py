@@ -334,7 +334,7 @@ class LoadBalancedView(View):
             if len(calls) == 1:
                 submission = self._connection.submit_task(function, calls[0], options)
             else:
-                submission = self._connection.submit_map(function, calls, options)
+                submission = self._connection.submit_alike(function, calls, options)
             self._note(submission)
             return submission
 
