@@ -19,6 +19,7 @@ import importlib
 from parallelz import moved_modules
 from parallelz.errors import (
     AlreadyDisplayedError,
+    CannotCache,
     ClientClosed,
     ClusterError,
     CompositeError,
@@ -56,6 +57,8 @@ __all__ = [
     "AsyncMapResult",
     "AsyncResult",
     "BroadcastView",
+    "Cache",
+    "CannotCache",
     "Client",
     "ClientClosed",
     "Cluster",

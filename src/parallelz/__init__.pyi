@@ -21,6 +21,7 @@ from parallelz.engine.kernel.binding import bind_kernel
 from parallelz.engine.runtime.output import publish_data
 from parallelz.errors import (
     AlreadyDisplayedError,
+    CannotCache,
     ClientClosed,
     ClusterError,
     CompositeError,
@@ -47,6 +48,7 @@ from parallelz.serialize.conditions import depend, dependent, interactive, requi
 from parallelz.serialize.payload import register_serializer
 from parallelz.serialize.reducers.dill_fallback import use_cloudpickle, use_dill, use_pickle
 from parallelz.serialize.references import Reference
+from parallelz.store.result_cache import Cache
 
 def load_ipython_extension(shell: object) -> None: ...
 
@@ -62,6 +64,8 @@ __all__ = [
     "AsyncMapResult",
     "AsyncResult",
     "BroadcastView",
+    "Cache",
+    "CannotCache",
     "Client",
     "ClientClosed",
     "Cluster",

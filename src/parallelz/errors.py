@@ -16,6 +16,7 @@
             * `DependencyTimeout`
     * `NoEnginesRegistered`: the call needs engines, and none is connected
     * `SerializationError`: an object cannot be sent
+    * `CannotCache`: a call has ``cache=``, but a cached result could be out of date
     * `UnknownFunction`: a task refers to a function whose definition is missing
     * `NotRecorded`: the database does not have the data
     * `NothingToDebug`: the debugger cannot open, for example because the task has not failed
@@ -157,6 +158,10 @@ class SerializationError(ParallelzError):
     path: tuple[str, ...] = ()
     reason = ""
     call_index = 0
+
+
+class CannotCache(ParallelzError):
+    """A call has ``cache=``, but caching it would not be safe. The message says why."""
 
 
 class UnknownFunction(ParallelzError):

@@ -6,6 +6,7 @@ HOMES = {
     "AsyncMapResult": "parallelz.client.results.map_results",
     "AsyncResult": "parallelz.client.results.async_result",
     "BroadcastView": "parallelz.client.views.broadcast",
+    "Cache": "parallelz.store.result_cache",
     "Client": "parallelz.client.client",
     "Cluster": "parallelz.cluster",
     "Dependency": "parallelz.client.views.dependencies",

@@ -176,6 +176,15 @@ example: adopt the tasks of the default profile's cluster on this host, and list
 
 exit status: 0 success, even if there was nothing to sign, 1 failure, 2 wrong option
 """
+CACHE = "List or clear the results that calls with cache=True have stored."
+CACHE_EPILOG = """\
+example: list them, and delete those of the function simulate
+
+  $ ipclusterz cache
+  $ ipclusterz cache clear --function simulate
+
+exit status: 0 success, even if the cache is empty, 1 failure, 2 wrong option
+"""
 DEMO = "Show what a cluster can do, by analysing Python's own library."
 DEMO_EPILOG = """\
 example: use two engines
@@ -256,6 +265,7 @@ def build_parser() -> common.Parser:
 
     _add(commands, "create", CREATE, CREATE_EPILOG)
 
+    _add_cache(commands)
     _add_adopt(commands)
     _add_demo(commands)
     return parser
@@ -275,6 +285,10 @@ def run(args: argparse.Namespace) -> int:
         from parallelz.cli import metrics
 
         return metrics.metrics(args)
+    if args.command == "cache":
+        from parallelz.cli import cache
+
+        return cache.cache(args)
     if args.command == "adopt":
         from parallelz.cli import adopt
 
@@ -322,9 +336,27 @@ def _add(
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     command.set_defaults(command=name, parser=command)
-    if name != "demo":
+    if name not in ("cache", "demo"):
         common.add_cluster_options(command)
     return command
+
+
+def _add_cache(commands: argparse._SubParsersAction[common.Parser]) -> None:
+    command = _add(commands, "cache", CACHE, CACHE_EPILOG)
+    command.add_argument(
+        "action",
+        nargs="?",
+        choices=("list", "clear"),
+        default="list",
+        help="what to do (default: %(default)s)",
+    )
+    command.add_argument(
+        "--dir",
+        metavar="DIR",
+        help="the directory that was given as cache= (default: IPython's)",
+    )
+    command.add_argument("--function", metavar="NAME", help="only the results of this function")
+    _add_output(command)
 
 
 def _add_adopt(commands: argparse._SubParsersAction[common.Parser]) -> None:

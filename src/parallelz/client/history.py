@@ -9,6 +9,7 @@ from typing import cast
 
 from parallelz.client.engines import Targets, present_or_past
 from parallelz.client.results.async_result import AsyncResult
+from parallelz.client.results.cached import CachedResult
 from parallelz.client.results.detached import DetachedResult
 from parallelz.client.results.outcomes import moment
 from parallelz.client.results.recorded import (
@@ -127,6 +128,8 @@ def _with_moments(record: Record) -> Record:
 
 def get_result(connection: Connection, ids: ResultIds) -> AsyncResult:
     """Return the AsyncResult of tasks of any client; see `Client.get_result`."""
+    if isinstance(ids, CachedResult):
+        return ids  # its ids leave out the values from the cache
     chosen = -1 if ids is None else ids
     task_ids = ids_of(connection, chosen)
     ledger = connection.ledger

@@ -11,11 +11,13 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import dump_waiting
 from parallelz.client.wire.outgoing.call_pickler import CallPickler
 from parallelz.client.wire.outgoing.definitions import Fixed, UserFunction
+from parallelz.client.wire.outgoing.initializers import Origin
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.ids import EngineId
+from parallelz.ids import Digest, EngineId, digest_of
+from parallelz.protocol.buffers import view_of
 from parallelz.protocol.messages import TaskOptions
 from parallelz.serialize.functions.definitions import Definition, named_definition
-from parallelz.serialize.payload import PLAIN, Call
+from parallelz.serialize.payload import PLAIN, Call, Payload
 from parallelz.system.warn_user import warn_user
 
 
@@ -53,6 +55,11 @@ def add_initializer(
     return number
 
 
+def state_of_step(definition: Definition, call: Payload) -> Digest:
+    """Return a digest that changes with the function of a step or its arguments."""
+    return digest_of([definition.digest, call.data, *map(view_of, call.buffers)])
+
+
 def add_step(
     connection: Connection,
     function: UserFunction | Definition,
@@ -72,7 +79,12 @@ def add_step(
     definition, pickled = connection.definitions.plain(function), dump_waiting(call)
     connection.generators.check(definition.name, [call], len(engine_ids), function)
     steps = connection.initializers
-    number = steps.add(definition, pickled, connection.keep, names=names, skipped=skipped)
+    origin = None
+    if not isinstance(function, Definition):  # otherwise it is a built-in task, such as push
+        origin = Origin(function, call, state_of_step(definition, pickled))
+    number = steps.add(
+        definition, pickled, connection.keep, names=names, skipped=skipped, origin=origin
+    )
     if not engine_ids:
         return number, None
     # The task itself does nothing: the step runs when its function is unpickled.

@@ -16,6 +16,7 @@ from typing import Any, Literal, Self, cast
 import msgspec
 
 from parallelz.client.reasons import Reasons
+from parallelz.client.results.cached import CachedResult, with_miss_reasons
 from parallelz.client.tasks import Jobs, ids_of, is_one
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.history_queries import NO_STORE, Record, known_records
@@ -155,12 +156,15 @@ def _submission_times(
 def why(connection: Connection, jobs: Jobs) -> str | list[str]:
     """Explain the state of tasks; see `Client.why`."""
     task_ids = ids_of(connection, jobs)
+    if isinstance(jobs, CachedResult) and jobs.cached_count and not task_ids:
+        return "it was found in the cache, so no task ran"
     sentences = _reasons(connection, task_ids)
     if cause := connection.why_no_engines():
         sentences = [
             f"{sentence}. {cause}" if sentence.endswith(NO_ENGINES) else sentence
             for sentence in sentences
         ]
+    sentences = with_miss_reasons(connection, task_ids, sentences)
     return sentences[0] if is_one(jobs, task_ids) else Reasons(task_ids, sentences)
 
 

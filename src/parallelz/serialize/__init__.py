@@ -13,6 +13,7 @@ There are four ideas:
 4. **Warn of what cannot travel**, such as a module variable that differs on engines (`lint`).
 
 Read `payload` first, for arguments and results, and then `functions.definitions`.
+`fingerprints` computes the keys of cached results.
 
 Stored pickles name the functions of this package; see `parallelz.moved_modules`.
 """

@@ -2,4 +2,6 @@
 
 Read `recorder` first. It receives each `record` and `query`, and works on a `Store`
 (`interface`): `memory`, `sqlite` or `postgres`. `choice` says which one a name or URL means.
+
+`result_cache` is separate from the history: clients keep the results of ``cache=True`` there.
 """

@@ -78,6 +78,8 @@ class LazyMapIterator(Iterator[Value]):
         Aborts tasks that have not started.
     may_group
         Whether several quick tasks may be read and submitted together.
+    at_result, at_end
+        Called with each task before its result is returned, and at the end.
     """
 
     def __init__(
@@ -91,6 +93,8 @@ class LazyMapIterator(Iterator[Value]):
         ordered: bool,
         return_exceptions: bool,
         may_group: bool = False,
+        at_result: Callable[[Submission, int], object] | None = None,
+        at_end: Callable[[], object] = bool,
     ) -> None:
         self._connection = connection
         self._submit = submit
@@ -100,9 +104,10 @@ class LazyMapIterator(Iterator[Value]):
         self._is_ordered = ordered
         self._returns_exceptions = return_exceptions
         self._may_group = may_group
+        self._at_result, self._at_end = at_result, at_end
         self._quick_count = 0  # tasks in a row
-        # By number. A watcher must not hold its submission, because the result would then live
-        # until the next garbage collection.
+        # By first item. A watcher must not hold its submission, because the result would then
+        # live until the next garbage collection.
         self._pending: OrderedDict[int, _Pending] = OrderedDict()
         self._item_count = 0  # of what was read
         self._arrived: deque[int] = deque()  # those that ended, if not ordered
@@ -126,6 +131,7 @@ class LazyMapIterator(Iterator[Value]):
             if self._items:
                 return self._items.pop()
         self._echo.finish()
+        self._at_end()
         self._raise_error()
         raise StopIteration
 
@@ -154,6 +160,7 @@ class LazyMapIterator(Iterator[Value]):
         self._items = []
         self._error = None
         self._echo.finish()
+        self._at_end()
         if task_ids and not self._connection.is_closed:
             self._abort(task_ids)
 
@@ -193,7 +200,7 @@ class LazyMapIterator(Iterator[Value]):
             return
         if time.monotonic() - began_s > QUICK_S * len(chunks):  # large arguments
             self._slow_down()
-        first, sliced = submission.first_number, SliceValues(submission)
+        first, sliced = self._item_count, SliceValues(submission)
         for place, chunk in enumerate(chunks):
             task = _Pending(submission, place, sliced, len(chunk), self._item_count)
             self._pending[first + place] = task
@@ -229,6 +236,8 @@ class LazyMapIterator(Iterator[Value]):
             self._connection.wait(self._has_next)
         number = next(iter(self._pending)) if self._is_ordered else self._arrived[0]
         submission, place, sliced, count, first_item = self._pending[number]
+        if self._at_result is not None:
+            self._at_result(submission, place)
         if self._may_group:
             self._note_pace(submission, place)
         if count == 1 and (found := sliced.around(place)) is not None:

@@ -18,9 +18,9 @@ THREAD_IDLE_S = 1.0  # the thread ends after this time; the next call starts a n
 class CallbackThread:
     """Calls functions one after another."""
 
-    def __init__(self) -> None:
+    def __init__(self, idle_s: float | None = None) -> None:
         self._calls: SimpleQueue[Callable[[], object]] = SimpleQueue()
-        self._idle_s = THREAD_IDLE_S
+        self._idle_s = THREAD_IDLE_S if idle_s is None else idle_s
         self._lock = threading.RLock()  # guards start and end of the thread
         self._thread: threading.Thread | None = None
 

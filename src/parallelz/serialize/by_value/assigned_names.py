@@ -91,10 +91,17 @@ def assigned_in_namespace(code: CodeType, arguments: Iterable[object]) -> Assign
     return Assigned(frozenset(names))
 
 
-def _changed(steps: list[dis.Instruction]) -> Iterator[str]:
+def attributes_set_by(code: CodeType) -> set[str]:
+    """Return ``a`` for ``x.a = ...``, ``x.a[key] = ...`` and ``x.a.update(...)``."""
+    steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
+    stored = {step.argval for step in steps if step.opname == "STORE_ATTR"}
+    return stored.union(_changed(steps, (*_LOADS, "LOAD_ATTR")))
+
+
+def _changed(steps: list[dis.Instruction], loads: tuple[str, ...] = _LOADS) -> Iterator[str]:
     """Yield ``x`` for ``x.a = ...``, ``x[a] = ...`` and ``x.update(...)``."""
     for step, second, third in zip(steps, steps[1:], steps[2:], strict=False):
-        if step.opname in _LOADS and (
+        if step.opname in loads and (
             second.opname == "STORE_ATTR"
             or (second.opname.startswith("LOAD_") and third.opname == "STORE_SUBSCR")
             or (

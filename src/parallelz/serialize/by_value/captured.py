@@ -107,18 +107,21 @@ def walk(
             if not is_carried:
                 waiting += map(each.__globals__.get, global_names(each.__code__))
         elif issubclass(kind, type) and not is_carried and is_sent_by_value(each):
-            waiting += [*each.__bases__, *_values_of_class(each)]
+            waiting += [*each.__bases__, *attributes_of_class(each).values()]
         yield each
 
 
-def _values_of_class(kind: type) -> Iterator[object]:
+def attributes_of_class(kind: type) -> dict[str, object]:
+    """Return what a class defines, without Python's own tables and members of enumerations."""
+    found = {}
     for name, value in list(vars(kind).items()):
         # The members of an enumeration, and Python's tables of them, refer to each other.
         is_of_members = type(kind) is enum.EnumMeta and (
             type(value) is kind or (name.startswith("_") and type(value) in (dict, list))
         )
         if not (name in _OF_PYTHON or is_of_members):
-            yield value
+            found[name] = value
+    return found
 
 
 class Survey:

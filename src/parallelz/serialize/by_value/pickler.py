@@ -95,7 +95,7 @@ Link = tuple[object, object]
 """An object, and what to pickle in its place wherever it occurs."""
 
 _LOADS = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
-_MAIN_HOMES = tuple(filter(None, MAIN_MODULES))
+MAIN_HOMES = tuple(filter(None, MAIN_MODULES))
 _MARKS_OF_MAIN = ("__loader__", "_ih")  # objects that only a script or an IPython session has
 _EVERYWHERE = {"__name__", "__builtins__", "__spec__", "__loader__", "__package__", "__doc__"}
 
@@ -191,7 +191,7 @@ def words_of(code: CodeType) -> frozenset[str]:
     return frozenset(code.co_names).union(*inner)
 
 
-def _home_of(function: FunctionType) -> str | None:
+def home_of(function: FunctionType) -> str | None:
     """Return the name of the module whose globals the function reads; None if it has its own.
 
     For a function that a decorator such as ``contextmanager`` returned, ``__module__`` names
@@ -215,7 +215,7 @@ def _globals_to_send(
     for name in global_names(function.__code__):
         value = function.__globals__.get(name, MISSING)
         if value is MISSING:  # a builtin, a name of the engine, or an error to raise there
-            if home in _MAIN_HOMES:
+            if home in MAIN_HOMES:
                 withheld[name] = ""  # it may have come with an earlier function
             continue
         if isinstance(value, ModuleType):
@@ -225,11 +225,11 @@ def _globals_to_send(
         if isinstance(value, FunctionType | type):
             injected[name] = value
             continue
-        if (module := _module_with(name, value)) is not None:
+        if (module := module_with(name, value)) is not None:
             injected[name] = _Attribute(module, name)
             continue
         try:
-            injected[name] = _data_to_send(value, share, is_of_main=home in _MAIN_HOMES)
+            injected[name] = _data_to_send(value, share, is_of_main=home in MAIN_HOMES)
         except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
             pass_on_signal_error(error)
             if home in MAIN_MODULES or goes_by_value(home):
@@ -243,11 +243,11 @@ def _reduce_function(
     function: FunctionType, own_globals: dict[int, dict[str, object]], share: Share | None
 ) -> tuple[object, ...]:
     own = None
-    home = _home_of(function)
-    if home not in _MAIN_HOMES:
+    home = home_of(function)
+    if home not in MAIN_HOMES:
         # Use one dict for all functions of a module, so that they share their globals.
         own = own_globals.setdefault(id(function.__globals__), {"__name__": home})
-    cells = _contents_of_cells(function)
+    cells = contents_of_cells(function)
     for content in cells.values():
         _refuse(content)
     injected, withheld = _globals_to_send(function, home, share)
@@ -255,7 +255,7 @@ def _reduce_function(
         copied = (name for name, sent in injected.items() if type(sent) is not _Attribute)
         values = _values_of(function, cells) | {k: function.__globals__.get(k) for k in copied}
         warn_of_generators(function.__name__, values, function)
-    if home in _MAIN_HOMES:
+    if home in MAIN_HOMES:
         note_shipped(function, global_names(function.__code__))
     state = FunctionState(
         function.__name__,
@@ -274,7 +274,7 @@ def _reduce_function(
     return (_make_function, made_of, tuple(state), None, None, _set_function)
 
 
-def _contents_of_cells(function: FunctionType) -> dict[int, object]:
+def contents_of_cells(function: FunctionType) -> dict[int, object]:
     """Return the values in a function's closure by their positions."""
     cells = {}
     for number, cell in enumerate(function.__closure__ or ()):
@@ -421,11 +421,11 @@ class _StateProbe(ByValuePickler):
         self._reducers = self._reducers | dict.fromkeys(unsendable.kinds, reduce_unsendable)
 
     def _reduce_function(self, function: FunctionType) -> tuple[object, ...]:
-        if _home_of(function) not in _MAIN_HOMES:
+        if home_of(function) not in MAIN_HOMES:
             return super()._reduce_function(function)
         names = (function.__name__, function.__qualname__, function.__doc__)
         given = (function.__defaults__, function.__kwdefaults__, vars(function))
-        state = (*names, *given, _contents_of_cells(function))
+        state = (*names, *given, contents_of_cells(function))
         return (id, (function.__code__,), state, None, None, None)
 
 
@@ -555,7 +555,7 @@ def _import_package(module: ModuleType, submodules: list[str]) -> ModuleType:
     return module
 
 
-def _module_with(name: str, value: object) -> str | None:
+def module_with(name: str, value: object) -> str | None:
     """Return the installed module of an object that was imported from it, as `os.environ`.
 
     A copy of the object would have no effect on its library, or could not work at all.

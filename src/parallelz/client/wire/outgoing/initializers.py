@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Collection
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -26,10 +26,19 @@ INLINE_BYTES_MAX = 256 * 1024
 """A larger step is a part: it is sent once per engine, and the history does not keep it."""
 
 
+class Origin(NamedTuple):
+    """An initializer as the user gave it, for the keys of cached results."""
+
+    function: Any
+    call: payload.Call
+    digest: Digest  # of both, as they were sent
+
+
 class _Entry(NamedTuple):
     step: Step
     parts: tuple[Definition, ...]
     names: frozenset[str] | None  # that it pushes; None: it is an initializer
+    origin: Origin | None
 
 
 class Initializers:
@@ -60,6 +69,7 @@ class Initializers:
         *,
         names: Collection[str] | None,
         skipped: Collection[int],
+        origin: Origin | None = None,
     ) -> int:
         """Add a step; return its number.
 
@@ -85,8 +95,12 @@ class Initializers:
             self._count += 1
             step = Step(self._count, title, tuple(skipped), body)
             pushed = None if names is None else frozenset(names)
-            self._replace([*self.entries, _Entry(step, parts, pushed)])
+            self._replace([*self.entries, _Entry(step, parts, pushed, origin)])
             return step.number
+
+    def origins(self) -> list[Origin]:
+        """Return the initializers in order, without the persistent values."""
+        return [each.origin for each in self.entries if each.origin is not None]
 
     def watch(self, number: int, trial: Submission) -> None:
         """Let the first run of a step decide whether the step stays."""

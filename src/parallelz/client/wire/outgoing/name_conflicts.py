@@ -11,6 +11,7 @@ The client learns which names are set from what it sends to the engines of a dir
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
@@ -20,11 +21,14 @@ from typing import NamedTuple
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.serialize.by_value.assigned_names import (
     Assigned,
+    assigned_by_cell,
     assigned_by_code,
     assigned_by_function,
     assigned_in_namespace,
+    attributes_set_by,
 )
-from parallelz.serialize.by_value.pickler import global_names
+from parallelz.serialize.by_value.captured import walk
+from parallelz.serialize.by_value.pickler import global_names, is_sent_by_value, words_of
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.namespace import shipped_globals
 from parallelz.serialize.payload import BOUND, Call
@@ -32,6 +36,7 @@ from parallelz.system.warn_user import warn_user
 
 _MISSING = object()
 _TEXT_LENGTH_MAX = 1000
+_WORD = re.compile(r"[^\W\d]\w*")
 
 
 class _Setting(NamedTuple):
@@ -64,6 +69,10 @@ class NameConflicts:
     checked
         `Ledger.engines` at the last call of `take_warnings`. The ledger replaces this
         dictionary whenever an engine joins or leaves.
+    mentioned, written
+        The names of variables, attributes and modules in all code that it has run on engines
+        directly, and those to which that code may assign. Clearing engines does not reset
+        modules, so these stay.
     """
 
     def __init__(self, ledger: Ledger) -> None:
@@ -73,8 +82,33 @@ class NameConflicts:
         self._warned_rebound: set[str] = set()
         self._warned_lacking: set[str] = set()
         self._harmless: object = None  # the latest code that sets no names
+        self._latest: object = None  # the code whose words were noted last
         self.checked: object = None
+        self.mentioned: set[str] = set()
+        self.written: set[str] = set()
         shipped_globals.observers.add(self)
+
+    def is_set(self, name: str) -> bool:
+        """Return whether this client has set a name on any engine."""
+        return name in self._settings
+
+    def note_cell(self, text: str) -> None:
+        """Note that engines run a cell."""
+        self.note_assigned(assigned_by_cell(text))
+        self._note_text(text)
+
+    def _note_text(self, text: str) -> None:
+        words = _WORD.findall(text)
+        self.mentioned.update(words)
+        self.written.update(words)
+
+    def _note_words(self, function: FunctionType) -> None:
+        self._latest = function.__code__
+        for each in walk(function):
+            self.mentioned.add(getattr(each, "__name__", "").rpartition(".")[2])
+            if type(each) is FunctionType and is_sent_by_value(each):
+                self.mentioned |= words_of(each.__code__)
+                self.written |= attributes_set_by(each.__code__)
 
     def note_push(self, values: Mapping[str, object], *, is_persistent: bool = False) -> None:
         """Note that these values are pushed."""
@@ -82,6 +116,8 @@ class NameConflicts:
             name = key.partition(".")[0].partition("[")[0]
             pushed = _fingerprint(value) if name == key else None
             self._note([name], pushed, is_bound=True, is_persistent=is_persistent)
+            if name != key:
+                self._note_text(key)
 
     def note_assigned(self, assigned: Assigned, *, is_persistent: bool = False) -> None:
         """Note that engines run code which sets these names."""
@@ -99,6 +135,8 @@ class NameConflicts:
         if type(function) is not FunctionType:
             return
         code, home = function.__code__, function.__globals__
+        if code is not self._latest:
+            self._note_words(function)
         if call[0] == BOUND or "globals" in code.co_names:
             guessed = assigned_in_namespace(code, (*call[1], call[2]))
             self.note_assigned(guessed, is_persistent=is_persistent)

@@ -1,0 +1,250 @@
+"""Results of calls with ``cache=``, and the thread that stores new ones as they arrive."""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import threading
+import time
+import weakref
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+from parallelz.client.results.async_result import AsyncResult
+from parallelz.client.results.detached import DetachedResult
+from parallelz.client.results.map_results import AsyncMapResult
+from parallelz.client.results.task_group import Place, submissions_of
+from parallelz.client.wire.callbacks import CallbackThread
+from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.pending.answer import Answer
+from parallelz.client.wire.pending.submission import Submission
+from parallelz.errors import CannotCache
+from parallelz.ids import NOWHERE, SessionId, TaskId, parse_task_id
+from parallelz.protocol.buffers import view_of
+from parallelz.system.signal_errors import pass_on_signal_error
+
+logger = logging.getLogger(__name__)
+
+CACHED = SessionId("cached")
+"""The session in the ids of results that come from the cache, and so have no task."""
+
+MISSES_MAX = 10_000  # ranges of tasks whose reasons are remembered
+WRITER_IDLE_S = 0.02
+
+_hit_numbers = itertools.count(step=10**9)
+
+Key = tuple[bytes, Any]
+"""The key of a call, and its context; see `CallKeys.key_of`."""
+
+Write = Callable[[Sequence[tuple[Key, bytes, Sequence[memoryview]]]], object]
+"""Stores results, each with its key, data and frames."""
+
+
+def submission_of_hits(name: str, hits: Sequence[tuple[bytes, Sequence[Any]]]) -> Submission:
+    """Return a finished submission with these pickled results."""
+    now_s = time.time()
+    made = Submission(CACHED, next(_hit_numbers), now_s, name=name).with_tasks(0)
+    made.several = [
+        Answer("ok", NOWHERE, 0, 0, data, now_s, 0, frames) for data, frames in hits
+    ]
+    return made
+
+
+class CacheUse:
+    """What the cached calls of one client share.
+
+    Attributes
+    ----------
+    writer
+        Stores results, so that neither the connection nor the user's callbacks wait for a disk.
+    misses
+        The numbers of tasks, each range with a function that says why a number was missing.
+    said
+        Messages that must not be repeated.
+    """
+
+    def __init__(self, connection: Connection) -> None:
+        self.writer = CallbackThread(WRITER_IDLE_S)
+        self.misses: deque[tuple[range, Callable[[int], str]]] = deque(maxlen=MISSES_MAX)
+        self.said: set[object] = set()
+        connection.at_close.append(self.writer.close)
+        weakref.finalize(connection, self.writer.close)  # also when the program exits
+
+    def note_miss(self, submission: Submission, reason_for: Callable[[int], str]) -> None:
+        """Remember why these tasks had to run."""
+        first, end = submission.first_number, submission.first_number + submission.count
+        if (
+            self.misses
+            and self.misses[-1][0].stop == first
+            and self.misses[-1][1] == reason_for
+        ):
+            first = self.misses.pop()[0].start
+        self.misses.append((range(first, end), reason_for))
+
+    def warn_once(self, text: str) -> None:
+        """Log a warning, unless it was logged before."""
+        if text not in self.said:
+            self.said.add(text)
+            logger.warning("%s", text)
+
+
+_uses: weakref.WeakKeyDictionary[Connection, CacheUse] = weakref.WeakKeyDictionary()
+
+
+def cache_use_of(connection: Connection) -> CacheUse:
+    """Return the object for a client, which is created at its first cached call."""
+    return _uses.get(connection) or _uses.setdefault(connection, CacheUse(connection))
+
+
+def with_miss_reasons(
+    connection: Connection, task_ids: Sequence[TaskId], sentences: list[str]
+) -> list[str]:
+    """Extend the sentence about each task that had to run because of a cache miss."""
+    if (use := _uses.get(connection)) is None:
+        return sentences
+    places = {
+        parsed[1]: place
+        for place, parsed in enumerate(map(parse_task_id, task_ids))
+        if parsed is not None and parsed[0] == connection.session_id
+    }
+    extended = list(sentences)
+    for numbers, reason_for in list(use.misses):
+        for number in places.keys() & numbers:
+            extended[places[number]] += f". It was not in the cache: {reason_for(number)}"
+    return extended
+
+
+class Keeper:
+    """Stores the results of tasks as they arrive, whether or not the program asks for them.
+
+    A background thread does that. A thread that reads a result first stores it itself, so a
+    result that the program has seen survives a kill.
+    """
+
+    def __init__(self, use: CacheUse, name: str, write: Write) -> None:
+        self._use = use
+        self._name = name
+        self._write = write
+        self._lock = threading.RLock()
+        self._waiting: dict[int, tuple[Place, Key]] = {}  # by the number of the task
+        self._ended: deque[int] = deque()
+        self._is_due = False
+
+    def watch(self, submission: Submission, keys: Sequence[Key]) -> None:
+        """Store the results of these tasks under these keys."""
+        first = submission.first_number
+        self._waiting.update((first + i, ((submission, i), key)) for i, key in enumerate(keys))
+        submission.watch(partial(self._note, first))
+        for index in filter(submission.has_ended, range(len(keys))):
+            self._note(first, index)
+
+    def _note(self, first: int, index: int) -> None:
+        self._ended.append(first + index)
+        if not self._is_due:
+            self._is_due = True
+            self._use.writer.call(self._store_ended)
+
+    def store_now(self, submission: Submission, index: int) -> None:
+        """Return when the result of a task that has ended is stored, or cannot be."""
+        number = submission.first_number + index
+        if number in self._waiting and submission.session_id != CACHED:
+            self._ended.append(number)
+            self._store_ended()
+
+    def _store_ended(self) -> None:
+        with self._lock:
+            self._is_due = False
+            # They stay in the queue until they are stored, because Ctrl-C may come between.
+            queued = list(self._ended)
+            numbers = dict.fromkeys(queued)
+            self._store([self._waiting[each] for each in numbers if each in self._waiting])
+            for number in numbers:
+                self._waiting.pop(number, None)
+            for _ in queued:
+                self._ended.popleft()
+
+    def _store(self, ended: Sequence[tuple[Place, Key]]) -> None:
+        answers = ((key, submission.answers[index]) for (submission, index), key in ended)
+        try:
+            results = [
+                (key, answer.data, [*map(view_of, answer.buffers)])
+                for key, answer in answers
+                if answer is not None and answer.status == "ok"
+            ]
+            if results:
+                self._write(results)
+        except Exception as error:  # noqa: BLE001 - unpickling runs the user's code
+            pass_on_signal_error(error)
+            self._use.warn_once(not_kept_text(self._name, error))
+
+
+def not_kept_text(name: str, cause: object) -> str:
+    """Return the warning for results that cannot be stored."""
+    cause = getattr(cause, "strerror", None) or cause
+    return (
+        f"Results of {name} are not being cached: {cause}. The tasks continue, but the next run"
+        " will compute these results again"
+    )
+
+
+class CachedResult(AsyncResult):
+    """The result of a call with ``cache=``.
+
+    A value from the cache has no task, engine or output, so `msg_ids` leaves it out.
+    """
+
+    def __init__(
+        self,
+        connection: Connection,
+        places: list[Place],
+        name: str,
+        keeper: Keeper,
+        **options: bool,
+    ) -> None:
+        self._keeper = keeper
+        self._all_submissions = submissions_of(places)
+        super().__init__(connection, places, name, **options)
+
+    @property
+    def cached_count(self) -> int:
+        """How many of its values come from the cache."""
+        return sum(submission.session_id == CACHED for submission, _ in self._places)
+
+    @property
+    def msg_ids(self) -> list[TaskId]:
+        """The ids of the tasks that compute the missing values."""
+        return [each.task_id(i) for each, i in self._places if each.session_id != CACHED]
+
+    def _submissions(self) -> list[Submission]:
+        return self._all_submissions
+
+    def _is_done(self) -> bool:
+        return not any(each.pending_count for each in self._all_submissions)
+
+    def _wait_for_all(self, timeout_s: float | None) -> bool:
+        is_done = self._is_done() or super()._wait_for_all(timeout_s)
+        if is_done and timeout_s is None:
+            for submission, index in self._places:
+                self._keeper.store_now(submission, index)
+        return is_done
+
+    def _value(self, number: int) -> object:
+        self._keeper.store_now(*self._places[number])
+        return super()._value(number)
+
+    def _input_form(self) -> None:
+        """Return None, because the controller cannot provide values that have no task."""
+
+    def _detached(self) -> DetachedResult:
+        if self.cached_count:
+            raise CannotCache(
+                f"the result of {self._name} cannot be pickled, because it has values from the"
+                " cache, which the cluster does not know. Pickle result.get() instead"
+            )
+        return super()._detached()
+
+
+class CachedMapResult(CachedResult, AsyncMapResult):
+    """The result of a map with ``cache=``."""

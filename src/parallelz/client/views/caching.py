@@ -1,0 +1,365 @@
+"""Calls with ``cache=``: looks up their results, and submits only the missing ones.
+
+Each item is a task of its own, so it is stored as soon as it finishes, and its result cannot
+depend on how the items were divided. `serialize.fingerprints` computes the keys, and
+`store.result_cache` has the files.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import itertools
+import os
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from types import FunctionType, ModuleType
+
+from parallelz.client import tasks
+from parallelz.client.initializers import state_of_step
+from parallelz.client.results.cached import (
+    CachedMapResult,
+    CachedResult,
+    Keeper,
+    Key,
+    cache_use_of,
+    not_kept_text,
+    submission_of_hits,
+)
+from parallelz.client.results.task_group import Place, cancel_soon, places_of
+from parallelz.client.views.imap import Chunk, LazyMapIterator, call_for, chunks_of, rows_of
+from parallelz.client.views.seeds import Streams
+from parallelz.client.views.unsendable import items_named
+from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.outgoing.arguments import dump_waiting, pickling
+from parallelz.client.wire.outgoing.definitions import Fixed, UserFunction
+from parallelz.client.wire.outgoing.name_conflicts import NameConflicts
+from parallelz.client.wire.pending.submission import Submission
+from parallelz.errors import CannotCache
+from parallelz.ids import digest_of
+from parallelz.protocol.messages import TaskOptions
+from parallelz.serialize.by_value.assigned_names import assigned_by_function
+from parallelz.serialize.fingerprints.calls import CallKeys, Context, digest_of_parts
+from parallelz.serialize.fingerprints.environment import changed_file
+from parallelz.serialize.fingerprints.functions import Fingerprint
+from parallelz.serialize.payload import PLAIN, Call
+from parallelz.serialize.references import Reference
+from parallelz.store.result_cache import Cache, name_of
+from parallelz.system import streams as standard_streams
+from parallelz.system.gc_pause import collection_paused
+
+GROUP_MAX = 1024
+"""Items that are submitted together. Their results are stored while the next are pickled."""
+
+COMPARED_MAX = 50  # earlier states of a function, of which the most similar explains a miss
+NAMED_MAX = 4  # changes in one message
+
+
+CacheChoice = bool | str | os.PathLike[str] | Cache
+
+
+def cache_of(value: object) -> Cache | None:
+    """Return the cache for a value of the option ``cache``."""
+    if value is None or value is False:
+        return None
+    if value is True:
+        return Cache()
+    if isinstance(value, Cache):
+        return value
+    if isinstance(value, str | os.PathLike) and os.fspath(value):
+        return Cache(value)
+    raise TypeError(f"cache must be True, False, a directory or a Cache, not {value!r:.80}")
+
+
+class CachedCalls:
+    """The calls of one map, or one single call.
+
+    Parameters
+    ----------
+    submit
+        Given the function and calls, which have their random streams, submits a task for each.
+    takes_several
+        Whether `submit` takes more than one call.
+
+    Raises
+    ------
+    CannotCache
+        From all methods, if a result could change without its key.
+    """
+
+    def __init__(
+        self,
+        connection: Connection,
+        cache: Cache,
+        function: UserFunction,
+        submit: Callable[..., Submission],
+        *,
+        streams: Streams | None,
+        options: TaskOptions | None,
+        is_bound: bool,
+        takes_several: bool,
+    ) -> None:
+        connection.check_open()
+        if not callable(function) and not isinstance(function, Reference):
+            raise TypeError(f"f must be callable, not {type(function)}")
+        self._connection, self._function, self._streams = connection, function, streams
+        self._submit, self._group_max = submit, GROUP_MAX if takes_several else 1
+        self._name = name = name_of(function)
+        self._fixed: Fixed | None = None
+        self._found_count = self._count = 0
+        self._cache, self._use = cache, cache_use_of(connection)
+        self._keeper = Keeper(self._use, name, self._write)
+        with _refusal_for(name):
+            _check_options(options, is_bound=is_bound)
+
+    def _read_function(self) -> None:
+        """Compute the function's digest. None of the user's code may run until it is fixed."""
+        connection, name = self._connection, self._name
+        with _refusal_for(name):
+            more = _parts_of_initializers(connection)
+            if self._streams is not None:
+                more["the seed"] = digest_of([repr(self._streams.seed).encode()])
+            check = functools.partial(_check_engines, connection.engine_names)
+            self._keys, _ = pickling(None, CallKeys, self._function, check, more)
+            self._shelf = self._cache.shelf(name, self._keys.digest)
+        self._reasons = _MissReasons(self._cache, name, self._keys, is_known=bool(self._shelf))
+
+    def apply(self, args: tuple[object, ...], kwargs: dict[str, object]) -> CachedResult:
+        """Look up or submit a single call."""
+        self._read_function()
+        call: Call = (PLAIN, args, kwargs)
+        places = self._places([self._streams.seeded_next(call) if self._streams else call])
+        if self._found_count and self._keys.digest not in self._use.said:
+            self._use.said.add(self._keys.digest)  # once, because a loop may make many calls
+            _say(f"Found results of {self._name} in the cache, {len(self._shelf):,} in all")
+        return CachedResult(self._connection, places, self._name, self._keeper, is_single=True)
+
+    def map(self, sequences: Sequence[Iterable[object]], **options: bool) -> CachedMapResult:
+        """Look up all items, and submit the missing ones; `options` are for the result."""
+        streams = self._streams
+        with collection_paused():
+            calls: list[Call] = [(PLAIN, args, {}) for args in zip(*sequences, strict=False)]
+            if streams is not None:
+                calls = [*map(streams.seeded, calls, streams.indices)]
+        self._read_function()  # only now, because a generator may change its variables
+        places = self._places(calls)
+        self._report()
+        return CachedMapResult(self._connection, places, self._name, self._keeper, **options)
+
+    def imap(
+        self,
+        sequences: Sequence[Iterable[object]],
+        limit: Callable[[int], float],
+        **options: bool,
+    ) -> LazyMapIterator:
+        """Look up or submit each item when it is read; see `LazyMapIterator`."""
+        self._read_function()
+        self._fixed = self._connection.fixed(self._function)
+
+        def submit(chunk: Chunk) -> Submission:
+            self._keys.file_states.clear()
+            call = call_for(
+                chunk, is_bound=False, return_exceptions=False, streams=self._streams
+            )
+            return self._places([call])[0][0]
+
+        return LazyMapIterator(
+            self._connection,
+            submit,
+            chunks_of(rows_of(sequences, self._streams), None),
+            limit,
+            functools.partial(tasks.abort, self._connection),
+            at_result=self._keeper.store_now,
+            at_end=self._report,
+            **options,
+        )
+
+    def _report(self) -> None:
+        """Say how many results were found, or what has changed if there were none."""
+        share = f"{self._found_count:,} of {self._count:,}"
+        text = f"Found {share} results of {self._name} in the cache"
+        if self._found_count:
+            _say(text)
+        elif self._count and (changes := self._reasons.changes):
+            _say(f"{text}: {changes}")
+        self._found_count = self._count = 0
+
+    def _places(self, calls: Sequence[Call]) -> list[Place]:
+        """Return the place of each call's result: in the cache, or in a new task."""
+        with _refusal_for(self._name), collection_paused():
+            keys, _ = pickling(None, lambda: [*map(self._keys.key_of, calls)])
+            found = self._shelf.find(key for key, _ in keys)
+            hits = submission_of_hits(self._name, [each for each in found if each is not None])
+            missing = [number for number, each in enumerate(found) if each is None]
+        computed = iter(self._submit_missing(calls, keys, missing))
+        self._found_count += hits.count
+        self._count += len(calls)
+        cached = iter(places_of(hits))
+        return [next(computed if each is None else cached) for each in found]
+
+    def _submit_missing(
+        self, calls: Sequence[Call], keys: Sequence[Key], missing: Sequence[int]
+    ) -> list[Place]:
+        places: list[Place] = []
+        try:
+            for start in range(0, len(missing), self._group_max):
+                group = missing[start : start + self._group_max]
+                self._fixed = self._fixed or self._connection.fixed(self._function)
+                with items_named(2, lambda call, _: group[call]):  # noqa: B023 - used at once
+                    submission = self._submit(self._fixed, *(calls[each] for each in group))
+                places += places_of(submission)
+                self._keeper.watch(submission, [keys[each] for each in group])
+                self._use.note_miss(submission, self._reasons.reason_for)
+                self._reasons.note_files(submission, (keys[each][1] for each in group))
+        except BaseException:
+            with contextlib.suppress(Exception):
+                cancel_soon(self._connection, places)
+            raise
+        return places
+
+    def _write(self, results: Sequence[tuple[Key, bytes, Sequence[memoryview]]]) -> None:
+        """Store results, except those whose files have changed since their keys were made."""
+        keys, records = self._keys, []
+        changed_in = functools.cache(lambda *files: changed_file(dict(files)))
+        for (key, context), data, frames in results:
+            path = changed_in(*keys.context.files.items()) if keys.context.files else None
+            path = path or (changed_in(*context.files.items()) if context.files else None)
+            if path is None:
+                records.append((key, keys.portable(data, frames, context)))
+            elif (self._name, "changed") not in self._use.said:
+                self._use.said.add((self._name, "changed"))
+                cause = (
+                    f"{path} changed while they ran; if tasks write there, use a str as path"
+                )
+                self._use.warn_once(not_kept_text(self._name, cause))
+        if records:
+            self._shelf.add(records, self._name, keys.parts)  # type: ignore[arg-type]
+
+
+class _MissReasons:
+    """Explains why results were not in the cache. It keeps none of the user's data alive."""
+
+    def __init__(self, cache: Cache, name: str, keys: CallKeys, *, is_known: bool) -> None:
+        self._cache, self._name, self._is_known = cache, name, is_known
+        self._digest, self._parts = keys.digest, keys.parts
+        self._files: dict[int, str] = {}  # by the number of a task: a file in its arguments
+
+    def note_files(self, submission: Submission, contexts: Iterable[Context]) -> None:
+        for number, context in enumerate(contexts, submission.first_number):
+            if context.files:
+                self._files[number] = " or ".join(itertools.islice(context.files, NAMED_MAX))
+
+    @functools.cached_property
+    def changes(self) -> str:
+        """How the function differs from its most similar state in the cache, if it does."""
+        if self._is_known:
+            return ""
+        now = {label: digest.hex() for label, digest in self._parts.items()}
+        earlier = self._cache.other_states(self._name, self._digest)
+        changes = [_differences(each, now) for each in itertools.islice(earlier, COMPARED_MAX)]
+        named = min(changes, key=len, default=[])
+        more = f", and {len(named) - NAMED_MAX} more" if len(named) > NAMED_MAX else ""
+        return ", ".join(named[:NAMED_MAX]) + more
+
+    def reason_for(self, number: int) -> str:
+        if not self._is_known:
+            return self.changes or f"the cache had no results of {self._name}"
+        text = f"{self._name} is unchanged, but had not succeeded with these arguments"
+        text += " at this index" if "the seed" in self._parts else ""
+        return (
+            f"{text}, or {self._files[number]} has changed" if number in self._files else text
+        )
+
+
+def _differences(before: Mapping[str, str], now: Mapping[str, str]) -> list[str]:
+    return [
+        *(f"{k} has changed" for k, digest in now.items() if before.get(k, digest) != digest),
+        *(f"{k} is new" for k in now if k not in before),
+        *(f"{k} is no longer used" for k in before if k not in now),
+    ]
+
+
+def _say(text: str) -> None:
+    with contextlib.suppress(OSError, ValueError):  # the results are worth more
+        standard_streams.write("stderr", f"{text}\n")
+
+
+# -- what cannot be cached ----------------------------------------------------------------
+
+
+@contextlib.contextmanager
+def _refusal_for(name: str) -> Iterator[None]:
+    try:
+        yield
+    except CannotCache as error:
+        raise CannotCache(f"cannot cache {name}: {error}") from None
+
+
+def _check_options(options: TaskOptions | None, *, is_bound: bool) -> None:
+    if is_bound:
+        raise CannotCache(
+            "a bound call gets the namespace of an engine, whose values only that engine has."
+            " Pass them as arguments"
+        )
+    if options is not None and (options.after or options.follow):
+        raise CannotCache(
+            "with `after` or `follow`, it may depend on what other tasks leave behind. Pass"
+            " their results as arguments, or wait for them first"
+        )
+
+
+def _check_engines(names: NameConflicts, found: Fingerprint) -> None:
+    """Raise CannotCache if code reads a variable whose value this program does not know."""
+    _check_names(names, found)
+    for module, name in found.module_variables if names.mentioned else ():
+        if _may_have_changed(names, module, name):
+            raise CannotCache(
+                f"it reads {module.__name__}.{name}, which code that you ran on the engines may"
+                " have changed, so only they know its value. Pass it as an argument"
+            )
+
+
+def _check_names(
+    names: NameConflicts, found: Fingerprint, allowed: Collection[str] = ()
+) -> None:
+    for name, reader in found.program_names.items():
+        if name in allowed:
+            continue
+        if names.is_set(name):
+            raise CannotCache(
+                f"{reader} reads {name!r}, which you have set on the engines, so only they know"
+                " its value. Pass it as an argument, or define it only in this program, after"
+                " rc[:].clear()"
+            )
+        if name in found.missing:
+            raise CannotCache(
+                f"{reader} reads {name!r}, which this program does not define, so only the"
+                " engines can have its value. Define it here, or pass it as an argument"
+            )
+
+
+def _may_have_changed(names: NameConflicts, module: ModuleType, name: str) -> bool:
+    """Return whether direct calls or initializers may have set a variable of a module."""
+    if name in names.written and module.__name__.rpartition(".")[2] in names.mentioned:
+        return True
+    called = (vars(module).get(word) for word in names.mentioned & vars(module).keys())
+    return any(
+        name in assigned
+        for function in called
+        if type(function) is FunctionType
+        for assigned in assigned_by_function(function)
+    )
+
+
+def _parts_of_initializers(connection: Connection) -> dict[str, bytes]:
+    """Return a digest for each initializer, because it may change the settings of libraries."""
+    parts = {}
+    names = connection.engine_names
+    for number, (function, call, sent) in enumerate(connection.initializers.origins(), 1):
+        found, _ = pickling(None, Fingerprint, (function, call))
+        own = [each for code in found.functions for each in assigned_by_function(code)]
+        _check_names(names, found, allowed={*itertools.chain(*own)})
+        digest = digest_of_parts(found.parts)
+        if sent != state_of_step(connection.definitions.plain(function), dump_waiting(call)):
+            digest += sent  # engines have run it in a state that this program no longer has
+        parts[f"initializer {number} ({name_of(function)})"] = digest
+    return parts

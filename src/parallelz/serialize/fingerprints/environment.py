@@ -1,0 +1,134 @@
+"""Describes the state of files and of installed packages."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib.util
+import os
+import re
+import stat
+import sys
+import time
+from collections.abc import Mapping
+from importlib import metadata
+
+from parallelz.errors import CannotCache
+from parallelz.ids import digest_of
+from parallelz.serialize.modules.uploads import LEFT_OUT
+from parallelz.settings import CACHE_FOLDER_PREFIX
+
+DIRECTORY_FILES_MAX = 20_000
+
+_SECOND_NS = 10**9
+_TICK_NS = 20_000_000  # the clock that stamps files advances at least this often
+_REQUIRED_NAME = re.compile(r"[\w.-]+")
+
+Files = Mapping[str, bytes]
+"""The states of files and directories, by their absolute paths."""
+
+
+def state_of_file(path: str) -> bytes:
+    """Return a digest of the size and time of a file, or of all files in a directory.
+
+    Raises
+    ------
+    CannotCache
+        If a directory has more than `DIRECTORY_FILES_MAX` entries.
+    """
+    found: list[tuple[object, ...]] = []
+    waiting, visited = [path], set()
+    while waiting:
+        each = waiting.pop()
+        try:
+            status = os.stat(each)
+            if not stat.S_ISDIR(status.st_mode):
+                found.append((each, status.st_size, status.st_mtime_ns))
+                _wait_for_tick(status.st_mtime_ns)
+            elif (status.st_dev, status.st_ino) not in visited:  # links may form a circle
+                visited.add((status.st_dev, status.st_ino))
+                listed = os.listdir(each)
+                names = sorted(filter(_counts, listed))
+                if names or not listed or each == path:  # otherwise it only holds a cache
+                    found.append((each,))
+                waiting += (os.path.join(each, name) for name in names)
+        except (OSError, ValueError) as error:
+            found.append((each, type(error).__name__))
+        if len(found) + len(waiting) > DIRECTORY_FILES_MAX:
+            raise CannotCache(
+                f"the directory {path} has more than {DIRECTORY_FILES_MAX:,} files, too many to"
+                " check for changes. Use the paths of single files, or str(path), which is not"
+                " checked"
+            )
+    return digest_of([repr(found).encode()])
+
+
+def _counts(name: str) -> bool:
+    return name not in LEFT_OUT and not name.startswith(CACHE_FOLDER_PREFIX)
+
+
+def _wait_for_tick(changed_ns: int) -> None:
+    """Wait until another change of a file would give it another time."""
+    tick_ns = _TICK_NS if changed_ns % _SECOND_NS else _SECOND_NS  # Lustre has whole seconds
+    age_ns = time.time_ns() - changed_ns
+    if 0 <= age_ns < tick_ns:
+        time.sleep((tick_ns - age_ns) / _SECOND_NS)
+
+
+def changed_file(files: Files) -> str | None:
+    """Return a path whose state is not the given one any more; None if there is none."""
+    return next((path for path, state in files.items() if state_of_file(path) != state), None)
+
+
+def versions_behind(name: str) -> Mapping[str, str] | None:
+    """Return the versions of a top-level package and of all that it requires, by name.
+
+    Return None if it is not installed here.
+    """
+    if name in sys.stdlib_module_names:
+        return {}
+    module = sys.modules.get(name)
+    origin = getattr(module, "__file__", None)
+    if module is None:
+        spec = importlib.util.find_spec(name)
+        if spec is None:
+            return None
+        origin = spec.origin
+    versions = dict(_installed_versions(name))
+    if not versions:  # such as a module that the user has compiled
+        files = origin and origin.removesuffix(f"{os.sep}__init__.py")
+        return {name: state_of_file(files).hex()} if files else None
+    running = vars(module).get("__version__") if module is not None else None
+    if isinstance(running, str) and not any(v.startswith(running) for v in versions.values()):
+        versions[name] = running  # it was upgraded after this program had imported it
+    if origin is not None and "-packages" not in origin and not origin.endswith(".py"):
+        versions[name] = state_of_file(origin).hex()  # compiled in an editable install
+    return versions
+
+
+@functools.cache
+def _installed_versions(name: str) -> Mapping[str, str]:
+    waiting = [name] if _distribution(name) else [*_distributions_by_package().get(name, ())]
+    versions: dict[str, str] = {}
+    while waiting:
+        each = re.sub(r"[-_.]+", "-", waiting.pop()).lower()
+        if each not in versions and (found := _distribution(each)):
+            versions[each], required = found
+            waiting += required
+    return dict(sorted(versions.items()))
+
+
+_distributions_by_package = functools.cache(metadata.packages_distributions)  # it is slow
+
+
+@functools.cache
+def _distribution(name: str) -> tuple[str, list[str]] | None:
+    """Return the version of an installed distribution, and the names of those it requires."""
+    with contextlib.suppress(metadata.PackageNotFoundError, ValueError):
+        found = metadata.distribution(name)
+        version = found.version or ""
+        if found.read_text("direct_url.json"):  # from a checkout, whose version rarely changes
+            version += " " + digest_of([(found.read_text("RECORD") or "").encode()]).hex()
+        required = (each for each in found.requires or () if "extra ==" not in each)
+        return version, [name[0] for name in map(_REQUIRED_NAME.match, required) if name]
+    return None

@@ -1,0 +1,422 @@
+"""Finds everything that a function depends on, and gives each part a name and a digest.
+
+It follows the same references as `by_value.captured.walk`. Unlike that walk, it keeps the name
+of each value, and it enters the user's own modules, whose variables may come from files.
+"""
+
+from __future__ import annotations
+
+import builtins
+import dis
+import enum
+import functools
+import importlib.machinery
+import os
+import platform
+import sys
+import warnings
+from collections import deque
+from collections.abc import Iterable
+from itertools import pairwise
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, NamedTuple, cast
+
+from parallelz.errors import CannotCache
+from parallelz.ids import digest_of
+from parallelz.serialize.by_value.captured import attributes_of_class
+from parallelz.serialize.by_value.pickler import (
+    MAIN_HOMES,
+    contents_of_cells,
+    global_names,
+    goes_by_value,
+    home_of,
+    is_sent_by_value,
+    module_with,
+    words_of,
+)
+from parallelz.serialize.conditions import provide
+from parallelz.serialize.fingerprints.environment import state_of_file, versions_behind
+from parallelz.serialize.fingerprints.values import ModuleName, ValueHasher, plain_bytes
+from parallelz.serialize.modules import user_modules
+from parallelz.serialize.modules.bundles import Source
+from parallelz.serialize.modules.imported_names import imports_in, imports_of
+from parallelz.serialize.reducers.decorated import is_dispatcher
+
+_IGNORED = frozenset(["__doc__", "__firstlineno__", "__slotnames__", "__module__"])
+_READ_ANY_NAME = frozenset(["eval", "exec", "globals"])
+_IMPORT_ANY_NAME = frozenset(["import_module", "__import__", "spec_from_file_location"])
+_READ_ARGUMENTS = frozenset(["argv", "parse_args", "parse_known_args"])
+_READ_ENVIRONMENT = frozenset(["environ", "getenv"])
+_READ_DOCSTRINGS = frozenset(["__doc__", "getdoc"])
+_IMPORT_ERRORS = frozenset(["ImportError", "ModuleNotFoundError"])
+_SETTINGS_WITHOUT_EFFECT = ("sys", "multiprocessing.managers")  # they only cause errors
+_HEAP_TYPE = 1 << 9  # the flag of classes that were not written in C
+
+
+class _Code(NamedTuple):
+    """Compiled code and the code inside it, without line numbers and docstrings."""
+
+    digest: bytes
+    words: frozenset[str]  # the globals and attributes that it uses
+    texts: frozenset[str]  # its string constants
+    class_variables: frozenset[str]  # that the classes inside it assign
+
+
+@functools.lru_cache(maxsize=4096)
+def _read(code: CodeType) -> _Code:
+    inner = [_read(each) for each in code.co_consts if isinstance(each, CodeType)]
+    steps = [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
+    listed: list[object] = []
+    for step, following in pairwise([*steps, steps[-1]]):
+        if following.opname == "STORE_NAME" and following.argval in _IGNORED:
+            continue
+        if step.opcode not in dis.hasconst:
+            listed.append((step.opname, step.arg))
+        else:  # by value, because a docstring shifts the numbers of the constants
+            constant = code.co_consts[step.arg or 0]
+            is_code = isinstance(constant, CodeType)
+            listed.append((step.opname, _read(constant).digest if is_code else constant))
+    counts = (code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount)
+    names = (code.co_name, code.co_names, code.co_varnames, code.co_freevars, code.co_cellvars)
+    flags = code.co_flags & 0x3EF  # neither nesting, docstrings nor imports from __future__
+    whole = (listed, counts, names, flags, code.co_exceptiontable)
+    stored = {step.argval for step in steps if step.opname == "STORE_NAME"}
+    texts = {each for each in code.co_consts if type(each) is str}
+    return _Code(
+        ValueHasher(str).digest(whole, "code"),
+        words_of(code),
+        frozenset(texts).union(*(each.texts for each in inner)),
+        frozenset(stored).union(*(each.class_variables for each in inner)),
+    )
+
+
+@functools.lru_cache(maxsize=1024)
+def _read_module(text: str) -> _Code:
+    try:
+        with warnings.catch_warnings(action="ignore"):  # importing it gives them
+            return _read(compile(text, "", "exec", dont_inherit=True))
+    except (SyntaxError, ValueError):
+        return _Code(digest_of([plain_bytes(text)]), frozenset(), frozenset(), frozenset())
+
+
+class Fingerprint:
+    """The digests of all parts of a function, class or other callable in its present state.
+
+    Parameters
+    ----------
+    words
+        The names of attributes that other code may read from the modules in `root`.
+
+    Attributes
+    ----------
+    parts
+        The digests by names for messages, such as "the global variable 'scale'".
+    files
+        The states of the files whose paths it refers to.
+    program_names
+        The names that it looks up in the namespace of an engine, with a function that does.
+    missing
+        Those of them that this program does not define.
+    module_variables
+        The variables of the user's modules that it reads, as pairs of module and name.
+    unique
+        The classes and sentinels in it that a copy cannot replace, by their names here.
+
+    Raises
+    ------
+    CannotCache
+        If it depends on something whose changes would not be noticed.
+    """
+
+    def __init__(self, root: object, words: Iterable[str] = ()) -> None:
+        self.parts: dict[str, bytes] = {"the version of Python": _digest(_python())}
+        self.program_names: dict[str, str] = {}
+        self.missing: set[str] = set()
+        self.module_variables: list[tuple[ModuleType, str]] = []
+        self.unique: dict[str, object] = {}
+        self.hasher = ValueHasher(self._name_of)
+        self.labels: dict[int, str] = {}  # of the functions and classes that were found, by id
+        self._taken: dict[str, int] = {}
+        self._found: list[FunctionType | type] = []  # keeps their ids valid
+        self._waiting: deque[FunctionType | type] = deque()
+        self._variables: dict[tuple[int, str], str] = {}  # labels by namespace and name
+        self._modules: set[str] = set()
+        self._held: dict[str, ModuleType] = {}  # own modules whose attributes code can read
+        self.words = set(words)
+        self._texts: set[str] = set()
+        self._put("the function or its bound arguments", root)
+        self._follow()
+        self._add_surroundings()
+        self.files = {path: state_of_file(path) for path in self.hasher.paths}
+        self.parts |= {f"the file {path}": state for path, state in self.files.items()}
+        self.unique |= {
+            k: each for k, each in self.hasher.seen.values() if type(each) is object
+        }
+
+    @property
+    def functions(self) -> list[FunctionType]:
+        """The functions whose code it covers."""
+        return [each for each in self._found if isinstance(each, FunctionType)]
+
+    def _put(self, label: str, value: object, *, is_lenient: bool = False) -> str:
+        """Add a part; return its label, which has a number if another part has the same."""
+        label = self._numbered(label)
+        self.parts[label] = self.hasher.digest(value, label, is_lenient=is_lenient)
+        return label
+
+    def _numbered(self, label: str) -> str:
+        count = self._taken[label] = self._taken.get(label, 0) + 1
+        return label if count == 1 else f"{label} (#{count})"
+
+    def _name_of(self, code: Any) -> str:  # noqa: ANN401 - see `ValueHasher`
+        """Return what stands for code in the digest of a value, and note that it is used."""
+        if isinstance(code, ModuleType | ModuleName):
+            name = code if isinstance(code, ModuleName) else code.__name__
+            if name in MAIN_HOMES:
+                raise CannotCache("it uses the module __main__, which differs on the engines")
+            self._use_module(str(name), code if isinstance(code, ModuleType) else None)
+            return f"module {name}"
+        if id(code) in self.labels:
+            return self.labels[id(code)]
+        module = str(code.__module__)
+        is_compiled = isinstance(code, type) and not code.__flags__ & _HEAP_TYPE
+        is_by_value = is_sent_by_value(code) and not is_compiled
+        if module not in MAIN_HOMES and module in sys.modules:
+            self._add_module(module)
+        if not is_by_value and not _is_users(module):
+            return f"{module}.{code.__qualname__}"
+        prefix = "" if module in MAIN_HOMES else f"{module}."
+        label = self.labels[id(code)] = self._numbered(prefix + code.__qualname__)
+        self._found.append(code)
+        self._waiting.append(code)
+        if is_by_value and isinstance(code, type):
+            self.unique[label] = code
+        return label
+
+    def _follow(self) -> None:
+        """Add the code that was found, and all that it refers to."""
+        provided: set[str] = set()
+        size = None
+        while size != (size := (len(self.parts), len(self._held), len(self.words))):
+            while self._waiting:
+                code = self._waiting.popleft()
+                if isinstance(code, type):
+                    self._add_class(code)
+                else:
+                    self._add_function(code)
+            while self.hasher.guarded:
+                guarded = self.hasher.guarded.pop()
+                if guarded.condition is provide:
+                    modules, values = cast("tuple[list[str], list[str]]", guarded.args)
+                    self._add_imports(modules, "it")
+                    provided.update(values, (name.partition(".")[0] for name in modules))
+            for module in list(self._held.values()):
+                self._add_attributes(module)
+            size = None if self._waiting or self.hasher.guarded else size
+        self.missing -= provided
+
+    # -- functions and classes -------------------------------------------------------------
+
+    def _add_function(self, function: FunctionType) -> None:
+        label, code = self.labels[id(function)], function.__code__
+        if is_dispatcher(function):
+            self._put(f"the implementations of {label}", dict(function.registry))  # type: ignore[attr-defined]
+            return
+        is_lenient = not is_sent_by_value(function)  # engines create it from its source
+        put = functools.partial(self._put, is_lenient=is_lenient)
+        variables = self._add_globals(function, label)
+        put(f"the code of {label}", (_read(code).digest, function.__name__, variables))
+        put(f"a default argument of {label}", (function.__defaults__, function.__kwdefaults__))
+        put(f"an attribute of {label}", vars(function))
+        for place, value in contents_of_cells(function).items():
+            put(f"the variable {code.co_freevars[place]!r} of {label}", value)
+
+    def _add_globals(self, function: FunctionType, label: str) -> list[str]:
+        """Add the global variables and the imports of a function; return their labels."""
+        code, names = function.__code__, function.__globals__
+        module = sys.modules.get(names.get("__name__") or "")
+        is_of_program = home_of(function) in MAIN_HOMES
+        if module is None or vars(module) is not names or module.__name__ in MAIN_HOMES:
+            module = None
+        elif not is_of_program:
+            self._add_module(module.__name__)
+            if not _is_users(module.__name__):
+                return []  # its version stands for its variables
+        read = _read(code)
+        self.words |= read.words
+        self._texts |= read.texts
+        _check_dynamic(function, label, is_of_program=is_of_program)
+        self._add_imports_of(function, label, module)
+        labels = []
+        for name in global_names(code):
+            if is_of_program:
+                self.program_names.setdefault(name, label)
+            if name in names:
+                labels.append(
+                    self._add_variable(names, name, None if is_of_program else module)
+                )
+            elif is_of_program and not (name in read.class_variables or name in vars(builtins)):
+                self.missing.add(name)
+        return labels
+
+    def _add_variable(self, names: dict[str, Any], name: str, module: ModuleType | None) -> str:
+        label = self._variables.get((id(names), name))
+        if label is None:
+            value = names[name]
+            is_code = issubclass(type(value), FunctionType | type | ModuleType)
+            if not is_code and (library := module_with(name, value)) is not None:
+                value = ModuleName(library)  # engines use their own, as with `os.environ`
+            if module is None:
+                label = self._put(f"the global variable {name!r}", value)
+            else:
+                is_imported = not goes_by_value(module.__name__) and module.__spec__ is not None
+                label = f"the variable {module.__name__}.{name}"
+                label = self._put(label, value, is_lenient=is_imported)
+                self.module_variables += [] if is_code else [(module, name)]
+            self._variables[id(names), name] = label
+        return label
+
+    def _add_class(self, kind: type) -> None:
+        label, is_lenient = self.labels[id(kind)], not is_sent_by_value(kind)
+        attributes = {k: v for k, v in attributes_of_class(kind).items() if k not in _IGNORED}
+        fields = vars(kind).get("__dataclass_fields__", {})
+        declared = (
+            repr(getattr(kind, "__annotations__", {})),
+            {name: dict(field.metadata) for name, field in fields.items()},
+        )
+        if issubclass(kind, enum.Enum):
+            attributes |= {name: each._value_ for name, each in kind.__members__.items()}
+        whole = (type(kind), kind.__bases__, declared, [*attributes])
+        self._put(f"the class {label}", whole, is_lenient=is_lenient)
+        for name, value in attributes.items():
+            self._put(f"the attribute {label}.{name}", value, is_lenient=is_lenient)
+
+    # -- modules ---------------------------------------------------------------------------
+
+    def _add_imports_of(
+        self, function: FunctionType, label: str, module: ModuleType | None
+    ) -> None:
+        """Add the modules that a function imports when it runs."""
+        code = function.__code__
+        names = imports_of(code)
+        if module is not None:  # its source tells what it imports; these may be relative
+            relative = (f"{module.__package__}.{name}" for name in names)
+            self._add_imports(filter(user_modules.is_own, (*names, *relative)), None)
+        else:
+            is_optional = not _IMPORT_ERRORS.isdisjoint(words_of(code))
+            self._add_imports(names, None if is_optional else label)
+
+    def _add_imports(self, names: Iterable[str], importer: str | None) -> None:
+        """Add modules by name; if `importer` needs one that is not here, raise CannotCache."""
+        for name in imports_in("".join(f"import {name}\n" for name in names)):
+            user_modules.want([name])
+            self._use_module(name, sys.modules.get(name))
+            is_package = "." not in name and not _is_users(name)
+            if importer and is_package and versions_behind(name) is None:
+                raise CannotCache(
+                    f"{importer} imports {name}, which this program cannot find, so its version"
+                    " is unknown. Install or import it here, too"
+                )
+
+    def _use_module(self, name: str, module: ModuleType | None) -> None:
+        """Add a module whose attributes the code can read."""
+        self._add_module(name)
+        is_made_here = module is not None and getattr(module, "__spec__", None) is None
+        if _is_users(name) or (is_made_here and "." not in name):
+            self._held.setdefault(name, module or ModuleType(name))
+
+    def _add_attributes(self, module: ModuleType) -> None:
+        """Add those attributes and submodules of a module whose names occur in the code."""
+        name, names = module.__name__, vars(module)
+        is_copied = goes_by_value(name) or module.__spec__ is None
+        for word in sorted(names.keys() if is_copied else self.words & names.keys()):
+            if not word.startswith("__"):
+                self._add_variable(names, word, module)
+        source = user_modules.current().sources.get(name)
+        if source is not None and source.is_package:  # as in ``from package import module``
+            inside = [f"{name}.{word}" for word in sorted(self.words - names.keys())]
+            user_modules.want(inside)
+            for each in inside:
+                if user_modules.is_own(each) or _compiled_file(each):
+                    self._use_module(each, sys.modules.get(each))
+
+    def _add_module(self, name: str) -> None:
+        """Add the source of an own module and all that it imports, or a package's version."""
+        waiting = [name]
+        for each in waiting:  # it grows meanwhile
+            if each in self._modules or each in MAIN_HOMES:
+                continue
+            self._modules.add(each)
+            own = user_modules.current()
+            source = own.sources.get(each)
+            if "." in each:
+                waiting.append(each.rpartition(".")[0])
+            if each in own.uploads:
+                self.parts[f"the upload {each}"] = own.uploads[each].digest
+            if source is not None:
+                waiting += self._add_source(each, source)
+            elif "." not in each:
+                for package, version in (versions_behind(each) or {}).items():
+                    self.parts[f"the version of {package}"] = _digest(version)
+            elif (file := _compiled_file(each)) is not None:
+                self.parts[f"the module {each}"] = state_of_file(file)
+
+    def _add_source(self, name: str, source: Source) -> Iterable[str]:
+        """Add the code of an own module; return the modules that it may import."""
+        read = _read_module(source.text or "")
+        self.parts[f"the module {name}"] = _digest(read.digest, goes_by_value(name))
+        if name not in sys.modules:  # so nothing tells which of its code is used
+            self.words |= read.words
+            self._texts |= read.texts
+        package = name if source.is_package else name.rpartition(".")[0]
+        imported = imports_in(source.text or "", package)
+        if _IMPORT_ANY_NAME.isdisjoint(read.words):
+            return imported
+        return *imported, *sorted(user_modules.current().sources)
+
+    def _add_surroundings(self) -> None:
+        """Add what the code can read without referring to it."""
+        for name, value in user_modules.current().settings.items():
+            if name not in _SETTINGS_WITHOUT_EFFECT:
+                self._put(f"a setting of {name}", value)
+        if not _READ_ARGUMENTS.isdisjoint(self.words):
+            self._put("the command line", sys.argv[1:])
+        if not _READ_ENVIRONMENT.isdisjoint(self.words):
+            for name in sorted(self._texts.intersection(os.environ)):
+                self._put(f"the environment variable {name}", os.environ[name])
+        if not _READ_DOCSTRINGS.isdisjoint(self.words):
+            self._put("a docstring", [each.__doc__ for each in self._found], is_lenient=True)
+
+
+def _check_dynamic(function: FunctionType, label: str, *, is_of_program: bool) -> None:
+    """Raise CannotCache if a function chooses its variables or modules only when it runs."""
+    code = function.__code__
+    found = _IMPORT_ANY_NAME & words_of(code)
+    if is_of_program:
+        found |= _READ_ANY_NAME.intersection(global_names(code)) - function.__globals__.keys()
+    if found:
+        raise CannotCache(
+            f"{label} uses {min(found)}(), so its code does not show which variables or modules"
+            " it needs. Refer to them by name"
+        )
+
+
+def _is_users(name: str) -> bool:
+    return user_modules.is_own(name) or goes_by_value(name)
+
+
+def _compiled_file(name: str) -> str | None:
+    """Return the file of an extension module inside one of the user's own packages."""
+    parent = user_modules.current().sources.get(name.rpartition(".")[0])
+    if parent is None or not (parent.is_package and parent.filename):
+        return None
+    spec = importlib.machinery.PathFinder.find_spec(name, [os.path.dirname(parent.filename)])
+    return None if spec is None else spec.origin
+
+
+def _python() -> str:
+    return f"{sys.implementation.name} {platform.python_version()}"
+
+
+def _digest(*values: object) -> bytes:
+    return digest_of([plain_bytes(values)])

@@ -1,0 +1,268 @@
+"""Computes digests of data that are the same in every process.
+
+Objects are taken apart as for pickling, so a digest covers what an engine would get. Types
+count (``1``, ``1.0`` and ``True`` differ), and so do the order of a dict and whether two
+references lead to the same mutable object. The order of a set does not.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import marshal
+import os
+import pickle
+import sys
+from collections.abc import Callable, Collection, Mapping
+from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
+from typing import Any, TypeVar
+
+import cloudpickle
+
+from parallelz.errors import CannotCache
+from parallelz.protocol.safe_strings import text_of
+from parallelz.serialize.by_value.captured import PARTS_OF
+from parallelz.serialize.conditions import dependent
+from parallelz.serialize.modules.uploads import Upload
+from parallelz.serialize.reducers import unsendable
+from parallelz.serialize.reducers.arrays import array_type
+from parallelz.serialize.reducers.table import by_name, reducers
+from parallelz.serialize.references import Reference
+from parallelz.system.signal_errors import pass_on_signal_error
+
+DIGEST_BYTES = 16
+
+PLAIN_TYPES = frozenset([int, float, complex, bool, str, type(None), type(...)])
+"""Types that `plain_bytes` takes, also in a tuple, list or dict."""
+
+_MARSHAL_VERSION = 2  # later versions depend on reference counts and on interning
+_CONTAINERS = (list, dict, set, frozenset)
+_ORDER_DEPTH = 3
+
+Seen = dict[int, tuple[str, object]]
+"""Mutable objects by id: where each was first met, and the object, so that its id stays."""
+
+
+def plain_bytes(value: Any) -> bytes:  # noqa: ANN401 - see `PLAIN_TYPES`
+    """Return bytes that are equal only for equal values of equal types."""
+    return marshal.dumps(value, _MARSHAL_VERSION)
+
+
+class ModuleName(str):
+    """Stands for the module with this name, which need not be imported."""
+
+    __slots__ = ()
+
+
+class ValueHasher:
+    """Computes the digests of several values that may share objects.
+
+    Parameters
+    ----------
+    name_of
+        Returns the text that stands for a function, class, module or `ModuleName`.
+    outer
+        The objects of another hasher, to which these values may refer.
+
+    Attributes
+    ----------
+    paths, guarded
+        The absolute paths and the `dependent` functions that it has met.
+    """
+
+    def __init__(self, name_of: Callable[[Any], str], outer: Seen | None = None) -> None:
+        self._name_of = name_of
+        self._outer = outer or {}
+        self._reducers: Mapping[type, Callable[[Any], object]] = {
+            **cloudpickle.Pickler.dispatch_table,
+            **reducers(is_bare=False),
+            **dict.fromkeys(unsendable.kinds, unsendable.reduce_unsendable),
+            object: lambda _: (object, ()),
+            memoryview: lambda view: (memoryview, (view.tobytes(), view.format, view.shape)),
+            Upload: lambda upload: (Upload, (upload.digest,)),
+            TypeVar: lambda variable: (TypeVar, (variable.__name__,)),
+        }
+        self._write: Callable[[Any], object] = len
+        self._label, self._count, self._is_lenient = "", 0, False
+        self.seen: Seen = {}
+        self.paths: dict[str, None] = {}
+        self.guarded: list[dependent[..., object]] = []
+
+    def digest(self, value: object, label: str, *, is_lenient: bool = False) -> bytes:
+        """Return the digest of a value.
+
+        Parameters
+        ----------
+        label
+            Names the value in messages, and in the digests of values that share a part of it.
+        is_lenient
+            Whether only the type counts of objects that cannot be pickled.
+
+        Raises
+        ------
+        CannotCache
+            If the value cannot be read, or refers to something that only engines have.
+        """
+        made = hashlib.blake2b(digest_size=DIGEST_BYTES)
+        self._write, self._count = made.update, 0
+        self._label, self._is_lenient = label, is_lenient
+        try:
+            self._add(value)
+        except RecursionError:
+            raise CannotCache(f"{label} is nested too deeply to check it for changes") from None
+        return made.digest()
+
+    def _add(self, value: Any) -> None:  # noqa: ANN401 - any object
+        kind: Any = type(value)
+        if kind in PLAIN_TYPES:
+            self._write(plain_bytes(value))
+        elif kind is tuple:
+            self._add_items("tuple", value)
+        elif kind is bytes:
+            self._add_memory(value)
+        elif issubclass(kind, FunctionType | ModuleType | ModuleName) or (
+            issubclass(kind, type) and kind not in self._reducers
+        ):
+            self._mark("code", self._name_of(value))
+        elif (seen := self.seen.get(id(value)) or self._outer.get(id(value))) is not None:
+            self._mark("same", seen[0])
+        else:
+            self._count += 1
+            self.seen[id(value)] = (f"{self._label}/{self._count}", value)
+            if kind in _CONTAINERS:
+                self._add_container(value)
+            elif not self._add_array(value):
+                self._add_object(value)
+            if kind.__hash__ not in (None, object.__hash__) and not _has_attributes(value):
+                del self.seen[id(value)]  # nobody can tell it from an equal copy
+
+    def _mark(self, *marks: object) -> None:
+        self._write(b"!" + plain_bytes(marks))
+
+    def _add_memory(self, memory: Any) -> None:  # noqa: ANN401 - a contiguous buffer
+        self._mark("memory", memoryview(memory).nbytes)
+        self._write(memory)
+
+    def _add_items(self, mark: str, items: Collection[object]) -> None:
+        self._mark(mark, len(items))
+        if PLAIN_TYPES.issuperset(map(type, items)):
+            self._write(plain_bytes(items))
+        else:
+            for item in items:
+                self._add(item)
+
+    def _add_container(self, value: Any) -> None:  # noqa: ANN401 - one of `_CONTAINERS`
+        if type(value) is dict:
+            self._add_items("dict", [*value, *value.values()])
+        else:
+            items = value if type(value) is list else sorted(value, key=_order_of)
+            self._add_items(type(value).__name__, items)
+
+    def _add_array(self, value: Any) -> bool:  # noqa: ANN401 - any object
+        """Add a plain array or a number of numpy; return False for all other objects."""
+        numpy, kind = sys.modules.get("numpy"), type(value)
+        if numpy is None or not (kind is array_type() or issubclass(kind, numpy.number)):
+            return False
+        if value.dtype.kind not in "biufc" or value.dtype.metadata:
+            return False
+        order = "F" if value.flags.fnc else "C"
+        self._mark(self._name_of(kind), value.dtype.str, value.shape, order)
+        self._write(value.ravel(order).view("u1"))
+        return True
+
+    def _add_object(self, value: Any) -> None:  # noqa: ANN401 - any object
+        kind: Any = type(value)
+        if kind is pickle.PickleBuffer or kind is bytearray:
+            self._mark(kind.__name__)
+            self._add_memory(pickle.PickleBuffer(value).raw())
+            return
+        self._check(value)
+        try:
+            parts = self._parts_of(value)
+        except Exception as error:  # the user's __reduce__ may raise anything
+            pass_on_signal_error(error)
+            if isinstance(error, RecursionError):
+                raise
+            if not self._is_lenient:
+                raise CannotCache(
+                    f"{self._label} cannot be checked for changes, because it cannot be pickled"
+                    f" ({text_of(error)}). Create that object inside the function"
+                ) from error
+            parts = [kind.__name__]
+        self._add_items("object", parts)
+
+    def _check(self, value: Any) -> None:  # noqa: ANN401 - any object
+        """Note or refuse an object that stands for something outside of it."""
+        kind: Any = type(value)
+        if issubclass(kind, Reference):
+            raise CannotCache(
+                f"{self._label} has a Reference to {value.name!r}, whose value only the engines"
+                " have. Pass the value itself"
+            )
+        if kind.__name__ == "memmap" and getattr(value, "mode", "") in ("r+", "w+"):
+            raise CannotCache(
+                f"{self._label} has a memmap that is open for writing, and a cached call would"
+                " not write to it. Open it with mode='r', and return the results"
+            )
+        if kind is dependent:
+            self.guarded.append(value)
+        elif kind is not Upload and issubclass(kind, os.PathLike):
+            self.paths[os.path.abspath(os.path.expanduser(os.fsdecode(value)))] = None
+
+    def _parts_of(self, value: Any) -> list[object]:  # noqa: ANN401 - any object
+        """Return what an object is made of."""
+        kind: Any = type(value)
+        if kind in (MethodType, BuiltinFunctionType) and (named := by_name(value)):
+            module, name = named[1]  # type: ignore[misc]
+            return [ModuleName(module), name]  # type: ignore[has-type]
+        if kind.__module__.startswith("numba.") and hasattr(value, "__wrapped__"):
+            return _parts_of_compiled(value)
+        # Pickle keeps the arguments of a partial apart from its keywords, and names built-ins.
+        if kind in PARTS_OF and kind.__name__ not in ("partial", BuiltinFunctionType.__name__):
+            return [kind.__name__, getattr(value, "__name__", ""), *PARTS_OF[kind](value)]
+        reduce = self._reducers.get(kind)
+        made: Any = value.__reduce_ex__(5) if reduce is None else reduce(value)
+        if isinstance(made, str):
+            module = pickle.whichmodule(value, made)  # type: ignore[attr-defined]
+            home = None if module == "__main__" else ModuleName(module)
+            return [home, made, kind, getattr(value, "__wrapped__", None)]
+        if kind.__reduce__ in (set.__reduce__, frozenset.__reduce__) and made[1] == ([*value],):
+            return [made[0], {*value}, *made[2:]]  # a subclass, whose order does not count
+        # The fourth and fifth are iterators over the items of a list and of a dict.
+        return [
+            [*part] if place in (3, 4) and part is not None else part
+            for place, part in enumerate(made)
+        ]
+
+
+def _has_attributes(value: object) -> bool:
+    """Return whether an object can change, although its class defines a hash."""
+    kind = type(value)
+    return bool(kind.__dictoffset__) and kind.__setattr__ is object.__setattr__
+
+
+def _parts_of_compiled(compiled: Any) -> list[object]:  # noqa: ANN401 - a function of numba
+    """Return its source and options; its pickle has a random id and machine code."""
+    dispatcher = getattr(compiled, "_dispatcher", compiled)
+    is_fixed = getattr(compiled, "_frozen", not getattr(compiled, "_can_compile", True))
+    signatures = [*map(str, dispatcher.overloads)] if is_fixed else []
+    options = (dispatcher.targetoptions, repr(dispatcher.locals), signatures)
+    return [type(compiled), compiled.__wrapped__, *options]
+
+
+def _order_of(value: Any, depth: int = _ORDER_DEPTH) -> str:  # noqa: ANN401 - any object
+    """Return a text by which to sort an element of a set. A tie can only cause a miss."""
+    kind: Any = type(value)
+    if kind in PLAIN_TYPES or kind is bytes:
+        return plain_bytes(value).hex()
+    if issubclass(kind, FunctionType | type):
+        return str(value.__qualname__)
+    if not depth:
+        return kind.__name__
+    if issubclass(kind, frozenset | set):
+        return str(sorted(_order_of(each, depth - 1) for each in value))
+    if issubclass(kind, tuple):
+        return str([_order_of(each, depth - 1) for each in value])
+    if kind.__repr__ is not object.__repr__:
+        return repr(value)
+    parts = getattr(value, "__dict__", {}).values()
+    return f"{kind.__name__}{[_order_of(each, depth - 1) for each in parts]}"

@@ -1,0 +1,401 @@
+"""Keeps the results of ``cache=True`` in a directory that several programs and hosts may share.
+
+::
+
+    parallelz-cache-1/           the number is the version of the format
+        simulate-3fa9.../        a shelf: the results of one function in one state
+            about.json           its name, and the digests of what it depends on
+            8c1e....log          records, which only one process appends
+
+No process changes what another one has written, so nothing needs a lock. Each record has
+checksums, so a reader skips one that is damaged or was cut off by a kill.
+
+Libraries do not fit. diskcache and sqlitedict use SQLite, and LMDB uses shared memory; their
+documentation rules out NFS, where the homes of most clusters are. `joblib.Memory` works there,
+but makes a directory and two files for each item, which exhausts quotas and takes minutes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+import functools
+import json
+import logging
+import os
+import re
+import secrets
+import shutil
+import struct
+import threading
+import zlib
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from io import BufferedReader
+from pathlib import Path
+from typing import NamedTuple
+
+from parallelz import settings
+from parallelz.errors import CannotCache
+from parallelz.options.values import named, size_text, to_size
+from parallelz.protocol.buffers import Frame
+
+logger = logging.getLogger(__name__)
+
+FORMAT = 1
+BYTES_MAX = 10 * 1000**3
+BYTES_MAX_VARIABLE = "PARALLELZ_CACHE_BYTES_MAX"
+
+_ABOUT = "about.json"
+_MAGIC = b"\x93PZ\x01"
+# The magic, the key, the number of frames, the length and checksum of the body, and the
+# checksum of all that. A body has the lengths of the frames, the frames, and the data.
+_HEADER = struct.Struct("<4s16sIQII")
+_CHECKED_BYTES = _HEADER.size - 4
+_SMALL_BYTES = 256  # smaller results are read with the index
+_SEARCH_BYTES = 1024 * 1024
+_WRITABLE_BY_OTHERS = 0o022
+_SHELF_NAME = re.compile(r"\w*-[0-9a-f]{32}")
+
+Stored = tuple[bytes, Sequence[Frame]]
+"""A pickled result: its data and its frames."""
+
+
+class CacheEntry(NamedTuple):
+    """The cached results of one function in one state."""
+
+    function: str
+    result_count: int
+    nbytes: int
+    last_used: datetime.datetime
+
+
+class Cache:
+    """A directory with cached results. Pass it as ``cache=``, or use it to list and clear them.
+
+    Parameters
+    ----------
+    directory
+        None: that of ``cache=True``, which is IPython's directory.
+    bytes_max
+        The limit, such as ``"50GB"``. Beyond it, the results of the functions that were unused
+        for the longest time are deleted. None: ``$PARALLELZ_CACHE_BYTES_MAX``, or 10 GB.
+    """
+
+    def __init__(
+        self,
+        directory: str | os.PathLike[str] | None = None,
+        bytes_max: int | str | None = None,
+    ) -> None:
+        chosen = settings.ipython_dir() if directory is None else Path(directory)
+        self.directory = chosen.expanduser().absolute()
+        if bytes_max is None:
+            limit = os.environ.get(BYTES_MAX_VARIABLE) or BYTES_MAX
+            self.bytes_max = named(BYTES_MAX_VARIABLE, to_size, limit)
+        else:
+            self.bytes_max = named("bytes_max", to_size, bytes_max)
+        self._root = self.directory / f"{settings.CACHE_FOLDER_PREFIX}{FORMAT}"
+
+    def __repr__(self) -> str:
+        return f"Cache({str(self.directory)!r}, bytes_max={self.bytes_max})"
+
+    def list(self) -> Sequence[CacheEntry]:
+        """Return an entry for each function and state of it, the latest used first."""
+        entries = []
+        for used_s, nbytes, path in reversed(_usage(self._checked_root())):
+            shelf = Shelf(path, self.bytes_max)
+            shelf.refresh()
+            used = datetime.datetime.fromtimestamp(used_s).astimezone()
+            entries.append(CacheEntry(_about(path)[0], len(shelf), nbytes, used))
+        return entries
+
+    def clear(self, function: object = None) -> int:
+        """Delete the results of a function, or of all; return how many bytes that has freed.
+
+        Parameters
+        ----------
+        function
+            The function or its name. Results of its earlier states are deleted, too.
+        """
+        name = function if isinstance(function, str | None) else name_of(function)
+        freed = 0
+        for _, nbytes, path in _usage(self._checked_root()):
+            if name is None or _about(path)[0] == name:
+                shutil.rmtree(path, ignore_errors=True)  # others may be using or clearing it
+                freed += nbytes
+        return freed
+
+    def shelf(self, name: str, digest: bytes) -> Shelf:
+        """Return the results of a function in one state, as they are now."""
+        shelf = _open_shelf(self._checked_root() / f"{_slug(name)}-{digest.hex()}", os.getpid())
+        shelf.bytes_max = self.bytes_max
+        shelf.refresh()
+        with contextlib.suppress(OSError):
+            os.utime(shelf.path)  # it is in use
+        return shelf
+
+    def other_states(self, name: str, digest: bytes) -> Iterator[Mapping[str, str]]:
+        """Yield the parts of the other cached functions with this name, the latest first."""
+        found = []
+        for path in self._root.glob(f"{_slug(name)}-*"):
+            with contextlib.suppress(OSError):
+                found.append((path.stat().st_mtime, path))
+        for _, path in sorted(found, reverse=True):
+            other_name, parts = _about(path)
+            if other_name == name and parts and not path.name.endswith(digest.hex()):
+                yield parts
+
+    def _checked_root(self) -> Path:
+        root = self._root
+        if os.path.lexists(root) and not _is_ours(root.resolve()):
+            raise CannotCache(
+                f"{root} belongs to another user, or others can write to it, so reading it"
+                " could run their code. Choose another directory, or use `chmod go-w` on yours"
+            )
+        return root
+
+
+def name_of(function: object) -> str:
+    """Return the name under which the results of a function are listed."""
+    while isinstance(function, functools.partial):
+        function = function.func
+    return str(getattr(function, "__name__", type(function).__name__))
+
+
+class _Location(NamedTuple):
+    """Where the body of a record is."""
+
+    file: Path
+    offset: int
+    frame_count: int
+    nbytes: int
+    checksum: int
+
+
+class Shelf:
+    """The results of one function in one state, by key. Any thread may use it."""
+
+    def __init__(self, path: Path, bytes_max: int) -> None:
+        self.path = path
+        self.bytes_max = bytes_max
+        self._lock = threading.RLock()
+        self._small: dict[bytes, bytes] = {}
+        self._large: dict[bytes, list[_Location]] = {}  # a damaged one is stored again
+        self._read_bytes: dict[str, int] = {}  # by the name of the file
+        self._own_file: Path | None = None
+        self._room_bytes = 0  # how much may be added before the cache is measured again
+
+    def __len__(self) -> int:
+        return len(self._small.keys() | self._large.keys())
+
+    def __bool__(self) -> bool:
+        return bool(self._small or self._large)
+
+    # -- reading ---------------------------------------------------------------------------
+
+    def refresh(self) -> None:
+        """Read the index of what was added since the last call, by any process."""
+        with self._lock:
+            sizes = _sizes_in(self.path) if _is_ours(self.path) else {}
+            if any(sizes.get(name, -1) < done for name, done in self._read_bytes.items()):
+                self._small, self._large, self._read_bytes = {}, {}, {}  # it was cleared
+                self._own_file = None
+            for name, size in sizes.items():
+                if name.endswith(".log") and size > self._read_bytes.get(name, 0):
+                    with contextlib.suppress(OSError), _open_own(self.path / name) as file:
+                        self._read_index(file, self.path / name, size)
+
+    def _read_index(self, file: BufferedReader, path: Path, size: int) -> None:
+        offset = file.seek(self._read_bytes.get(path.name, 0))
+        while len(header := file.read(_HEADER.size)) == _HEADER.size:
+            _, key, frame_count, nbytes, checksum, header_checksum = _HEADER.unpack(header)
+            if zlib.crc32(header[:_CHECKED_BYTES]) != header_checksum or not nbytes:
+                offset = _seek_magic(file, offset + 1)
+                continue
+            start = offset + _HEADER.size
+            if start + nbytes > size:
+                break  # its writer is still at work, or was killed
+            offset = start + nbytes
+            if frame_count or nbytes > _SMALL_BYTES:
+                location = _Location(path, start, frame_count, nbytes, checksum)
+                self._large.setdefault(key, []).append(location)
+                file.seek(offset)
+            elif zlib.crc32(data := file.read(nbytes)) == checksum:
+                self._small[key] = data
+        self._read_bytes[path.name] = min(offset, size)
+
+    def find(self, keys: Iterable[bytes]) -> list[Stored | None]:
+        """Return the result for each key; None if there is none, or it is damaged."""
+        found: list[Stored | None] = []
+        with self._lock, contextlib.ExitStack() as stack:
+            opened = functools.cache(lambda path: stack.enter_context(_open_own(path)))
+            for key in keys:
+                data = self._small.get(key)
+                stored: Stored | None = None if data is None else (data, ())
+                for location in self._large.get(key, ()):
+                    with contextlib.suppress(OSError):  # it was deleted meanwhile
+                        stored = stored or _read_body(opened(location.file), location)
+                found.append(stored)
+        return found
+
+    # -- writing ---------------------------------------------------------------------------
+
+    def add(
+        self, results: Iterable[tuple[bytes, Stored]], name: str, parts: Mapping[str, bytes]
+    ) -> None:
+        """Store results by their keys, for a function with this name and these parts.
+
+        Raises
+        ------
+        OSError
+            If the disk is full, the limit is reached, or the directory cannot be written.
+        """
+        pieces = [piece for key, stored in results for piece in _record(key, *stored)]
+        with self._lock:
+            self._make_room(sum(map(len, pieces)))
+            # A failure may leave half a record, so the next call then starts another file.
+            path, self._own_file = self._own_file, None
+            if path is None or not path.exists():
+                path = self._begin(name, parts)
+            # Closing makes NFS send the data, and report a full disk.
+            with open(path, "ab", opener=_open_private) as file:
+                file.writelines(pieces)
+            self._own_file = path
+
+    def _begin(self, name: str, parts: Mapping[str, bytes]) -> Path:
+        """Create the shelf if necessary; return the path for a new file of records."""
+        self.path.parent.mkdir(0o700, parents=True, exist_ok=True)
+        self.path.mkdir(0o700, exist_ok=True)
+        if not (_is_ours(self.path) and _is_ours(self.path.parent.resolve())):
+            raise PermissionError(f"other users can write to {self.path}")
+        path = self.path / f"{secrets.token_hex(8)}.log"
+        if not _about(self.path)[1]:
+            about = {"function": name, "parts": {k: each.hex() for k, each in parts.items()}}
+            with open(path.with_suffix(".new"), "w", opener=_open_private) as file:
+                json.dump(about, file, indent=1)
+            os.replace(file.name, self.path / _ABOUT)
+        return path
+
+    def _make_room(self, nbytes: int) -> None:
+        """Delete the shelves that were unused for the longest time, as far as necessary."""
+        if nbytes > self._room_bytes:
+            shelves = _usage(self.path.parent)
+            others = [each for each in shelves if each[2] != self.path]
+            room = self.bytes_max - sum(size for _, size, _ in shelves)
+            if nbytes > room + sum(size for _, size, _ in others):
+                raise OSError(
+                    f"they exceed the limit of {size_text(self.bytes_max)}; raise it with"
+                    f" {BYTES_MAX_VARIABLE} or Cache(bytes_max=...)"
+                )
+            for _, size, path in others:
+                if nbytes <= room:
+                    break
+                logger.info("The cache is full; deleting the results in %s", path)
+                shutil.rmtree(path, ignore_errors=True)
+                room += size
+            # Measure again from time to time, because other programs may be writing, too.
+            self._room_bytes = min(room, nbytes + self.bytes_max // 16)
+        self._room_bytes -= nbytes
+
+
+@functools.lru_cache(maxsize=8)
+def _open_shelf(path: Path, _pid: int) -> Shelf:
+    """Return the same shelf each time, except to a forked process, which needs its file."""
+    return Shelf(path, BYTES_MAX)
+
+
+def _record(key: bytes, data: bytes, frames: Sequence[Frame]) -> list[Frame]:
+    body: list[Frame] = [data]
+    if frames:
+        views = [memoryview(frame).cast("B") for frame in frames]
+        body = [struct.pack(f"<{len(views)}Q", *map(len, views)), *views, data]
+    header = _HEADER.pack(_MAGIC, key, len(frames), sum(map(len, body)), _checksum(body), 0)
+    checked = header[:_CHECKED_BYTES]
+    return [checked + zlib.crc32(checked).to_bytes(4, "little"), *body]
+
+
+def _read_body(file: BufferedReader, location: _Location) -> Stored | None:
+    file.seek(location.offset)
+    table = file.read(8 * location.frame_count)
+    lengths = [length for (length,) in struct.iter_unpack("<Q", table[: len(table) // 8 * 8])]
+    data_bytes = location.nbytes - len(table) - sum(lengths)
+    if data_bytes < 0:
+        return None
+    frames = [file.read(length) for length in lengths]
+    data = file.read(data_bytes)
+    return (data, frames) if _checksum([table, *frames, data]) == location.checksum else None
+
+
+def _checksum(pieces: Iterable[Frame]) -> int:
+    checksum = 0
+    for piece in pieces:
+        checksum = zlib.crc32(piece, checksum)
+    return checksum
+
+
+def _seek_magic(file: BufferedReader, offset: int) -> int:
+    """Move to where the next record may begin, or to the end; return that offset."""
+    while True:
+        file.seek(offset)
+        block = file.read(_SEARCH_BYTES)
+        if (place := block.find(_MAGIC)) >= 0:
+            return file.seek(offset + place)
+        if len(block) < _SEARCH_BYTES:
+            return file.tell()
+        offset += len(block) - len(_MAGIC)
+
+
+def _is_ours(directory: Path) -> bool:
+    return settings.is_private(directory, forbidden=_WRITABLE_BY_OTHERS)
+
+
+def _open_private(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)
+
+
+def _open_own(path: Path) -> BufferedReader:
+    """Open a file; raise PermissionError if another user could have written it."""
+    file = path.open("rb")
+    status = os.fstat(file.fileno())
+    is_ours = not hasattr(os, "geteuid") or status.st_uid == os.geteuid()
+    if not is_ours or status.st_mode & _WRITABLE_BY_OTHERS:
+        file.close()
+        raise PermissionError(f"another user could have written {path}")
+    return file
+
+
+def _slug(name: str) -> str:
+    return re.sub(r"\W", "", name, flags=re.ASCII)[:60]
+
+
+def _about(shelf: Path) -> tuple[str, Mapping[str, str]]:
+    """Return the name of a shelf's function, and its parts; none if they are damaged."""
+    try:
+        with _open_own(shelf / _ABOUT) as file:
+            about = json.load(file)
+        return str(about["function"]), dict(about["parts"])
+    except (OSError, ValueError, KeyError, TypeError):
+        return shelf.name.rpartition("-")[0], {}
+
+
+def _statuses_in(directory: Path) -> dict[str, os.stat_result]:
+    found = {}
+    with contextlib.suppress(OSError):
+        for name in os.listdir(directory):
+            with contextlib.suppress(OSError):  # it was deleted meanwhile
+                found[name] = os.lstat(directory / name)
+    return found
+
+
+def _sizes_in(directory: Path) -> dict[str, int]:
+    return {name: status.st_size for name, status in _statuses_in(directory).items()}
+
+
+def _usage(root: Path) -> list[tuple[float, int, Path]]:
+    """Return the time of the last use, the size and the path of each shelf, oldest first."""
+    found = []
+    for name, status in _statuses_in(root).items():
+        if _SHELF_NAME.fullmatch(name):
+            files = _statuses_in(root / name).values()
+            used_s = max(each.st_mtime for each in (status, *files))
+            found.append((used_s, sum(each.st_size for each in files), root / name))
+    return sorted(found)

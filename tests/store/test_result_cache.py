@@ -1,0 +1,116 @@
+"""The files of cached results survive kills, damage and other programs."""
+
+from __future__ import annotations
+
+import json
+import os
+
+import pytest
+
+from parallelz import Cache, CannotCache
+from parallelz.cli.ipclusterz import main
+from parallelz.store.result_cache import Shelf
+
+DIGEST = bytes(16)
+KEYS = [bytes([number]) * 16 for number in range(4)]
+RESULTS = [(b"small", ()), (b"x" * 300, []), (b"", [b"frame" * 9, b"other"]), (b"last", ())]
+
+
+def fill(cache, name="f", digest=DIGEST):
+    shelf = cache.shelf(name, digest)
+    shelf.add(zip(KEYS, RESULTS, strict=True), name, {"the code": digest})
+    return shelf
+
+
+def in_another_program(shelf):
+    other = Shelf(shelf.path, shelf.bytes_max)
+    other.refresh()
+    return other
+
+
+@pytest.fixture
+def cache(tmp_path):
+    return Cache(tmp_path)
+
+
+def test_damage_to_any_byte_loses_only_its_record(cache):
+    shelf = fill(cache)
+    (file,) = shelf.path.glob("*.log")
+    whole = file.read_bytes()
+    for place in range(len(whole)):
+        file.write_bytes(whole[:place] + bytes([whole[place] ^ 0x41]) + whole[place + 1 :])
+        found = in_another_program(shelf).find(KEYS)
+        assert found.count(None) == 1
+        assert all(each in (None, right) for each, right in zip(found, RESULTS, strict=True))
+    file.write_bytes(whole.replace(b"frame", b"FRAME", 1))
+    in_another_program(shelf).add([(KEYS[2], RESULTS[2])], "f", {})
+    assert in_another_program(shelf).find(KEYS) == RESULTS
+
+
+def test_a_reader_follows_a_writer_that_may_be_killed_at_any_byte(cache):
+    shelf = fill(cache)
+    (file,) = shelf.path.glob("*.log")
+    whole = file.read_bytes()
+    reader = Shelf(shelf.path, shelf.bytes_max)
+    for length in range(len(whole) + 1):
+        file.write_bytes(whole[:length])
+        reader.refresh()
+        found = [each for each in reader.find(KEYS) if each is not None]
+        assert found == RESULTS[: len(found)]
+    assert found == RESULTS
+
+
+def test_programs_write_to_files_of_their_own(cache):
+    one = cache.shelf("f", DIGEST)
+    other = in_another_program(one)
+    for number, pair in enumerate(zip(KEYS, RESULTS, strict=True)):
+        (one, other)[number % 2].add([pair], "f", {"the code": DIGEST})
+    assert cache.shelf("f", DIGEST).find(KEYS) == RESULTS
+    assert len(list(one.path.iterdir())) == 3
+
+
+def test_the_limit_deletes_the_function_that_was_unused_for_longest(cache, tmp_path):
+    for age, name in enumerate(("used", "unused")):
+        shelf = fill(cache, name)
+        for path in (shelf.path, *shelf.path.iterdir()):
+            os.utime(path, (age, age))
+    cache.shelf("used", DIGEST)
+    small = Cache(tmp_path, bytes_max=sum(each.nbytes for each in cache.list()) + 100)
+    shelf = fill(small, "new")
+    assert {each.function for each in cache.list()} == {"used", "new"}
+    with pytest.raises(OSError, match="exceed the limit"):
+        shelf.add([(KEYS[0], (bytes(5000), ()))], "new", {})
+    assert len(cache.list()) == 2
+
+
+def test_data_that_others_could_have_written_is_not_read(cache, monkeypatch):
+    shelf = fill(cache)
+    (file,) = shelf.path.glob("*.log")
+    assert not any(each.stat().st_mode & 0o077 for each in (file, *file.parents[:2]))
+    file.chmod(0o666)
+    assert in_another_program(shelf).find(KEYS) == [None] * 4
+    monkeypatch.setattr(os, "geteuid", lambda: file.stat().st_uid + 1)
+    with pytest.raises(CannotCache, match="belongs to another user"):
+        cache.shelf("f", DIGEST)
+
+
+def test_listing_and_clearing_leave_other_files_and_formats_alone(cache, tmp_path, capsys):
+    others = [tmp_path / "notes.txt", tmp_path / "parallelz-cache-2"]
+    for path in others:
+        path.touch()
+    fill(cache, "<lambda>")
+    fill(cache, "f")
+    fill(cache, "f", bytes([1]) * 16)
+    assert main(["cache", "--dir", str(tmp_path), "-o", "json"]) == 0
+    listed = json.loads(capsys.readouterr().out)
+    assert sorted((each["function"], each["result_count"]) for each in listed) == [
+        ("<lambda>", 4),
+        *[("f", 4)] * 2,
+    ]
+    assert main(["cache", "clear", "--dir", str(tmp_path), "--function", "f"]) == 0
+    assert main(["cache", "--dir", str(tmp_path)]) == 0
+    assert capsys.readouterr().out.count("<lambda>") == 1
+    assert cache.shelf("f", DIGEST).find(KEYS) == [None] * 4
+    assert cache.clear() > 0
+    assert cache.list() == []
+    assert all(path.exists() for path in others)
