@@ -168,6 +168,8 @@ class SqliteStore(Store):
             schema.prepare(db, self._path)
             db.execute("PRAGMA journal_mode = WAL")
             db.execute("PRAGMA synchronous = NORMAL")
+            # Some builds overwrite freed pages, and so would write the whole journal twice.
+            db.execute("PRAGMA secure_delete = FAST")
             db.execute(f"PRAGMA journal_size_limit = {LOG_BYTES}")
             _limit_log(db, LOG_BYTES)
             old_journal.fold(db)
