@@ -37,6 +37,8 @@ from parallelz.serialize.item_pickler import (
 from parallelz.serialize.payload import PLAIN, SEEDED, Call
 from parallelz.serialize.writable_arrays import WRITABLE
 
+PICKLER_AGE_S = 0.25  # then it forgets classes that later results may not need
+
 
 class LastTask(NamedTuple):
     """A task whose outcome is not a plain result."""
@@ -71,6 +73,8 @@ class BatchRunner:
         self._results = results
         self._pack = pack
         self._pickler = ItemPickler(has_head=True)
+        self._reset_s = 0.0  # when the pickler was reset
+        self._ended = (0, 0)  # the function of the last turn, and its last start
         self._task_s = 0.0  # how long each task of the last turn took
 
     def accepts(self, batch: QueuedBatch) -> bool:
@@ -82,10 +86,19 @@ class BatchRunner:
         results = self._results
         if not results:
             results.since_s = time.monotonic()  # before the I/O thread checks
-            results.extra_s = (
-                flush_interval.period_s(queue.waiting_count, self._task_s) - PERIOD_S
-            )
+        self._plan_flush(queue)
         return PERIOD_S - results.held_s
+
+    def replan_flush(self, queue: WorkQueue) -> None:
+        """Take new tasks into account, if the results in hand are those of the last turn."""
+        if self._ended[1] == self._started.count:
+            self._plan_flush(queue)
+
+    def _plan_flush(self, queue: WorkQueue) -> None:
+        """Decide for how long to hold the results, given the tasks that are waiting now."""
+        held_s = time.monotonic() - self._results.since_s
+        period_s = flush_interval.period_s(queue.waiting_count, self._task_s, held_s)
+        self._results.extra_s = period_s - PERIOD_S
 
     def run(self, batch: QueuedBatch, period_s: float = PERIOD_S) -> LastTask | None:
         """Run the tasks of the first batch in the queue, for `period_s` at most.
@@ -101,7 +114,7 @@ class BatchRunner:
         results = self._results.begin_list(
             task, numbers=tuple(left) if isinstance(left, list) else left
         )
-        self._pickler.reset()
+        self._prepare_pickler(batch)
         self._runner.is_disturbed = False
         before_count = self._started.count
         output.begin(task)
@@ -110,12 +123,28 @@ class BatchRunner:
         number, outcome = self._run_each(batch, task, places, results, period_s)
         end_streams()
         self._pickler.release()
+        self._ended = (id(batch.function), number)
         self._task_s = (time.monotonic() - began_s) / max(number - before_count, 1)
         if outcome is None:
             output.pause()
             return None
         task.start += number - before_count - 1
         return LastTask(task, number, outcome)
+
+    def _prepare_pickler(self, batch: QueuedBatch) -> None:
+        """Keep what the pickler has learned if this turn continues the last one.
+
+        Learning takes as long as pickling several tables. Classes of the program are always
+        pickled again, because tasks may have changed them.
+        """
+        now_s = time.monotonic()
+        if (
+            self._pickler.classes
+            or self._ended != (id(batch.function), self._started.count)
+            or now_s - self._reset_s > PICKLER_AGE_S
+        ):
+            self._pickler.reset()
+            self._reset_s = now_s
 
     def _run_each(  # noqa: C901, PLR0912, PLR0915 - each further call would slow down all tasks
         self,
