@@ -16,7 +16,7 @@ from parallelz.protocol.slices import ITEM_BYTES_MAX, payload_of
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.class_cache import load_head
 from parallelz.serialize.item_loader import are_plain, load_calls, load_items
-from parallelz.serialize.item_pickler import ItemPickler, dump_flat
+from parallelz.serialize.item_pickler import ItemPickler
 
 np = pytest.importorskip("numpy")
 
@@ -136,22 +136,3 @@ def test_calls_load_like_single_ones(different: list[Any], repeats: list[int]) -
     for call, item in zip(calls, items[1:], strict=True):
         if call is not None:
             assert shape_of(call[1]) == shape_of(payload.load(item)[1])
-
-
-@pytest.mark.parametrize(
-    "arguments", [[1, 2.5, None, True, 10**30], ["", "\udc80é"], [(1, "a"), (), (0.5, None)]]
-)
-def test_flat_calls_load_together_and_alone(arguments: list[object]) -> None:
-    calls = [(payload.PLAIN, (each,), {}) for each in arguments]
-    items = dump_flat(calls)
-    assert repr([*load_calls(items, 0)]) == repr([*map(payload.load, items)]) == repr(calls)
-
-
-@pytest.mark.parametrize(
-    "argument",
-    [[1], ([1],), ((1,),), Fraction(1), "x" * INLINE_BYTES_MAX, "x" * 100_000, (0.5,) * 2000],
-    ids=["list", "inner list", "nested", "object", "string", "two parts", "long tuple"],
-)
-def test_calls_with_mutable_or_large_arguments_are_not_flat(argument: object) -> None:
-    assert dump_flat([(payload.PLAIN, (argument,), {})]) is None
-    assert dump_flat([(payload.PLAIN, (), {"keyword": argument})]) is None

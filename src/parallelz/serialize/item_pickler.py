@@ -16,10 +16,7 @@ from __future__ import annotations
 import io
 import mmap
 import pickle
-from collections import deque
 from collections.abc import Callable, Sequence, Set
-from itertools import chain
-from operator import itemgetter, length_hint
 from struct import Struct
 from types import FunctionType, SimpleNamespace
 from typing import Any, NoReturn
@@ -30,7 +27,7 @@ from parallelz.serialize import payload
 from parallelz.serialize.by_value.class_cache import Classes, head_of
 from parallelz.serialize.by_value.pickler import is_importable
 from parallelz.serialize.memo_prefix import prefix_of
-from parallelz.serialize.payload import PLAIN_PROTOCOL, SIMPLE_TYPES, Call
+from parallelz.serialize.payload import PLAIN_PROTOCOL, SIMPLE_TYPES
 from parallelz.serialize.reducers.arrays import (
     array_type,
     reduce_bare_array,
@@ -41,7 +38,6 @@ from parallelz.serialize.reducers.memmap import reducers_of_mapped_files
 from parallelz.serialize.reducers.table import reducers
 from parallelz.system.signal_errors import pass_on_signal_error
 
-_FLAT_LENGTH_MAX = 256 * 1024  # of all tuples, and of all strings, in a slice
 _CODE_COUNT_MAX = 64  # in a prefix
 SMALL_BYTES_MAX = 2048  # copying a larger item takes longer than loading it alone
 PLAIN_START = bytes([0x80, PLAIN_PROTOCOL])
@@ -49,28 +45,6 @@ PLAIN_START = bytes([0x80, PLAIN_PROTOCOL])
 # ``pack(start, number, pickle.STOP)`` pickles a number three times as fast as pickle does.
 FLOAT_START, pack_float = PLAIN_START + pickle.BINFLOAT, Struct(">3sdc").pack
 INT_START, pack_int32 = PLAIN_START + pickle.BININT, Struct("<3sic").pack
-
-
-def dump_flat(calls: Sequence[Call]) -> list[bytes] | None:
-    """Pickle calls with only numbers and short strings, or tuples of these; otherwise None.
-
-    Such values are immutable and have no cycles, so they need neither a memo nor any rules.
-    """
-    values: list[Any] = [*chain.from_iterable(map(itemgetter(1), calls))]
-    types = set(map(type, values))
-    if types == {tuple} and sum(map(len, values)) <= _FLAT_LENGTH_MAX:
-        values = [*chain.from_iterable(values)]
-        types = set(map(type, values))
-    if not types <= SIMPLE_TYPES or any(map(itemgetter(2), calls)):
-        return None
-    if str in types and sum(map(length_hint, values)) > _FLAT_LENGTH_MAX:
-        return None
-    items: list[bytes] = []
-    pickler = pickle.Pickler(SimpleNamespace(write=items.append), PLAIN_PROTOCOL)
-    pickler.fast = True
-    deque(map(pickler.dump, calls), maxlen=0)
-    is_small = len(items) == len(calls) and max(map(len, items)) < INLINE_BYTES_MAX
-    return items if is_small else None
 
 
 class ItemPickler:

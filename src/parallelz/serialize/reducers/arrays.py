@@ -113,7 +113,8 @@ def _reduce(array: Array, *, is_bare: bool) -> tuple[object, ...]:
     elif not memory.flags.writeable:
         memory = _writeable(memory)
     buffer = pickle.PickleBuffer(memory)
-    return (_make_array, (buffer, dtype, array.shape, "F" if is_fortran else "C"))
+    kind = _names_of_types().get(id(dtype), dtype)  # several times as fast as a dtype
+    return (_make_array, (buffer, kind, array.shape, "F" if is_fortran else "C"))
 
 
 def _reduce_small(array: Array, *, is_bare: bool) -> tuple[object, ...]:

@@ -11,12 +11,13 @@ from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.slices import SLICE_COUNT_MAX, RangeCalls, fits
 from parallelz.serialize.by_value.captured import members_of
 from parallelz.serialize.by_value.class_cache import Classes
-from parallelz.serialize.item_pickler import ItemPickler, dump_flat
+from parallelz.serialize.item_pickler import ItemPickler
 from parallelz.serialize.payload import (
     PLAIN,
     Call,
     members_of_classes,
 )
+from parallelz.serialize.uniform_calls import dump_uniform
 
 SLICE_BYTES = 2 * 1024 * 1024  # a slice of this size gets no more items
 
@@ -83,8 +84,8 @@ class Slicer:
         it can avoid further copies.
         """
         calls = self.calls
-        if (flat := dump_flat(calls)) is not None:
-            return [*flat]
+        if (uniform := dump_uniform(calls, self._joint.ids, SLICE_BYTES)) is not None:
+            return [*uniform]
         if self._framed_bytes > BYTES_MAX:
             return None
         if self._pickler is None:
