@@ -53,7 +53,7 @@ def test_times_are_legible() -> None:
 
 
 def test_arrays_and_tables_are_named() -> None:
-    assert described(np.zeros((2, 3))) == "<array of <f8, shape (2, 3)>"
+    assert described(np.zeros((2, 3))) == "<array of f8, shape (2, 3)>"
     assert described(np.zeros((200, 300))) == "<array of f8, shape (200, 300)>"
     assert "DataFrame" in described(pd.DataFrame({"a": [1]}))
     assert described(lambda x: x) == "<function or class>"
