@@ -161,3 +161,10 @@ def test_a_command_to_copy_names_the_same_cluster() -> None:
     args = parser.parse_args(["status", "--profile-dir=/home/my lab", "--cluster-id=b"])
     assert common.same_cluster(args) == " '--profile-dir=/home/my lab' --cluster-id=b"
     assert common.same_cluster(parser.parse_args(["status"])) == ""
+
+
+def test_every_subcommand_has_a_function():
+    (subcommands,) = ipclusterz.build_parser()._subparsers._group_actions
+    assert len(subcommands.choices) > 10
+    for name in subcommands.choices:
+        assert callable(ipclusterz.function_of(name))

@@ -9,7 +9,7 @@ from parallelz.protocol.outputs import Outputs
 from parallelz.store import record
 from parallelz.store.ended_record import ended_from
 from parallelz.store.memory import MemoryStore
-from parallelz.store.restored import ENDED_KEYS
+from parallelz.store.rows import ENDED_KEYS
 
 TASK_ID = TaskId("client-0")
 FINE = TaskEnded(TASK_ID, "ok", EngineId(3), 10.0, 11.0, b"result", retries=2)

@@ -24,7 +24,7 @@ from parallelz.store.record import (
     Record,
     SubmissionRecord,
 )
-from parallelz.store.restored import ENDED_KEYS
+from parallelz.store.rows import ENDED_KEYS
 
 IDS = [tid(number) for number in range(10)]
 ORDERS = st.lists(

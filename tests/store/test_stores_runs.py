@@ -33,7 +33,8 @@ from parallelz.store.record import (
     Record,
     SubmissionRecord,
 )
-from parallelz.store.restored import ENDED_KEYS, REFUSAL
+from parallelz.store.restored import REFUSAL
+from parallelz.store.rows import ENDED_KEYS
 
 NEXT = Run("second", RUN.cluster)
 

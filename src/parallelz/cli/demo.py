@@ -53,7 +53,7 @@ class DemoError(ParallelzError):
     """A result differs from the serial one, or a package is not installed."""
 
 
-def main(args: argparse.Namespace) -> int:
+def demo(args: argparse.Namespace) -> int:
     """Run the demo; return the exit status."""
     common.end_on_signals()
     try:

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import argparse
+import importlib
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from parallelz.cli import common, configured
 from parallelz.launch.names import ClusterOptions
 from parallelz.options.flags import add_flags, refusing
 from parallelz.options.values import to_count, to_port, to_seconds
 from parallelz.store.choice import to_store
+
+OWN_MODULES = ("adopt", "cache", "dashboard", "demo", "metrics", "timeline", "top")
+"""The subcommands that have a module with their name. The others are in `commands`."""
 
 DESCRIPTION = """\
 Start, watch and stop clusters. A cluster is a controller and engines, which run your tasks.
@@ -273,47 +277,14 @@ def build_parser() -> common.Parser:
 
 def run(args: argparse.Namespace) -> int:
     """Run the chosen command."""
-    if args.command == "demo":
-        from parallelz.cli import demo
+    return function_of(args.command)(args)
 
-        return demo.main(args)
-    if args.command == "top":
-        from parallelz.cli import top
 
-        return top.top(args)
-    if args.command == "metrics":
-        from parallelz.cli import metrics
-
-        return metrics.metrics(args)
-    if args.command == "cache":
-        from parallelz.cli import cache
-
-        return cache.cache(args)
-    if args.command == "adopt":
-        from parallelz.cli import adopt
-
-        return adopt.adopt(args)
-    if args.command == "timeline":
-        from parallelz.cli import timeline
-
-        return timeline.timeline(args)
-    if args.command == "dashboard":
-        from parallelz.cli import dashboard
-
-        return dashboard.dashboard(args)
-    from parallelz.cli import commands
-
-    command = {
-        "start": commands.start,
-        "stop": commands.stop,
-        "status": commands.status,
-        "list": commands.list_clusters,
-        "engines": commands.engines,
-        "clean": commands.clean,
-        "logs": commands.logs,
-        "create": commands.create,
-    }[args.command]
-    return command(args)
+def function_of(command: str) -> Callable[[argparse.Namespace], int]:
+    """Import the function of a subcommand, late, so that help and errors appear immediately."""
+    module = command if command in OWN_MODULES else "commands"
+    name = "list_clusters" if command == "list" else command
+    return getattr(importlib.import_module(f"parallelz.cli.{module}"), name)  # type: ignore[no-any-return]
 
 
 def main(argv: Sequence[str] | None = None) -> int:

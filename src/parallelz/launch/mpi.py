@@ -16,12 +16,12 @@ from typing import Annotated, Any
 import msgspec
 
 from parallelz import settings
-from parallelz.engine.options import NO_OPTIONS, EngineOptions
+from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.environment import private_file, with_variables, write_private
 from parallelz.launch.launcher import Place
 from parallelz.launch.launcher_options import to_options
-from parallelz.launch.local.engines import NO_LAUNCHER_OPTIONS, LocalEngines
+from parallelz.launch.local.engines import LocalEngines
 from parallelz.options.option import Option, as_arguments, as_variables
 
 CRASHES = (
@@ -96,24 +96,14 @@ class MPIEngines(LocalEngines):
     Options = MPIOptions
     _log_lines_shown = 40  # mpiexec names the cause first, and then explains it at length
 
-    def __init__(
-        self,
-        place: Place,
-        n: int,
-        *,
-        set_id: str = "1",
-        options: EngineOptions = NO_OPTIONS,
-        launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
-    ) -> None:
+    def _configure(self, launcher_options: Mapping[str, Any]) -> None:
         self._mpi = to_options(MPIOptions, launcher_options, "mpi")
-        if options.memory_limit:
+        if self.options.memory_limit:
             raise ClusterError(
                 "engines of the launcher mpi cannot have a memory limit, because MPI ends all"
                 " ranks when one ends"
             )
-        super().__init__(place, n, set_id=set_id, options=options)
-        self.launcher_options = dict(launcher_options)
-        self._name = f"MPI program {set_id}"
+        self._name = f"MPI program {self._set_id}"
 
     def _was_killed(self, returncode: int) -> bool:
         # If a signal killed a rank, MPICH returns its number, and Open MPI adds 128.

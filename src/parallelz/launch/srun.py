@@ -19,14 +19,13 @@ from typing import Annotated, Any
 import msgspec
 
 from parallelz import settings
-from parallelz.engine.options import NO_OPTIONS, EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.environment import chosen_variables, without_variables
 from parallelz.launch.batch.queue import QueueError
 from parallelz.launch.batch.slurm import SlurmEngines
-from parallelz.launch.launcher import Place, last_lines
+from parallelz.launch.launcher import last_lines
 from parallelz.launch.launcher_options import to_options
-from parallelz.launch.local.engines import ANOTHER_BEGINS, NO_LAUNCHER_OPTIONS, LocalEngines
+from parallelz.launch.local.engines import ANOTHER_BEGINS, LocalEngines
 from parallelz.options.option import Option, as_arguments
 
 STEP_MARK = "= engines run in the job step "
@@ -101,19 +100,9 @@ class SrunEngines(LocalEngines):
     runs_in_jobs = True
     Options = SrunOptions
 
-    def __init__(
-        self,
-        place: Place,
-        n: int,
-        *,
-        set_id: str = "1",
-        options: EngineOptions = NO_OPTIONS,
-        launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
-    ) -> None:
+    def _configure(self, launcher_options: Mapping[str, Any]) -> None:
         self._srun = _to_options(launcher_options)
-        super().__init__(place, n, set_id=set_id, options=options)
-        self.launcher_options = dict(launcher_options)
-        self._name = f"srun of engine set {set_id}"
+        self._name = f"srun of engine set {self._set_id}"
 
     @staticmethod
     def needs_network(launcher_options: Mapping[str, Any]) -> bool:

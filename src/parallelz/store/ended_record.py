@@ -26,7 +26,7 @@ def ended_from(record: Mapping[str, object]) -> tuple[TaskEnded, list[bytes]]:
     Parameters
     ----------
     record
-        The record of an ended task, with `restored.ENDED_KEYS`.
+        The record of an ended task, with `rows.ENDED_KEYS`.
 
     Returns
     -------

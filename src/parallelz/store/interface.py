@@ -15,8 +15,8 @@ from parallelz.store.choice import HistoryOptions
 from parallelz.store.query import KEYS, USUAL_KEYS, Condition, QueryError, check_keys, parse
 from parallelz.store.record import Record
 from parallelz.store.recorded_run import EngineChange
-from parallelz.store.restored import ENDED_KEYS, Ends
-from parallelz.store.rows import PENDING, FunctionRow
+from parallelz.store.restored import Ends
+from parallelz.store.rows import ENDED_KEYS, PENDING, FunctionRow
 
 USUAL_ORDER = ("submitted",)
 LIMIT_MAX = 2**31 - 1

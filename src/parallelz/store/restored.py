@@ -85,30 +85,8 @@ class Ends(msgspec.Struct):
 
     looked_up_count: int  # how many ids the answer covers; ask again for the rest
     pending: list[TaskId]  # recorded tasks among these that have not ended
-    ended: list[dict[str, object]]  # records of those that have, with `ENDED_KEYS`
+    ended: list[dict[str, object]]  # records of those that have, with `rows.ENDED_KEYS`
 
 
 REFUSAL = "refusal"
 """Key of a record that says why its pickles are withheld, and what to do."""
-
-ENDED_KEYS = (
-    "msg_id",
-    "status",
-    "submitted",
-    "engine_id",
-    "engine_uuid",
-    "started",
-    "completed",
-    "received",
-    "data",
-    "frames",
-    "data_bytes",
-    "ename",
-    "evalue",
-    "traceback",
-    "stdout",
-    "stderr",
-    "outputs",
-    "execute_result",
-    "retries",
-)

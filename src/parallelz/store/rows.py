@@ -70,6 +70,7 @@ END_COLUMNS = (
     "outputs",
     "execute_result",
 )
+ENDED_KEYS = ("msg_id", "submitted", *END_COLUMNS)  # enough to rebuild an answer
 COLUMNS = SUBMISSION_COLUMNS + END_COLUMNS
 END = len(SUBMISSION_COLUMNS)
 STATUS = COLUMNS.index("status")

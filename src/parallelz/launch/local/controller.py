@@ -60,7 +60,14 @@ def controller_command(
     # -P prevents the controller from importing a random.py of the user.
     command = [python, "-P", "-m", "parallelz.cli.ipcontrollerz"]
     command += ["--launched", place.socket_dir]
-    command += ["--profile-dir", str(place.profile_dir), "--cluster-id", place.cluster_id]
+    return command + cluster_arguments(place, options, ready_fd, resume=resume)
+
+
+def cluster_arguments(
+    place: Place, options: ControllerOptions, ready_fd: int | None, *, resume: bool
+) -> list[str]:
+    """Return the arguments that a controller and its SSH keeper have in common."""
+    command = ["--profile-dir", str(place.profile_dir), "--cluster-id", place.cluster_id]
     command += as_arguments(options)
     if ready_fd is not None:
         command += ["--ready-fd", str(ready_fd)]

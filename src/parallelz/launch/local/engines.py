@@ -363,10 +363,6 @@ class LocalEngines(LocalProcess):
         options: EngineOptions = NO_OPTIONS,
         launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
     ) -> None:
-        if launcher_options:
-            raise ClusterError(
-                f"the launcher local has no options, but was given {list(launcher_options)}"
-            )
         log = settings.log_file(place.profile_dir, place.cluster_id, f"engines-{set_id}")
         super().__init__(f"engine set {set_id}", log)
         self._set_id = set_id
@@ -375,7 +371,15 @@ class LocalEngines(LocalProcess):
         self._place = place
         self.n = n
         self.options = options
-        self.launcher_options = launcher_options
+        self.launcher_options = dict(launcher_options)
+        self._configure(launcher_options)
+
+    def _configure(self, launcher_options: Mapping[str, Any]) -> None:
+        """Check and store the options of the launcher; raise ClusterError if invalid."""
+        if launcher_options:
+            raise ClusterError(
+                f"the launcher local has no options, but was given {list(launcher_options)}"
+            )
 
     @staticmethod
     def needs_network(launcher_options: Mapping[str, Any]) -> bool:

@@ -20,10 +20,10 @@ from parallelz.errors import ClusterError
 from parallelz.launch.cluster_file import ChangingFacts
 from parallelz.launch.launcher import Place
 from parallelz.launch.launcher_options import to_options
-from parallelz.launch.local.controller import DEFAULTS, LocalController
+from parallelz.launch.local.controller import DEFAULTS, LocalController, cluster_arguments
 from parallelz.launch.local.engines import NO_LAUNCHER_OPTIONS
 from parallelz.launch.ssh.engines import LAUNCHER_VARIABLE, LoginOptions, check_ssh, server_of
-from parallelz.options.option import Option, as_arguments
+from parallelz.options.option import Option
 
 
 class SSHControllerOptions(LoginOptions, frozen=True):
@@ -96,15 +96,6 @@ class SSHController(LocalController):
 
     def _command(self, *, ready_fd: int | None = None, resume: bool = False) -> list[str]:
         check_ssh()
-        place, options = self._place, self._options
         command = [sys.executable, "-P", "-m", "parallelz.launch.ssh.controller_login"]
-        command += ["--profile-dir", str(place.profile_dir), "--cluster-id", place.cluster_id]
-        command += ["--socket-dir", place.socket_dir]
-        command += as_arguments(options)
-        if ready_fd is not None:
-            command += ["--ready-fd", str(ready_fd)]
-        if place.parent_pid is not None:
-            command += ["--parent-pid", str(place.parent_pid)]
-        if resume:
-            command.append("--resume")
-        return command
+        command += ["--socket-dir", self._place.socket_dir]
+        return command + cluster_arguments(self._place, self._options, ready_fd, resume=resume)

@@ -25,11 +25,10 @@ from parallelz import settings
 from parallelz.engine.options import NO_OPTIONS, EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.environment import check_variables
-from parallelz.launch.launcher import Place, describe_code
+from parallelz.launch.launcher import describe_code
 from parallelz.launch.launcher_options import to_options
 from parallelz.launch.local.engines import (
     ANOTHER_BEGINS,
-    NO_LAUNCHER_OPTIONS,
     LocalEngines,
     LocalProcess,
 )
@@ -269,19 +268,9 @@ class SSHEngines(LocalEngines):
     linger_s = 0.0
     Options = SSHOptions
 
-    def __init__(
-        self,
-        place: Place,
-        n: int,
-        *,
-        set_id: str = "1",
-        options: EngineOptions = NO_OPTIONS,
-        launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
-    ) -> None:
+    def _configure(self, launcher_options: Mapping[str, Any]) -> None:
         self._ssh = to_ssh_options(launcher_options)
-        chosen_hosts(self._ssh, n)
-        super().__init__(place, n, set_id=set_id, options=options)
-        self.launcher_options = dict(launcher_options)
+        chosen_hosts(self._ssh, self.n)
 
     @staticmethod
     def needs_network(launcher_options: Mapping[str, Any]) -> bool:
