@@ -61,7 +61,7 @@ class ParallelzError(Exception):
 
 
 class EngineError(ParallelzError):
-    """An engine died. The text says which one, and why."""
+    """An engine died. The message says which one, and why."""
 
 
 class ClusterError(ParallelzError):
@@ -69,7 +69,7 @@ class ClusterError(ParallelzError):
 
 
 class TaskLost(EngineError, ClusterError):
-    """Nobody can tell any more what happened to the task. It may have run, but not again.
+    """It is no longer known what happened to the task. It may have run, but will not again.
 
     Either its cluster ended before the task did, or the controller died and there is no record
     of the task, because the database was lost or the cluster has none (``--store none``).
@@ -123,7 +123,7 @@ class ImpossibleDependency(UnmetDependency):
 
 
 class InvalidDependency(ImpossibleDependency):
-    """The task can never run, because its dependency makes no sense."""
+    """The task can never run, because its dependency is invalid."""
 
 
 class DependencyTimeout(TaskTimeout, ImpossibleDependency):
@@ -143,7 +143,7 @@ class NoEnginesRegistered(ParallelzError):
 
 
 class SerializationError(ParallelzError):
-    """An object cannot be sent. The text says which part of it, and why.
+    """An object cannot be sent. The message says which part of it, and why.
 
     Attributes
     ----------
@@ -173,7 +173,7 @@ class NotRecorded(ParallelzError, LookupError):
 
 
 class NothingToDebug(ParallelzError):
-    """The debugger cannot open. The text says why, and what you can do instead."""
+    """The debugger cannot open. The message says why, and what you can do instead."""
 
 
 class QueueFull(ParallelzError):
@@ -181,7 +181,7 @@ class QueueFull(ParallelzError):
 
 
 class ClientClosed(ParallelzError):
-    """The client was closed. Make a new one."""
+    """The client was closed. Create a new one."""
 
 
 class ConnectionFileError(ClusterError):
@@ -262,7 +262,7 @@ class RemoteError(ParallelzError):
         return (remote_error, (state, *fields), self.__notes__)
 
     def __reduce_ex__(self, protocol: object) -> tuple[object, ...]:
-        # The original class may have a method of its own, which does not know our fields.
+        # The original class may have its own method, which does not know our fields.
         return self.__reduce__()
 
     def __setstate__(self, notes: list[str]) -> None:  # type: ignore[override]
@@ -439,7 +439,7 @@ _HEAP_TYPE = 1 << 9  # Py_TPFLAGS_HEAPTYPE: made by a class statement, not in C
 
 
 class ExceptionState(NamedTuple):
-    """Everything that makes an exception, except its traceback."""
+    """The state of an exception, without its traceback."""
 
     original: type  # of exceptions
     args: tuple[object, ...]

@@ -71,7 +71,7 @@ PAYLOAD_BYTES_MAX = 1024 * 1024
 it is needed, and uses shared memory between processes on one host."""
 
 UNCLAIMED_BYTES_MAX = 256 * 1024 * 1024
-"""The same for a result that no client is there to receive, so that only the history has it."""
+"""The same for a result whose client is not connected, so that only the history has it."""
 
 CACHE_FOLDER_PREFIX = "parallelz-cache-"
 """The folder of cached results has this name, followed by the version of its format."""

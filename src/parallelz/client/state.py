@@ -178,7 +178,7 @@ def _reasons(connection: Connection, task_ids: list[TaskId]) -> list[str]:
     told = _why_by_controller(connection, task_ids)
     unknown = [task_id for task_id in task_ids if task_id not in told]
     if unknown:
-        # First, because a question to the history would wait for all submissions.
+        # First, because a query of the history would wait for all submissions.
         told |= _why_not_there(connection, unknown)
     unknown = [task_id for task_id in unknown if task_id not in told]
     if unknown:
@@ -217,7 +217,7 @@ def _why_by_history(connection: Connection, task_ids: list[TaskId]) -> dict[Task
     }
     pending = [task_id for task_id in task_ids if _is_pending(records.get(task_id))]
     if pending:
-        # A task that another client has just submitted may have arrived after the question.
+        # A task that another client has just submitted may have arrived after the query.
         sentences |= _why_by_controller(connection, pending)
     return sentences
 
@@ -245,7 +245,7 @@ def _ask_state(
 def _recorded(
     connection: Connection, task_ids: list[TaskId]
 ) -> tuple[dict[TaskId, Record], str]:
-    """Return records of tasks, and what to say about missing ones."""
+    """Return records of tasks, and a message for missing ones."""
     try:
         records = known_records(connection, task_ids, RECORD_KEYS)
     except RemoteError as error:

@@ -109,10 +109,10 @@ class LazyMapIterator(Iterator[Value]):
         # By first item. A watcher must not hold its submission, because the result would then
         # live until the next garbage collection.
         self._pending: OrderedDict[int, _Pending] = OrderedDict()
-        self._item_count = 0  # of what was read
+        self._item_count = 0  # items read so far
         self._arrived: deque[int] = deque()  # those that ended, if not ordered
         self._items: list[Value] = []  # left of the task that is being given, the last first
-        self._error: Exception | None = None  # for when nothing is pending any more
+        self._error: Exception | None = None  # raised when nothing is pending any more
         self._echo = OutputEcho(has_headings=True)
         self._read_ahead()
         if not self._pending:
@@ -171,7 +171,7 @@ class LazyMapIterator(Iterator[Value]):
 
         With a slow input, results that are ready are returned before the next item is read.
         """
-        # Grow slowly, so that a loop that ends early has not run many tasks in vain.
+        # Grow slowly, so that a loop that ends early has not run many needless tasks.
         step = min(1 + self._quick_count // OUTSTANDING_PER_ENGINE, STEP_MAX)
         limit = self._limit(step)
         step = STEP_MAX if limit == math.inf else min(step, (int(limit) + 1) // 2)

@@ -1,4 +1,4 @@
-"""What a function refers to: `walk` is the one way to find it.
+"""Finds the objects that a function refers to. `walk` is the only traversal that does so.
 
 A function *carries* its closure, its defaults, the object of a method and the arguments of a
 partial. Each task gets its own copy of these, but not of global values and classes.
@@ -55,7 +55,7 @@ PARTS_OF: dict[type, Callable[[Any], Iterable[object]]] = {
     GetSetDescriptorType: lambda _: [],
     MemberDescriptorType: lambda _: [],
 }
-"""What is in objects that only wrap others, by their types."""
+"""Returns the contents of wrapper objects, by their type."""
 
 _OF_PYTHON = frozenset(
     [
@@ -68,7 +68,7 @@ _OF_PYTHON = frozenset(
         "_abc_impl",
     ]
 )
-"""Attributes of classes that contain what other attributes do, or nothing of the user."""
+"""Class attributes that only repeat other attributes, or contain nothing of the user's."""
 
 
 def walk(
@@ -139,7 +139,7 @@ class Survey:
         self.is_complete = True
 
     def code_in(self, data: object) -> list[object]:
-        """Read an object; return the code in it that goes by value and was not met before."""
+        """Read an object; return the by-value code in it that was not seen before."""
         count = len(self._pickler.outside)
         try:
             self._pickler.dump(data)
@@ -216,10 +216,10 @@ def _content(cell: CellType) -> object:
 
 
 def may_change(carried: object) -> bool:
-    """Return whether a call of this may change what it carries.
+    """Return whether a call may mutate the objects that this callable carries.
 
     The results of `functools.cache` and the machine code of numba do not count, because they
-    are there to be used again. Nor do classes, which are the same for all tasks.
+    exist to be reused. Nor do classes, which are the same for all tasks.
     """
     return not all(map(_is_fixed, data_carried_by(carried))) or any(
         not _assigned_names(each.__code__).isdisjoint(each.__code__.co_freevars)  # `nonlocal`

@@ -1,15 +1,14 @@
-"""Pickles what pickle alone cannot: functions by value, memoryviews, types of users.
+"""Pickles what pickle alone cannot: functions by value, memoryviews, and users' types.
 
 A function that the receiver can import is pickled by name, which needs nothing from this
 module. Any other function is pickled *by value*: its code, defaults, closure and source lines,
 and the values of the global names that its code reads. On the receiving side,
 
 * a function of ``__main__`` uses the namespace of the engine (on a client: ``__main__``) as its
-  globals. The names that came with it are *injected*: assigned there, unless the user has set
-  them. A later function can supply another value for a injected name, but never for a name that
-  the user has set;
+  globals. The names shipped with it are *injected*: assigned there, unless the user has set
+  them. A later function can replace an injected value, but never one that the user has set;
 * a function from another module, such as a lambda in a library, has separate globals, so that
-  names of users do not affect libraries. So has a generated function, whose globals are a
+  the user's names do not affect libraries. So does a generated function, whose globals are a
   dictionary that was passed to `exec` or `eval`.
 
 A global value that cannot be pickled is not sent. If the function then raises a `NameError` on
@@ -83,11 +82,11 @@ class Share(Protocol):
     """How functions share the global values that are sent with them."""
 
     def note(self, function: FunctionType) -> bool:
-        """Note a function that is pickled by value; return whether it is new."""
+        """Record a function that is pickled by value; return whether it is new."""
         ...
 
     def value(self, value: object, *, is_of_main: bool) -> object:
-        """Return what stands for a global value; raise an error if it cannot be pickled."""
+        """Return the stand-in for a global value; raise if it cannot be pickled."""
         ...
 
 
@@ -104,7 +103,7 @@ _EVERYWHERE = {"__name__", "__builtins__", "__spec__", "__loader__", "__package_
 
 
 class FunctionState(NamedTuple):
-    """What is set on a function after its creation, because it may refer to the function."""
+    """The attributes that are set after a function is created, because they may refer to it."""
 
     name: str
     qualname: str
@@ -349,7 +348,7 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
     Attributes
     ----------
     has_functions
-        Whether it has met a function that goes by value.
+        Whether it has pickled a function by value.
     """
 
     has_functions = False
@@ -412,8 +411,8 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
 class _StateProbe(ByValuePickler):
     """Reads the state of a class, to notice each change.
 
-    Other classes have states of their own. Nor do the global variables of the program belong to
-    it, which the receiver assigns anyway.
+    Other classes have their own states. The program's globals are excluded, too, because the
+    receiver assigns them anyway.
     """
 
     def __init__(self, scale: SizeCounter) -> None:
@@ -440,7 +439,7 @@ def digest_of_state(state: object) -> Digest:
 
 
 def _with_slots(kind: Any, found: Any) -> object:  # noqa: ANN401 - as cloudpickle returns it
-    """Let cloudpickle create a class with its slots, as it does not do by itself.
+    """Make cloudpickle create a class with its slots, which it otherwise omits.
 
     Without them, the objects of the receiver have a ``__dict__``. The sender could not unpickle
     them, because its own have none.
@@ -455,7 +454,7 @@ def _with_slots(kind: Any, found: Any) -> object:  # noqa: ANN401 - as cloudpick
 
 
 def reduce_memoryview(view: memoryview) -> tuple[object, ...]:
-    """Return how to make an equal, read-only view; contiguous memory is not copied."""
+    """Return the reduce tuple of an equal, read-only view; contiguous memory is not copied."""
     if not _can_be_cast(view) and (array := _as_array(view)) is not None:
         return (_make_memoryview_of, (array,))
     flat = view.cast("B") if view.c_contiguous and view.nbytes else memoryview(view.tobytes())
@@ -463,7 +462,7 @@ def reduce_memoryview(view: memoryview) -> tuple[object, ...]:
 
 
 def _can_be_cast(view: memoryview) -> bool:
-    """Whether a view of bytes can be made such a one."""
+    """Whether a view of bytes can be cast to this view's format and shape."""
     try:
         memoryview(bytes(view.itemsize)).cast(view.format)  # type: ignore[call-overload]
     except (ValueError, TypeError):
@@ -616,7 +615,7 @@ class SizeCounter:
 
 
 class DataPickler(ByValuePickler):
-    """Pickles a value without the code that goes by value, which may refer to the value again.
+    """Pickles a value without its by-value code, which may refer back to the value.
 
     Attributes
     ----------
@@ -650,7 +649,7 @@ class DataPickler(ByValuePickler):
 
 
 outsides: list[Sequence[object]] = []
-"""What was left out of the values that are being unpickled. A global, as pickle calls us."""
+"""The objects left out of the values being unpickled. Global, because pickle calls us."""
 
 
 def _outside(number: int) -> object:
@@ -681,7 +680,7 @@ def dump_linked(
 
 
 def _data_to_send(value: object, share: Share | None, *, is_of_main: bool) -> object:
-    """Return a value, or what stands for it; raise if it cannot be pickled."""
+    """Return a value or its stand-in; raise if it cannot be pickled."""
     if type(value) in (int, float, bool, type(None)):
         return value
     _refuse(value)

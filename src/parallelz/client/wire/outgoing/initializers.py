@@ -113,7 +113,7 @@ class Initializers:
             self._replace([each for each in self.entries if each.step.number != number])
 
     def clear(self, *, is_everywhere: bool) -> None:
-        """Note that namespaces were cleared. Clearing all of them ends persistent values."""
+        """Record that namespaces were cleared. Clearing all of them ends persistent values."""
         with self._lock:
             self._clear_count += 1
             self._replace([e for e in self.entries if e.names is None or not is_everywhere])

@@ -1,7 +1,7 @@
 """Warns when a name has one value in the program and another one on engines.
 
-A function brings the program's global variables along, but a name that the program has set on
-an engine wins there. That surprises users in two cases, and each gets one warning:
+A function is shipped with the program's global variables, but a name that the program has set
+on an engine wins there. That surprises users in two cases, and each gets one warning:
 
 * The program rebinds the name later, and tasks keep using the value of the engines.
 * An engine joins later. It lacks the name, so its tasks use the value of the program.
@@ -51,7 +51,7 @@ class _Setting(NamedTuple):
 
 
 def _fingerprint(value: object) -> object:
-    """Return what tells a value from others without keeping it alive."""
+    """Return a fingerprint that identifies a value without keeping it alive."""
     kind = type(value)
     is_small = kind in (int, float, bool) or (kind is str and len(value) < _TEXT_LENGTH_MAX)  # type: ignore[arg-type]
     return (kind, value if is_small else id(value))
@@ -111,7 +111,7 @@ class NameConflicts:
                 self.written |= attributes_set_by(each.__code__)
 
     def note_push(self, values: Mapping[str, object], *, is_persistent: bool = False) -> None:
-        """Note that these values are pushed."""
+        """Record that these values are pushed."""
         for key, value in values.items():
             name = key.partition(".")[0].partition("[")[0]
             pushed = _fingerprint(value) if name == key else None
@@ -120,7 +120,7 @@ class NameConflicts:
                 self._note_text(key)
 
     def note_assigned(self, assigned: Assigned, *, is_persistent: bool = False) -> None:
-        """Note that engines run code which sets these names."""
+        """Record that engines run code which sets these names."""
         program = _program()
         # Not np.append(...), which changes nothing.
         changed = [n for n in assigned.changed if type(program.get(n)) is not ModuleType]
@@ -129,7 +129,7 @@ class NameConflicts:
         self._note(assigned.bound, None, is_bound=True, is_persistent=is_persistent)
 
     def note_call(self, function: object, call: Call, *, is_persistent: bool = False) -> None:
-        """Note that all engines of a view make this call."""
+        """Record that all engines of a view make this call."""
         while type(function) is partial:
             function = function.func
         if type(function) is not FunctionType:
