@@ -25,7 +25,7 @@ from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.protocol.slices import ITEM_BYTES_MAX
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.class_cache import Classes, head_of
-from parallelz.serialize.by_value.pickler import is_importable
+from parallelz.serialize.inspection import is_importable
 from parallelz.serialize.memo_prefix import prefix_of
 from parallelz.serialize.payload import PLAIN_PROTOCOL, SIMPLE_TYPES
 from parallelz.serialize.reducers.arrays import (

@@ -112,7 +112,7 @@ class Debugging:
             # Last, because the debugger would stop in the next call.
             self._debugger(task_id)[0].set_trace(frame)
 
-    def look_at(self, failed_id: str, theme: str) -> str:
+    def post_mortem(self, failed_id: str, theme: str) -> str:
         """Open the debugger on a failed task; the running task exists only for that.
 
         Parameters

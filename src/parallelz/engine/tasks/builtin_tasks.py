@@ -42,7 +42,7 @@ def retire_after(count: int) -> None:
 
 def pull(namespace: Namespace, names: str | list[str]) -> object:
     """Return the value of a name or expression, or a list of values for a list."""
-    current_injected_globals().uncover()
+    current_injected_globals().unshadow()
     if isinstance(names, str):
         return _pull_one(names)
     return [_pull_one(name) for name in names]
@@ -72,7 +72,7 @@ def execute(
 
     A `silent` cell does not keep its value. The client fills in the reply.
     """
-    current_injected_globals().uncover()
+    current_injected_globals().unshadow()
     number = None
     try:
         if filename:
@@ -104,5 +104,5 @@ def complete(namespace: Namespace, line: str, column: int) -> tuple[str, list[st
 
 
 def debug(namespace: Namespace, task_id: str, theme: str) -> str:
-    """Open the debugger on a failed task; see `Debugging.look_at`."""
-    return debugging.look_at(task_id, theme)
+    """Open the debugger on a failed task; see `Debugging.post_mortem`."""
+    return debugging.post_mortem(task_id, theme)

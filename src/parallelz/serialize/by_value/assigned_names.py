@@ -11,7 +11,7 @@ from itertools import pairwise
 from types import CodeType, FunctionType
 from typing import NamedTuple
 
-from parallelz.serialize.by_value.pickler import global_names
+from parallelz.serialize.inspection import global_names
 
 _LOADS = ("LOAD_GLOBAL", "LOAD_NAME")
 _CHANGING_METHODS = frozenset(["add", "append", "extend", "insert", "setdefault", "update"])

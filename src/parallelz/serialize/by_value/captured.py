@@ -23,12 +23,8 @@ from types import (
 )
 from typing import Any
 
-from parallelz.serialize.by_value.pickler import (
-    DataPickler,
-    SizeCounter,
-    global_names,
-    is_sent_by_value,
-)
+from parallelz.serialize.by_value.pickler import DataPickler, SizeCounter
+from parallelz.serialize.inspection import global_names, is_sent_by_value
 from parallelz.serialize.modules.uploads import Upload
 from parallelz.serialize.mutable_members import Members, Memo, is_mutable, members_in
 from parallelz.serialize.namespace.injected import MISSING

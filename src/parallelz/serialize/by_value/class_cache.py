@@ -16,8 +16,8 @@ from weakref import WeakSet, WeakValueDictionary
 from parallelz.ids import Digest, digest_of
 from parallelz.lru import LRU
 from parallelz.serialize.by_value import class_states
-from parallelz.serialize.by_value.pickler import is_sent_by_value
 from parallelz.serialize.by_value.snapshot import Snapshot
+from parallelz.serialize.inspection import is_sent_by_value
 from parallelz.serialize.modules.bundles import Modules
 from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.namespace.injected import (

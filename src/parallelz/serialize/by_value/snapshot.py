@@ -22,13 +22,8 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from parallelz.serialize.by_value.captured import ATOMS, PARTS_OF, Survey, own_parts, walk
-from parallelz.serialize.by_value.pickler import (
-    VALUE_BYTES_MAX,
-    DataPickler,
-    global_names,
-    goes_by_value,
-    is_sent_by_value,
-)
+from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX, DataPickler
+from parallelz.serialize.inspection import global_names, goes_by_value, is_sent_by_value
 from parallelz.serialize.modules.imported_names import imports_of
 from parallelz.serialize.mutable_members import Members
 from parallelz.serialize.namespace.injected import MISSING

@@ -11,7 +11,7 @@ import functools
 from collections.abc import Iterable
 from types import CodeType, FunctionType
 
-from parallelz.serialize.by_value.pickler import words_of
+from parallelz.serialize.inspection import words_of
 
 _STORING = frozenset(["STORE_SUBSCR", "DELETE_SUBSCR", "STORE_ATTR", "DELETE_ATTR"])
 _CHANGING = frozenset(["add", "append", "extend", "insert", "setdefault", "update"])

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from parallelz.ids import digest_of
 from parallelz.protocol.buffers import Buffer
 from parallelz.serialize import payload
-from parallelz.serialize.by_value.pickler import ByValuePickler, is_sent_by_value
+from parallelz.serialize.by_value.pickler import ByValuePickler
 from parallelz.serialize.fingerprints.environment import Files, state_of_file
 from parallelz.serialize.fingerprints.functions import Fingerprint
 from parallelz.serialize.fingerprints.values import (
@@ -25,6 +25,7 @@ from parallelz.serialize.fingerprints.values import (
     ValueHasher,
     plain_bytes,
 )
+from parallelz.serialize.inspection import is_sent_by_value
 from parallelz.serialize.payload import Call, Payload
 
 _MARKS_OF_UNIQUE = (b"_class_of", b"by_value.class_states", b"reducers.sentinels")

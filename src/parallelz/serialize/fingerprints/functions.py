@@ -27,16 +27,18 @@ from parallelz.serialize.by_value.captured import attributes_of_class
 from parallelz.serialize.by_value.pickler import (
     MAIN_HOMES,
     contents_of_cells,
-    global_names,
-    goes_by_value,
     home_of,
-    is_sent_by_value,
     module_with,
-    words_of,
 )
 from parallelz.serialize.conditions import provide
 from parallelz.serialize.fingerprints.environment import state_of_file, versions_behind
 from parallelz.serialize.fingerprints.values import ModuleName, ValueHasher, plain_bytes
+from parallelz.serialize.inspection import (
+    global_names,
+    goes_by_value,
+    is_sent_by_value,
+    words_of,
+)
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.bundles import Source
 from parallelz.serialize.modules.imported_names import imports_in, imports_of

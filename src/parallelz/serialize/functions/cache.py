@@ -30,11 +30,6 @@ from parallelz.serialize.by_value.captured import (
     own_parts,
 )
 from parallelz.serialize.by_value.copied_rng import held_by, warn_of_generators
-from parallelz.serialize.by_value.pickler import (
-    goes_by_value,
-    is_any_by_value,
-    is_importable,
-)
 from parallelz.serialize.by_value.snapshot import Snapshot, are_same
 from parallelz.serialize.functions.definitions import (
     Definition,
@@ -47,6 +42,7 @@ from parallelz.serialize.functions.definitions import (
 )
 from parallelz.serialize.functions.object_graph import Graph, Splitter
 from parallelz.serialize.functions.task_copies import Copyable, copyable
+from parallelz.serialize.inspection import goes_by_value, is_any_by_value, is_importable
 from parallelz.serialize.lint.module_values import (
     FunctionName,
     ModuleConstant,

@@ -14,12 +14,7 @@ from types import FunctionType, ModuleType
 from typing import NamedTuple
 
 from parallelz.serialize.by_value.captured import walk
-from parallelz.serialize.by_value.pickler import (
-    global_names,
-    goes_by_value,
-    is_importable,
-    words_of,
-)
+from parallelz.serialize.inspection import global_names, goes_by_value, is_importable, words_of
 from parallelz.serialize.lint.module_constants import (
     Constant,
     Literal,

@@ -62,7 +62,7 @@ class InjectedGlobals:
 
     def serve(self, program: str) -> None:
         """Prepare for tasks of another program."""
-        self.uncover()
+        self.unshadow()
         self.loans.clear()
         self.withhold(dict.fromkeys(vars(builtins).keys() & self._injected.keys(), ""))
         known, self._owned = self._owned, {}
@@ -74,7 +74,7 @@ class InjectedGlobals:
                 self._owned[name] = owned
         self._program = program
 
-    def uncover(self) -> None:
+    def unshadow(self) -> None:
         """Restore the values that users have set and that are shadowed."""
         for name, value in self._shadowed.items():
             # Otherwise a task has assigned to the name.

@@ -28,7 +28,7 @@ from parallelz.serialize.by_value.assigned_names import (
     attributes_set_by,
 )
 from parallelz.serialize.by_value.captured import walk
-from parallelz.serialize.by_value.pickler import global_names, is_sent_by_value, words_of
+from parallelz.serialize.inspection import global_names, is_sent_by_value, words_of
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.namespace import shipped_globals
 from parallelz.serialize.payload import BOUND, Call

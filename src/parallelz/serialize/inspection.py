@@ -1,0 +1,94 @@
+"""Inspects functions and classes: whether they are importable, and which names they use."""
+
+from __future__ import annotations
+
+import dis
+import functools
+import sys
+from types import (
+    CodeType,
+    FunctionType,
+    ModuleType,
+)
+from typing import Any
+
+from cloudpickle import list_registry_pickle_by_value
+
+from parallelz.serialize.reducers.table import (
+    MAIN_MODULES,
+)
+
+_LOADS = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
+_EVERYWHERE = {"__name__", "__builtins__", "__spec__", "__loader__", "__package__", "__doc__"}
+
+
+def is_any_by_value() -> bool:
+    """Return whether the user has registered any module to go by value."""
+    return bool(list_registry_pickle_by_value())
+
+
+def goes_by_value(module_name: str | None) -> bool:
+    """Return whether the user has registered this module or its package to go by value."""
+    registered = list_registry_pickle_by_value()
+    if not registered or module_name is None:
+        return False
+    return any(f"{module_name}.".startswith(f"{name}.") for name in registered)
+
+
+def is_importable(code: FunctionType | type) -> bool:
+    """Return whether another process can get this function or class by importing its module."""
+    if code.__module__ in MAIN_MODULES or goes_by_value(code.__module__):
+        return False
+    module = sys.modules.get(code.__module__)
+    if module is None or getattr(module, "__spec__", None) is None:
+        return False
+    found: object = module
+    for name in code.__qualname__.split("."):
+        found = getattr(found, name, None)
+    return found is code
+
+
+def is_sent_by_value(code: Any) -> bool:  # noqa: ANN401 - a function or class
+    """Return whether the receiver cannot import a function or class."""
+    is_built_in = isinstance(code, type) and code.__module__ == "builtins"
+    return not (is_built_in or is_importable(code))
+
+
+@functools.lru_cache(maxsize=1024)
+def global_names(code: CodeType) -> tuple[str, ...]:
+    """Return the global names that code reads, including inner functions, in order of use."""
+    names = dict.fromkeys(
+        step.argval for step in dis.get_instructions(code) if step.opname in _LOADS
+    )
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            names.update(dict.fromkeys(global_names(constant)))
+    return tuple(name for name in names if name not in _EVERYWHERE)
+
+
+def submodules_of(module: ModuleType, code: CodeType) -> list[str]:
+    """Return the imported submodules of `module` that the code may use as attributes."""
+    words = words_of(code)
+    start = len(module.__name__) + 1
+    names = list(sys.modules)
+    return [
+        name
+        for name in _inside_package(module.__name__, len(names), names[-1])
+        if words.issuperset(name[start:].split("."))
+    ]
+
+
+@functools.lru_cache(maxsize=256)
+def _inside_package(package: str, _count: int, _last: str) -> tuple[str, ...]:
+    """Return the imported modules in a package; the other arguments change with each import."""
+    prefix = package + "."
+    return tuple(name for name in list(sys.modules) if name.startswith(prefix))
+
+
+@functools.lru_cache(maxsize=1024)
+def words_of(code: CodeType) -> frozenset[str]:
+    """Return the names that the code, and code inside it, uses for globals and attributes."""
+    inner = (
+        words_of(constant) for constant in code.co_consts if isinstance(constant, CodeType)
+    )
+    return frozenset(code.co_names).union(*inner)
