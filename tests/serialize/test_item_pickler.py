@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 from collections import OrderedDict
 from decimal import Decimal
 from fractions import Fraction
@@ -17,6 +18,7 @@ from parallelz.serialize import payload
 from parallelz.serialize.by_value.class_cache import load_head
 from parallelz.serialize.item_loader import are_plain, load_calls, load_items
 from parallelz.serialize.item_pickler import ItemPickler
+from parallelz.serialize.references import Reference
 
 np = pytest.importorskip("numpy")
 
@@ -136,3 +138,38 @@ def test_calls_load_like_single_ones(different: list[Any], repeats: list[int]) -
     for call, item in zip(calls, items[1:], strict=True):
         if call is not None:
             assert shape_of(call[1]) == shape_of(payload.load(item)[1])
+
+
+@pytest.mark.parametrize("padding", [0, 10_000])
+def test_a_class_that_only_the_last_item_has_is_noticed(padding: int) -> None:
+    def last_call(last: object) -> Any:
+        pickler = ItemPickler()
+        arguments = [Fraction(1), Fraction(2), Fraction(3), last]
+        items = [pickler.dump((0, (each, bytes(padding)), {})) for each in arguments]
+        return [*load_calls(items, 1)][-1]
+
+    assert last_call(Reference("x")) is None  # `Runner` resolves it
+    assert not last_call([np.zeros(2), Fraction(1)])[1][0][0].flags.writeable
+
+
+def _stop() -> None:
+    raise StopIteration
+
+
+class Stopping:
+    def __reduce__(self) -> tuple[object, ...]:
+        return _stop, ()
+
+
+@pytest.mark.parametrize("padding", [0, 10_000])
+@pytest.mark.parametrize("place", [0, 3])
+def test_stop_iteration_while_unpickling_shifts_no_item(padding: int, place: int) -> None:
+    pickler = ItemPickler()
+    pickler.dump((0, (Stopping(),) if place else (), {}))
+    calls = [(0, (Stopping() if at == place else at, bytes(padding)), {}) for at in range(6)]
+    items = [*map(pickler.dump, calls)]
+    loaded = [*load_calls(items, 0)]
+    assert loaded[place] is None
+    assert all(each in (None, call) for each, call in zip(loaded, calls, strict=True))
+    with pytest.raises((StopIteration, pickle.UnpicklingError)):
+        load_items(items)

@@ -6,7 +6,7 @@ import contextlib
 import io
 import pickle
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, repeat
+from itertools import chain, repeat, starmap
 from operator import itemgetter
 from typing import Any, cast
 
@@ -21,6 +21,7 @@ from parallelz.serialize.references import may_mention_reference
 from parallelz.system.signal_errors import pass_on_signal_error
 
 GROUP_COUNT = 64  # calls that are prepared together
+_PREFIX_COST = 40  # a byte of a prefix takes as long to load as so many bytes take to copy
 _READ_BYTES = 512  # pickle copies the whole buffer of its file for each item
 
 
@@ -40,10 +41,12 @@ def load_items(items: Sequence[bytes]) -> list[Any]:
     """Unpickle items that are no frames, as `payload.load` would do one by one."""
     start, first = _alike(items)
     values = [*map(payload.load, items[:first])]
-    if first < len(items):
-        stream = _as_list(start, items[first:])
-        alike = pickle.loads(stream)
-        values += map(with_fixed_arrays, alike) if stream.find(NUMPY_MARK) >= 0 else alike
+    if alike := items[first:]:
+        is_joined = _is_worth_joining(start, alike)
+        loaded = pickle.loads(_as_list(start, alike)) if is_joined else map(pickle.loads, alike)
+        values += map(with_fixed_arrays, loaded) if NUMPY_MARK in start else loaded
+    if len(values) != len(items):  # `map` has swallowed the error
+        raise pickle.UnpicklingError("an object has raised StopIteration")
     return values
 
 
@@ -63,42 +66,51 @@ def _calls(group: Sequence[Buffer]) -> Iterable[Call | None]:
         if are_plain(items):
             with contextlib.suppress(Exception):
                 return load_plain(items)
-        elif not may_mention_reference(b"".join(items)):
-            return _in_turn(items)
+        else:
+            start, first = _alike(items)
+            if not any(map(may_mention_reference, (start, *items[:first]))):
+                others = _until_failure(map(payload.load, items[:first]), first)
+                alike = _each_alike(start, items[first:])
+                return chain(others, _until_failure(alike, len(items) - first))
     return repeat(None, len(items))
 
 
-def _in_turn(items: Sequence[bytes]) -> Iterator[Any]:
-    """Unpickle each item when it is asked for; yield None from the first failure on."""
-    start, first = _alike(items)
-    done_count = 0
+def _each_alike(start: bytes, items: Sequence[bytes]) -> Iterator[Any]:
+    """Return an iterator that unpickles each item when it is asked for."""
+    loaded: Iterator[Any] = map(pickle.loads, items)
+    holders = 0
+    if items and _is_worth_joining(start, items):
+        # The prefix stays in the memo of the unpickler, for the items after the first.
+        stream = b"".join([start, *map(itemgetter(slice(len(start), None)), items)])
+        unpickler = pickle.Unpickler(io.BufferedReader(io.BytesIO(stream), _READ_BYTES))
+        loaded, holders = starmap(unpickler.load, repeat((), len(items))), 1
+    return map(with_fixed_arrays, loaded, repeat(holders)) if NUMPY_MARK in start else loaded
+
+
+def _until_failure(loaded: Iterator[Any], count: int) -> Iterator[Any]:
+    """Yield `count` values; None from the first failure on."""
     try:
-        for item in items[:first]:
-            yield payload.load(item)
-            done_count += 1
-        if first < len(items):
-            # The prefix stays in the memo of the unpickler, for the items after the first.
-            bodies = map(itemgetter(slice(len(start), None)), items[first:])
-            stream = b"".join([start, *bodies])
-            load = pickle.Unpickler(io.BufferedReader(io.BytesIO(stream), _READ_BYTES)).load
-            has_arrays = stream.find(NUMPY_MARK) >= 0
-            while done_count < len(items):
-                yield with_fixed_arrays(load(), holders=1) if has_arrays else load()
-                done_count += 1
+        for value in loaded:
+            yield value
+            count -= 1
     except Exception as error:  # noqa: BLE001 - the user's own __setstate__ may raise anything
         pass_on_signal_error(error)
-    yield from repeat(None, len(items) - done_count)
+    yield from repeat(None, count)
 
 
 def _alike(items: Sequence[bytes]) -> tuple[bytes, int]:
-    """Return what the last items begin with, and from which place on they can be joined."""
-    last = items[-1]
-    start = prefix_in(last) + PLAIN_START
-    if len(last) > SMALL_BYTES_MAX or not last.startswith(start):
-        return start, len(items)
+    """Return what the last items begin with, and the place of the first of these.
+
+    That start names all their classes, so nobody has to search the rest.
+    """
+    start = prefix_in(items[-1]) + PLAIN_START
     # The first ones were pickled before the prefix was complete.
-    first = next(place for place, item in enumerate(items) if item.startswith(start))
+    first = next((at for at, item in enumerate(items) if item.startswith(start)), 0)
     return start, first if _all_begin_with(start, items[first:]) else len(items)
+
+
+def _is_worth_joining(start: bytes, items: Sequence[bytes]) -> bool:
+    return len(items[-1]) <= SMALL_BYTES_MAX + _PREFIX_COST * len(start)
 
 
 def _as_list(start: bytes, items: Sequence[bytes]) -> bytes:

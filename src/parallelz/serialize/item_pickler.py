@@ -41,6 +41,8 @@ from parallelz.system.signal_errors import pass_on_signal_error
 _CODE_COUNT_MAX = 64  # in a prefix
 SMALL_BYTES_MAX = 2048  # copying a larger item takes longer than loading it alone
 PLAIN_START = bytes([0x80, PLAIN_PROTOCOL])
+"""What follows has only built-in types, and those that a prefix before it names."""
+_OTHER_START = b"\x80\x05"
 
 # ``pack(start, number, pickle.STOP)`` pickles a number three times as fast as pickle does.
 FLOAT_START, pack_float = PLAIN_START + pickle.BINFLOAT, Struct(">3sdc").pack
@@ -114,7 +116,8 @@ class ItemPickler:
             pickler.memo = {}  # clearing takes as long as for the largest memo so far
         elif not rules.has_objects:
             return stream
-        return self._with_objects(self._prefix + stream)
+        start = b"" if len(rules.code) == len(self._memo) else _OTHER_START
+        return self._with_objects(b"".join((self._prefix, start, stream)))
 
     def _take_written(self) -> bytes:
         """Return a pickle that was not written in one part; raise if it is too large."""
@@ -151,7 +154,7 @@ class ItemPickler:
             self._head_count, self.head = len(self.classes), head_of(self.classes)
         if not self._buffers:
             if self._rules.has_objects and stream.startswith(PLAIN_START):
-                stream = b"\x80\x05" + stream
+                stream = _OTHER_START + stream
             if len(stream) < INLINE_BYTES_MAX:
                 return stream
             stream = self.head + stream
