@@ -196,8 +196,8 @@ BUGS = [
     Bug(
         "large arguments outlive their client and the controller",
         "controller/tasks",
-        "self._recording.spilled.keep(client, self._values)",
-        "self._recording.spilled.keep(SessionId(''), self._values)",
+        "self._recording.spilled.keep(client, self._inputs.values)",
+        "self._recording.spilled.keep(SessionId(''), self._inputs.values)",
     ),
     Bug(
         "a result that arrives before its task is kept",

@@ -183,6 +183,16 @@ class Cluster:
     gpus_per_engine
         How many GPUs each engine gets, out of those that its job or host has; with 0.5, two
         engines share one (default: every engine sees all GPUs).
+    data_memory
+        How much shared memory the engines of a host may fill with large results and arguments,
+        if the controller is on another host; the rest is spilled to disk (default: a quarter of
+        the memory of the host or job).
+    spill_dir
+        Directory on a local disk of the engines' host for data beyond data_memory (default: the
+        temporary directory).
+    listen
+        Open a port on the engines' host, at which other hosts fetch large data; without one,
+        this data passes through the controller (default: yes).
     profile, profile_dir
         Name of the IPython profile, or its directory. It is created if it does not exist.
     cluster_id
@@ -242,6 +252,9 @@ class Cluster:
         debug_memory: int | str | None = None,
         breakpoint_wait: float | None = None,
         gpus_per_engine: float | None = None,
+        data_memory: int | str | None = None,
+        spill_dir: str | os.PathLike[str] | None = None,
+        listen: bool | None = None,
         profile: str | None = None,
         profile_dir: str | os.PathLike[str] | None = None,
         cluster_id: str | None = None,
@@ -437,6 +450,9 @@ class Cluster:
         debug_memory: int | str | None = None,
         breakpoint_wait: float | None = None,
         gpus_per_engine: float | None = None,
+        data_memory: int | str | None = None,
+        spill_dir: str | os.PathLike[str] | None = None,
+        listen: bool | None = None,
         engines: str | None = None,
         launcher_options: Mapping[str, Any] | None = None,
     ) -> str:

@@ -9,6 +9,7 @@ away.
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import shutil
 import subprocess
@@ -17,6 +18,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import psutil
+import pytest
 
 PROGRAMS = ("ip", "unshare", "nsenter", "tc")
 NAMESPACES = ("--net", "--uts", "--mount", "--pid")
@@ -30,6 +32,22 @@ mount -t tmpfs tmpfs /mnt
 ip link set lo up
 echo ready
 exec cat
+"""
+PREPARE = """
+import json, sys, time
+import numpy as np
+import parallelz
+rc = parallelz.Client("client.json", timeout=20)
+rc.wait_for_engines({engines}, timeout=60)
+lv = rc.load_balanced_view()
+def where():
+    import socket
+    return socket.gethostname()
+def engines_of(host):
+    found = rc[:].apply_async(where).get_dict(60)
+    return sorted(engine for engine, name in found.items() if name == host)
+def tell(value):
+    print(json.dumps(value), flush=True)
 """
 
 
@@ -46,6 +64,15 @@ def obstacle() -> str:
     if tried.returncode:
         return f"not even root can make network namespaces here: {tried.stderr.strip()}"
     return ""
+
+
+def require_hosts() -> None:
+    """Skip the test, or fail it, if there cannot be hosts on this machine."""
+    reason = obstacle()
+    if reason and "root" not in reason and os.environ.get("PARALLELZ_REQUIRE_SERVICES"):
+        pytest.fail(reason)
+    if reason:
+        pytest.skip(reason)
 
 
 class Host:
@@ -191,3 +218,43 @@ def network_of(directory: Path, names: Sequence[str]) -> Iterator[Network]:
         yield network
     finally:
         network.close()
+
+
+def start_controller(host: Host, *options: str) -> None:
+    controller = host.start_module("parallelz.cli.ipcontrollerz", *options)
+    assert controller.stdout is not None
+    assert controller.stdout.readline().startswith("Engines join with"), host.log
+
+
+def copy_file(role: str, source: Host, target: Host) -> Path:
+    security = source.directory / "ipython" / "profile_default" / "security"
+    copied = target.directory / f"{role}.json"
+    shutil.copy(security / f"ipcontrollerz-{role}.json", copied)
+    return copied
+
+
+def start_engines(host: Host, n: int = 2, *options: str) -> subprocess.Popen[str]:
+    arguments = ("-n", str(n), "--file", "engine.json", *options)
+    return host.start_module("parallelz.cli.ipenginez", *arguments)
+
+
+class Script:
+    """A client's program on a host, and what it tells the test."""
+
+    def __init__(self, host: Host, source: str, engines: int = 4) -> None:
+        self._host = host
+        code = PREPARE.replace("{engines}", str(engines)) + source
+        self._process = host.start(sys.executable, "-c", code)
+
+    def hear(self) -> object:
+        """Return the next thing that it tells."""
+        assert self._process.stdout is not None
+        line = self._process.stdout.readline()
+        assert line, self._host.log
+        return json.loads(line)
+
+    def go_on(self) -> None:
+        """Let its `input()` return."""
+        assert self._process.stdin is not None
+        self._process.stdin.write("\n")
+        self._process.stdin.flush()

@@ -30,6 +30,7 @@ from parallelz.controller.sessions import Link, Session, Sessions
 from parallelz.controller.shared_memory import SharedMemory
 from parallelz.controller.tasks import Tasks
 from parallelz.controller.throttled_log import ThrottledLog
+from parallelz.controller.transfers import TransferMessage
 from parallelz.core.events import Tick
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import SessionId
@@ -77,7 +78,13 @@ from parallelz.protocol.messages import (
     TasksDropped,
     WidgetsChanged,
 )
-from parallelz.protocol.roles import FromClient, FromEngine, FromRecorder, FromSupervisor
+from parallelz.protocol.roles import (
+    FromClient,
+    FromDepot,
+    FromEngine,
+    FromRecorder,
+    FromSupervisor,
+)
 from parallelz.transport.host_router import open_router
 from parallelz.transport.security import ClusterSecrets
 from parallelz.transport.sockets import Waker
@@ -98,6 +105,7 @@ _decoders: dict[Role, msgspec.msgpack.Decoder[Envelope[Message]]] = {
     "client": msgspec.msgpack.Decoder(Envelope[FromClient | Hello]),
     "engine": msgspec.msgpack.Decoder(Envelope[FromEngine | Hello]),
     "supervisor": msgspec.msgpack.Decoder(Envelope[FromSupervisor | Hello]),
+    "depot": msgspec.msgpack.Decoder(Envelope[FromDepot | Hello]),
     "recorder": msgspec.msgpack.Decoder(Envelope[FromRecorder | Hello]),
 }
 
@@ -160,7 +168,7 @@ class Controller:
         self._sessions = sessions = Sessions(secrets, self.id)
         self._outbox = Outbox(self._router, sessions, recording)
         self._throttled_log = log = ThrottledLog()
-        self._tasks = tasks = Tasks(scheduler, sessions, recording, log)
+        self._tasks = tasks = Tasks(scheduler, sessions, recording, log, limits)
         self._deadlock = DeadlockDetector(scheduler, sessions)
         self._requests = Requests(scheduler, sessions, tasks, recording)
         self._membership = membership = Membership(
@@ -182,6 +190,7 @@ class Controller:
             self._membership.next_deadline_s,
         )
         if resume:
+            tasks.data.begin_recovery(clock())
             self._restoring.begin(clock())
 
     def run(self) -> None:
@@ -376,7 +385,9 @@ class Controller:
             case Reply():
                 self._requests.history_answered(message, buffers, now_s)
             case ProvideValue():
-                self._tasks.provide(session, message, buffers, now_s)
+                self._tasks.data.inputs.provide(message, buffers)
+            case _ if isinstance(message, TransferMessage):
+                self._tasks.data.handle(session, message)
             case _:
                 self._requests.handle(session, message, now_s)  # type: ignore[arg-type]
 
@@ -413,6 +424,7 @@ class Controller:
         self._expected_engines.check_timers(now_s)
         self._restoring.check_timers(now_s)
         self._tasks.lookups.check_timers(now_s)
+        self._tasks.data.check_timers(now_s, is_restoring=not self._restoring.is_over)
         self._recording.check_timers(now_s)
         self._shared.check_timers(now_s)
         self._deadlock.check_timers(now_s)
@@ -433,7 +445,7 @@ class Controller:
     def _say_goodbye(self) -> None:
         reason = f"the controller has ended: {self._stop_reason}"
         for session in list(self._sessions.by_id.values()):
-            if session.role in ("engine", "supervisor"):
+            if session.role in ("engine", "supervisor", "depot"):
                 session.control.put(StopEngine(reason))
             elif session.role == "client":
                 for link in session.links:  # on both links, after everything sent earlier

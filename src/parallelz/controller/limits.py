@@ -29,6 +29,15 @@ class ControllerLimits(msgspec.Struct, frozen=True, omit_defaults=True):
             to_grace,
         ),
     ] = 60.0
+    held_grace_s: Annotated[
+        float,
+        Option(
+            "seconds for which other hosts go on holding the large results of a client that the"
+            " controller has given up, in case it returns. Those of a client that has certainly"
+            " ended are freed at once",
+            to_grace,
+        ),
+    ] = 3600.0
     unrecorded_s: Annotated[
         float,
         Option(

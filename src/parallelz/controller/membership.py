@@ -242,7 +242,8 @@ class Membership:
         self._suspects.pop(session.id, None)
         if session.engine is not None and not session.has_joined:
             session.has_joined = True
-            self._tasks.handle(EngineArrived(session.engine), session.id, now_s)
+            self._tasks.data.expect_depot(session)
+            self._tasks.handle(EngineArrived(session.engine, session.site), session.id, now_s)
         elif session.engine is not None:
             self._tasks.handle(
                 EngineReachability(session.id, is_reachable=True), session.id, now_s
@@ -385,6 +386,8 @@ class Membership:
         logger.info("= %r is gone: %s", session, reason)
         self._suspects.pop(session.id, None)
         self._sessions.forget(session, reason, may_return=may_return)
+        is_final = reason == ENDED or not may_return
+        self._tasks.data.transfers.part(session, reason, is_final=is_final)
         if session.role == "client":
             self._requests.client_is_gone(session)
             self._recording.client_is_gone(session.bulk)

@@ -251,7 +251,7 @@ class Requests:
             case "stuck":
                 return why_stuck(self._scheduler, session.id, now_s)
             case "overview":
-                return overview(
+                state = overview(
                     self._scheduler,
                     now_s,
                     function_of=self._tasks.function_of,
@@ -263,9 +263,11 @@ class Requests:
                     usage=self.usage.latest(now_s),
                     progress=self._tasks.progress(now_s),
                 )
+                return msgspec.structs.replace(state, hosts=self._tasks.data.loads())
 
     def _why(self, task_id: TaskId, now_s: float) -> str:
         sentence = why(self._scheduler, task_id, now_s)
+        sentence += sentence and self._tasks.data.staging.why(task_id)
         is_stopped = task_id in self._debugged.get(session_of(task_id), ())
         return f"{sentence}, and has stopped at a breakpoint" if is_stopped else sentence
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from parallelz.controller.staging import Stage
 from parallelz.controller.work import KeptResult, Work
 from parallelz.core.events import PlaceBatch
 from parallelz.ids import Digest, task_id_of
@@ -15,7 +16,7 @@ from parallelz.protocol.slices import RangeCalls, payload_of, without_frames
 class Runs:
     """Collects tasks of one client with the same function and number of runs."""
 
-    def __init__(self, sender: Sender) -> None:
+    def __init__(self, sender: Sender | Stage) -> None:
         self._sender = sender
         self._first: PlaceBatch | None = None
         self._digest = Digest(b"")
@@ -75,7 +76,11 @@ class Runs:
         """Put a task that has buffers or inputs on the link, after the waiting ones."""
         self.put()
         data, own = payload_of(work.items[0])
-        buffers = [*own, *work.buffers, *(each for value in values for each in value.buffers)]
+        given, results = work.buffers, [value.buffers for value in values]
+        if isinstance(stage := self._sender, Stage):
+            given = stage.share(given) if work.is_shared else given
+            results = [stage.share(each) for each in results]
+        buffers = [*own, *given, *(each for result in results for each in result)]
         inputs = [Input(value.data, len(value.buffers)) for value in values]
         task_id = task_id_of(placed.session_id, placed.number)
         task = RunTask(task_id, placed.run, work.digest, data, len(buffers), inputs)

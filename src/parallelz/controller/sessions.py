@@ -16,6 +16,7 @@ from collections.abc import Iterable, Mapping, Sequence, Set
 from types import MappingProxyType
 from typing import NamedTuple
 
+from parallelz.core.locations import CONTROLLER
 from parallelz.ids import Digest, EngineId, SessionId
 from parallelz.protocol.buffers import size_of
 from parallelz.protocol.envelope import Buffer, Receiver, Sender
@@ -123,6 +124,7 @@ class Session:
         self.is_dismissed = False  # it was told to end
         self.is_stopped = False  # when its connection broke
         self.is_supervised = False  # an engine whose supervisor has joined or will join
+        self.depot = ""  # the id of this depot, or of the depot of this engine
         self.backlog: list[tuple[Link, int, Message | None, Sequence[Buffer]]] = []
         self.children: list[SessionId] = []  # engines of this supervisor
         self.successors_count = 0  # engines that this supervisor will start
@@ -150,6 +152,11 @@ class Session:
         """Both links."""
         return self.bulk, self.control
 
+    @property
+    def site(self) -> str:
+        """The site whose values this engine reads in place; "": none."""
+        return self.depot or (CONTROLLER if self.bulk.sender.shares_memory else "")
+
     def __repr__(self) -> str:
         """Name the peer in logs: engines and clients as users know them."""
         name: str = self.role
@@ -165,7 +172,7 @@ class Sessions:
 
     def __init__(self, secrets: ClusterSecrets, controller_id: str) -> None:
         self._secrets = secrets
-        self._controller_id = controller_id
+        self.controller_id = controller_id
         self.by_id: dict[SessionId, Session] = {}
         self.by_engine: dict[EngineId, Session] = {}
         self.routes: dict[bytes, Link] = {}
@@ -184,7 +191,7 @@ class Sessions:
                 f"it speaks version {hello.version} of the protocol, the controller speaks"
                 f" {PROTOCOL_VERSION}: install the same version of parallelz everywhere"
             )
-        key_role = "engine" if hello.role == "supervisor" else hello.role
+        key_role = "engine" if hello.role in ("supervisor", "depot") else hello.role
         token = self._secrets.infos[key_role].token
         if not hmac.compare_digest(token.encode(), hello.token.encode()):
             for role, info in self._secrets.infos.items():
@@ -223,15 +230,14 @@ class Sessions:
         session.peer = hello.peer
         session.secret = hello.secret
         session.is_supervised = hello.is_supervised
+        session.depot = hello.depot or session.depot
         for link in session.links:
             link.sender.shares_memory = hello.shares_memory
         return session.bulk if hello.link == "bulk" else session.control
 
     def _new(self, session_id: SessionId, role: Role, peer: PeerInfo) -> Session:
         lives = self._lives.get(session_id)
-        controller_id = (
-            self._controller_id if lives is None else f"{self._controller_id}/{lives}"
-        )
+        controller_id = self.controller_id if lives is None else f"{self.controller_id}/{lives}"
         session = Session(session_id, role, peer, controller_id, self.dirty)
         self.by_id[session_id] = session
         return session

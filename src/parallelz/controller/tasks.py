@@ -9,12 +9,13 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import assert_never
 
-import msgspec
-
+from parallelz.controller.host_data import HostData
+from parallelz.controller.limits import USUAL_LIMITS, ControllerLimits
 from parallelz.controller.lookups import LookUps
 from parallelz.controller.recording import Recording
 from parallelz.controller.run_messages import Runs
 from parallelz.controller.sessions import Definition, Session, Sessions
+from parallelz.controller.staging import Stage
 from parallelz.controller.throttled_log import ThrottledLog
 from parallelz.controller.work import KeptResult, Work
 from parallelz.core.batch import Batch
@@ -32,7 +33,6 @@ from parallelz.core.events import (
     RecallTasks,
     ReleaseEngine,
     StopTask,
-    ValueProvided,
     Warn,
 )
 from parallelz.core.progress import Tallies
@@ -49,8 +49,8 @@ from parallelz.ids import (
     session_of,
     task_id_of,
 )
-from parallelz.protocol.answers import Progress, content_of
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.answers import Progress
+from parallelz.protocol.envelope import Buffer, Sender
 from parallelz.protocol.messages import (
     TRACE_TAG,
     BatchEnded,
@@ -61,12 +61,9 @@ from parallelz.protocol.messages import (
     EngineJoined,
     EngineLeft,
     ErrorInfo,
-    FetchValues,
     InterruptTask,
     Message,
     Notice,
-    ProvideValue,
-    Reply,
     StopEngine,
     SubmitDirect,
     SubmitMap,
@@ -78,8 +75,7 @@ from parallelz.protocol.messages import (
     TraceTasks,
 )
 from parallelz.protocol.slices import RangeCalls, payload_of, with_frames
-from parallelz.store.ended_record import ended_from
-from parallelz.store.restored import Ends, FindEnds, RestoredTask
+from parallelz.store.restored import RestoredTask
 
 
 class Tasks:
@@ -93,6 +89,11 @@ class Tasks:
         All peers.
     recording
         Records every submission and every end.
+
+    Attributes
+    ----------
+    data
+        The inputs of tasks, and large values on other hosts.
     """
 
     def __init__(
@@ -101,17 +102,18 @@ class Tasks:
         sessions: Sessions,
         recording: Recording,
         throttled_log: ThrottledLog,
+        limits: ControllerLimits = USUAL_LIMITS,
     ) -> None:
         self._scheduler = scheduler
         self._sessions = sessions
         self._recording = recording
         self._throttled_log = throttled_log
         self._work: dict[tuple[SessionId, int], Work] = {}  # by client and `Batch.origin`
-        self._wanted: dict[TaskId, dict[TaskId, None]] = {}  # by input: the tasks that need it
-        self._values: dict[TaskId, KeptResult] = {}
         self._later: deque[tuple[Event, SessionId]] = deque()  # events caused by actions
         self._is_to_place = False
         self._tallies = Tallies()
+        self.data = HostData(scheduler, sessions, recording, limits, self._later, self._rerun)
+        self._inputs, self._locations = self.data.inputs, self.data.locations
         scheduler.board.function_of = self.function_of
         self.lookups = LookUps(scheduler, sessions, recording, self._take_ends)
 
@@ -129,7 +131,7 @@ class Tasks:
     @property
     def payload_count(self) -> int:
         """Number of submissions and results that are kept."""
-        return len(self._work) + len(self._values) + len(self._wanted)
+        return len(self._work) + len(self._inputs.wanted) + len(self._locations.values)
 
     def define(
         self, session: Session, message: DefineFunction, buffers: Sequence[Buffer]
@@ -197,14 +199,14 @@ class Tasks:
 
     def keep_arguments(self, client: SessionId) -> None:
         """Store what the history lacks of the tasks of a client that leaves."""
-        for input_id, result in self._values.items():
+        for input_id, result in self._inputs.values.items():
             if not result.is_large:
                 continue
-            for task_id in self._wanted.get(input_id, ()):
+            for task_id in self._inputs.wanted.get(input_id, ()):
                 if session_of(task_id) == client:
                     number = number_of(task_id)
                     self._recording.spilled.add(client, number, self._work[client, number])
-        self._recording.spilled.keep(client, self._values)
+        self._recording.spilled.keep(client, self._inputs.values)
 
     def restore(self, task: RestoredTask, definition: Definition | None, now_s: float) -> bool:
         """Accept an unfinished task from the history, after a restart.
@@ -223,12 +225,12 @@ class Tasks:
         work = self._recording.spilled.find(task, definition)
         if work is None:
             return False
-        self._work[task.client, number] = work
+        self._work[task.client, number], work.options = work, options
         work.tally = self._tallies.add(work.definition.name, task.client, number, 1)
         for task_id in work.inputs:
-            self._wanted.setdefault(task_id, {})[task.task_id] = None
+            self._inputs.want(task_id, task.task_id)
             if (result := self._recording.spilled.result_of(task_id)) is not None:
-                self._values.setdefault(task_id, result)
+                self._inputs.offer(task_id, result)
         event: Event
         if task.engine_id is None:
             event = SubmitTask(task.task_id, task.digest, task.submitted_s, options=options)
@@ -265,6 +267,7 @@ class Tasks:
                 buffers = ()
                 if items and self._scheduler.takes_whole(message, client):
                     work = Work(message.digest, definition, items, len(items))
+                    work.options = message.options
                     work.trace = _trace_of(message, message.options)
                     self._work[client, first] = work
                     work.tally = self._tallies.add(
@@ -284,13 +287,15 @@ class Tasks:
             number = first + index
             if not are_new and board.is_known(client, number):
                 continue
-            work = Work(message.digest, definition, [data], 1, buffers)
+            work = Work(
+                message.digest, definition, [data], 1, buffers, is_shared=len(items) > 1
+            )
             self._work[client, number] = work
             work.tally = self._tallies.add(definition.name, client, number, 1, message)
             if each_options:
                 options = each_options[index]
             if options is not None:
-                work.trace = _trace_of(message, options, index)
+                work.options, work.trace = options, _trace_of(message, options, index)
                 if options.inputs and not isinstance(message, SubmitDirect):
                     self._want(work, options.inputs, task_id_of(client, number))
 
@@ -298,7 +303,13 @@ class Tasks:
         """Keep the results that a task needs, when they arrive."""
         work.inputs = inputs
         for input_id in inputs:
-            self._wanted.setdefault(input_id, {})[task_id] = None
+            self.data.want(input_id, task_id)
+
+    def _rerun(self, task_id: TaskId, work: Work) -> None:
+        """Submit a task that computes a lost result again."""
+        self._work[session_of(task_id), number_of(task_id)] = work
+        event = SubmitTask(task_id, work.digest, 0.0, options=work.options)
+        self._later.append((event, session_of(task_id)))
 
     def _refuse(
         self, session: Session, ids: list[TaskId], error: UnknownFunction, now_s: float
@@ -330,13 +341,21 @@ class Tasks:
             actions = self._succeed(event, buffers, actions)
         for action in actions:
             self._perform(action, event, buffers)
-        while self._later:
-            late_event, late_source = self._later.popleft()
-            for action in self._scheduler.handle(late_event, late_source, now_s):
-                self._perform(action, late_event, ())
+        if self._later:
+            self._catch_up(now_s)
+
+    def _catch_up(self, now_s: float) -> None:
+        """Handle the events and the changes of values that other actions have caused."""
+        while self._later or self._locations.actions or self.data.staging.is_due:
+            if not self._later:
+                self.data.advance()
+                continue
+            event, source = self._later.popleft()
+            for action in self._scheduler.handle(event, source, now_s):
+                self._perform(action, event, ())
 
     def place(self, now_s: float) -> None:
-        """Place ready tasks, if `handle` has left that to do."""
+        """Place ready tasks if `handle` has left that to do, and send what can be sent."""
         if self._is_to_place:
             self._is_to_place = False
             by_engine: dict[EngineId, list[PlaceBatch]] = {}
@@ -347,8 +366,10 @@ class Tasks:
                     self._perform(action, None, ())
             for engine_id, placed in by_engine.items():
                 self._place(engine_id, placed)
+        if self._later or self._locations.actions or self.data.staging.is_due:
+            self._catch_up(now_s)
 
-    def _perform(  # noqa: C901 - one arm for each action, and nothing else
+    def _perform(  # noqa: C901, PLR0912 - one arm for each action, and nothing else
         self, action: Action, event: Event | None, buffers: Sequence[Buffer]
     ) -> None:
         match action:
@@ -358,14 +379,20 @@ class Tasks:
                 self._end(action, event, buffers)
             case RecallTasks():
                 self._put_control(action.engine_id, DropTasks(action.task_ids, action.runs))
+                runs = zip(action.task_ids, action.runs, strict=True)
+                self.data.staging.recall(self._sessions.by_engine[action.engine_id], runs)
             case StopTask():
                 self._put_control(action.engine_id, InterruptTask(action.task_id, action.run))
             case KillEngine():
                 self.end_engine(action.engine_id, action.reason, grace_s=0.0)
             case ReleaseEngine():
-                self._put_control(action.engine_id, StopEngine("it was drained"))
-            case LookUpTasks() | AskValues():
-                self._inquire(action)
+                self.data.hand_over.release(action.engine_id)
+            case LookUpTasks():
+                found = self.lookups.ask(action.task_ids, self._scheduler.board.now_s)
+                if found is not None:
+                    self._later.append((found, SessionId("")))
+            case AskValues():
+                self._inputs.ask(action)
             case AnnounceEngine():
                 self._send_to_clients(EngineJoined(action.engine))
                 self._recording.engine_changed(action.engine, "")
@@ -378,53 +405,8 @@ class Tasks:
             case _:
                 assert_never(action)
 
-    # -- what is asked for tasks that are not here -----------------------------------------
-
-    def _inquire(self, action: LookUpTasks | AskValues) -> None:
-        if isinstance(action, LookUpTasks):
-            found = self.lookups.ask(action.task_ids, self._scheduler.board.now_s)
-            if found is not None:
-                self._later.append((found, SessionId("")))
-            return
-        session = self._sessions.by_id.get(action.session_id)
-        if session is not None and not session.is_returning:
-            session.control.put(FetchValues(action.task_ids))
-        else:
-            self._look_up_values(action.task_ids, action.session_id)
-
-    def _look_up_values(self, task_ids: list[TaskId], client: SessionId) -> None:
-        """Get the values of inputs from the history, because their client is absent."""
-
-        def take(reply: Reply, buffers: Sequence[Buffer], now_s: float) -> None:
-            looked_up = task_ids
-            if reply.error is None:
-                ends = msgspec.msgpack.decode(content_of(reply, buffers), type=Ends)
-                looked_up = task_ids[: ends.looked_up_count]
-                for each in ends.ended:
-                    ended, frames = ended_from(each)
-                    if ended.status == "ok" and ended.task_id in self._wanted:
-                        value = KeptResult(ended.data, frames)
-                        self._values.setdefault(ended.task_id, value)
-            for task_id in looked_up:
-                event = ValueProvided(task_id, is_held=task_id in self._values)
-                self.handle(event, client, now_s)
-            if rest := task_ids[len(looked_up) :]:
-                self._look_up_values(rest, client)
-
-        if not self._recording.inquire("ends", FindEnds(task_ids), take):
-            for task_id in task_ids:
-                self._later.append((ValueProvided(task_id, is_held=False), client))
-
     def _take_ends(self, found: EndsFound, now_s: float) -> None:
         self.handle(found, SessionId(""), now_s)
-
-    def provide(
-        self, session: Session, message: ProvideValue, buffers: Sequence[Buffer], now_s: float
-    ) -> None:
-        """Accept an input value that a client was asked for."""
-        if message.is_held and message.task_id in self._wanted:
-            self._values.setdefault(message.task_id, KeptResult(message.data, buffers))
-        self.handle(ValueProvided(message.task_id, message.is_held), session.id, now_s)
 
     def end_engine(
         self, engine_id: EngineId, reason: str, *, grace_s: float, restart: bool = True
@@ -450,8 +432,10 @@ class Tasks:
     def _place(self, engine_id: EngineId, placed: Sequence[PlaceBatch]) -> None:
         """Send tasks to an engine, in as few messages as possible."""
         session = self._sessions.by_engine[engine_id]
-        sender = session.bulk.sender
+        sender: Sender | Stage = session.bulk.sender
         session.bulk.mark_dirty()
+        if session.depot or self._locations.values or self.data.staging.stages:
+            sender = self.data.staging.stage_of(session)
         runs = Runs(sender)
         for action in placed:
             client, number, count = action.session_id, action.number, action.count
@@ -466,21 +450,29 @@ class Tasks:
             if work.trace is not None:
                 runs.put()
                 sender.put(TraceTasks(client, number, count, *work.trace))
+            if isinstance(sender, Stage):
+                self.data.mark_results(sender, action, work)
             start = number - action.origin
             if work.buffers or work.inputs:
-                runs.put_task(action, work, [self._values[each] for each in work.inputs])
+                runs.put_task(action, work, [self._inputs.values[each] for each in work.inputs])
             else:
                 runs.add(action, work.digest, work.items[start : start + count])
         runs.put()
 
     def _end(self, action: EndBatch, event: Event | None, buffers: Sequence[Buffer]) -> None:
         """Answer the client, and record the ends."""
+        if buffers and action.by_result and isinstance(event, TaskFinished):
+            work = self._work[action.session_id, action.origin]
+            self.data.lineage.hold(action, work, KeptResult(event.data, buffers))
         self._forget(action)
         for task_id in action.task_ids():
             said: TaskFinished | None = None
             if isinstance(event, TaskFinished) and event.task_id == task_id:
                 said = event
-            self._end_task(action, task_id, said, buffers)
+            if task_id in self.data.lineage.reruns:
+                self.data.lineage.rerun_ended(action, said, buffers)
+            else:
+                self._end_task(action, task_id, said, buffers)
 
     def _succeed(
         self, event: BatchFinished, frames: Sequence[Buffer], actions: Sequence[Action]
@@ -531,14 +523,11 @@ class Tasks:
             len(frames),
         )
         client_id = finished.session_id
-        if self._wanted:
+        if self._inputs.wanted:
             items = with_frames(finished.data, frames)
             for number, item in zip(finished.each_number, items, strict=True):
-                task_id = task_id_of(client_id, number)
-                if task_id in self._wanted:
-                    self._values.setdefault(
-                        task_id, KeptResult(*payload_of(item, finished.head))
-                    )
+                result = KeptResult(*payload_of(item, finished.head))
+                self._inputs.offer(task_id_of(client_id, number), result)
         client = self._sessions.by_id.get(client_id)
         if client is not None:
             client.bulk.put(ended, frames)
@@ -566,8 +555,8 @@ class Tasks:
                 said.outputs,
                 retries,
             )
-            if ended.status == "ok" and task_id in self._wanted:
-                self._values.setdefault(task_id, KeptResult(said.data, buffers))
+            if ended.status == "ok" and task_id in self._inputs.wanted:
+                self._inputs.offer(task_id, KeptResult(said.data, buffers))
         else:
             buffers = ()
             ended = TaskEnded(
@@ -613,11 +602,7 @@ class Tasks:
         if not self._work:
             self._work.clear()  # a dict never shrinks by itself
         for input_id in work.inputs:
-            wanted = self._wanted.get(input_id, {})
-            wanted.pop(task_id_of(action.session_id, action.number), None)
-            if not wanted:
-                self._wanted.pop(input_id, None)
-                self._values.pop(input_id, None)
+            self._inputs.release(input_id, task_id_of(action.session_id, action.number))
 
     def _put_control(self, engine_id: EngineId, message: Message) -> None:
         session = self._sessions.by_engine[engine_id]

@@ -12,6 +12,7 @@ from parallelz.core.progress import Tally
 from parallelz.ids import Digest, TaskId
 from parallelz.protocol.buffers import size_of
 from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.messages import TaskOptions
 from parallelz.protocol.slices import RangeCalls
 from parallelz.store.record import keeps
 
@@ -29,6 +30,8 @@ class Work(msgspec.Struct, gc=False):
     is_large: bool = False  # the history lacks a part; `SpilledArguments` has to know its end
     files: tuple[int, ...] = ()  # where `SpilledArguments` has stored that part
     tally: Tally | None = None  # where its tasks are counted
+    options: TaskOptions | None = None
+    is_shared: bool = False  # tasks for other engines have the same `buffers`
 
 
 class KeptResult(NamedTuple):

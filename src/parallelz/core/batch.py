@@ -45,6 +45,7 @@ class Batch:
         "engine_ids",
         "expected_s",
         "hold",
+        "home",
         "label",
         "number",
         "options",
@@ -80,6 +81,7 @@ class Batch:
         self.engine_ids = engine_ids
         # The engines that refused it (`UnmetDependency`).
         self.refused: tuple[EngineId, ...] = ()
+        self.home = ""  # while READY: the site for whose engines it waits; see `locality`
         self.state: TaskState = WAITING
         self.engine_id: EngineId | None = None  # not None if and only if PLACED
         self.expected_s = 0.0  # what each task adds to the engine's load while PLACED

@@ -20,6 +20,8 @@ from parallelz.core.dependencies import News, Wait, Waits
 from parallelz.core.ended import Blame, EndedTasksByClient
 from parallelz.core.events import Action, EndBatch, PlaceBatch, RecallTasks, ReleaseEngine
 from parallelz.core.live_tasks import LiveTasks
+from parallelz.core.locality import Locality
+from parallelz.core.locations import Locations
 from parallelz.core.roster import Engine, Lane, Roster, needs_of
 from parallelz.core.task import (
     ENDED,
@@ -101,10 +103,14 @@ class Board:
         self.first_run = first_run
         self.tasks = LiveTasks()
         self.roster = roster
+        self.locations = Locations()
+        self.locality = Locality(roster, self.locations)
+        # They get homes in `_steal`, because only then is it known where their last input is.
+        self._homeless: list[Batch] = []
         self.waits = Waits()  # for tasks to end
         self.fetches = Waits()  # for values that a client holds
         self.ended = EndedTasksByClient()
-        # Adopted tasks whose input values were never requested.
+        # Placed tasks that must wait for their inputs again if they return to a queue.
         self.without_inputs: dict[TaskId, None] = {}
         # By task: what the last engine that refused it said.
         self.refusals: dict[TaskId, str] = {}
@@ -167,6 +173,9 @@ class Board:
             return
         lane = self.roster.open
         if options is not None or batch.refused:
+            batch.home = ""
+            if options is not None and options.inputs and len(self.locations.sites) > 1:
+                self._homeless.append(batch)
             lane = self.roster.lane_of(batch)
             why = "" if lane.engines else self._why_impossible(batch)
             if why:
@@ -189,6 +198,7 @@ class Board:
         while (batch := queue.first_of(task.session_id)) and batch.digest == task.digest:
             queue.remove(batch)
             batch.refused = (*batch.refused, engine.id)
+            batch.home = ""
             self.refusals[batch.id] = self.refusals[task.id]
             lane = self.roster.lane_of(batch)
             lane.queue.push(batch)
@@ -237,6 +247,8 @@ class Board:
             for engine in engines.values():
                 if self.roster.engines.get(engine.id) is engine:  # else it was lost meanwhile
                     self._fill_direct(engine)
+        if self._homeless or self.locality.due_s is not None:
+            self._steal()  # first, or other tasks would always take the idle engines
         awake = self.roster.awake
         while awake:
             if len(awake) > 1:
@@ -250,6 +262,25 @@ class Board:
                     break
                 self.place_some(batch, found, lane)
             awake.clear()
+        if self.locality.due_s is not None:
+            self._steal()  # the homes may have become busy
+
+    def _steal(self) -> None:
+        homeless, self._homeless = self._homeless, []
+        self.rehome(task for task in homeless if task.state is READY)
+        for task, engine in self.locality.thefts(self.now_s):
+            self.place_out_of_turn(task, engine)
+
+    def rehome(self, tasks: Iterable[Batch]) -> None:
+        """Move ready tasks to the lanes of the sites that have most of their inputs."""
+        for task in tasks:
+            before = self.roster.lane_of(task)
+            self.locality.choose_home(task, self.now_s)
+            lane = self.roster.lane_of(task)
+            if lane is not before:
+                before.queue.remove(task)
+                lane.queue.push(task)
+                self.roster.awake[lane.number] = lane
 
     def _fill_next_lane(self) -> None:
         """Place the batch that comes first among the first ones of all lanes."""
@@ -323,7 +354,7 @@ class Board:
         if task.is_direct:
             return engine.takes_direct and task.engine_ids == (engine.id,)
         is_leaving = engine.is_draining or engine.is_dismissed
-        return not is_leaving and engine.id in self.roster.lane_of(task).engines
+        return not is_leaving and engine.meets(needs_of(task)._replace(site=""))
 
     def place_out_of_turn(self, task: Batch, engine: Engine) -> None:
         """Place a ready task on an engine even if the engine has no room."""
@@ -600,6 +631,7 @@ class Board:
                 assert batch.chain is self.roster.engines[batch.engine_id].placed, batch
         self.tasks.validate()
         self.roster.validate()
+        self.locations.validate()
         for lane in self.roster.lanes.values():
             head = lane.queue.head()
             idle = [engine for engine in lane.engines.values() if engine.rank == 0]

@@ -36,6 +36,7 @@ class EngineArrived(Item, frozen=True):
     """A new engine has connected with both of its links."""
 
     engine: EngineInfo
+    site: str = ""  # see `Engine.site`
 
 
 class EngineReachability(Item, frozen=True):
@@ -144,6 +145,14 @@ class ValueProvided(Item, frozen=True):
 
     task_id: TaskId
     is_held: bool
+    loss: str = ""  # what has happened to a value that was held on a host
+
+
+class InputLost(Item, frozen=True):
+    """A placed task was not sent to its engine, because one of its inputs is lost."""
+
+    task_id: TaskId
+    run: int
 
 
 class Tick(Item, frozen=True):
@@ -163,6 +172,7 @@ Event = (
     | RunMeanwhile
     | EndsFound
     | ValueProvided
+    | InputLost
     | EngineArrived
     | EngineReachability
     | EngineLost

@@ -8,6 +8,7 @@ client, which holds the value, is asked to send it.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import dropwhile
 
 from parallelz.core.alarms import Alarm
 from parallelz.core.batch import Batch, is_particular
@@ -19,6 +20,7 @@ from parallelz.core.events import (
     AskValues,
     EndsFound,
     EndsKnown,
+    InputLost,
     LookUpTasks,
     ValueProvided,
     Warn,
@@ -279,9 +281,19 @@ class Intake:
 
     def take_value(self, event: ValueProvided) -> None:
         """Record that an input value has arrived, or that nobody has it."""
-        how = "ended well" if event.is_held else "has no value any more"
+        how = "ended well" if event.is_held else event.loss or "has no value any more"
         news = _news(event.task_id, how, ok=event.is_held)
         self._board.settle(self._board.fetches.settle(news))
+
+    def await_inputs(self, event: InputLost) -> None:
+        """Recall a task that must wait for its inputs again, and the tasks behind it."""
+        task = self._tasks.find(event.task_id)
+        if task is not None and task.engine_id is not None and task.placed_count == event.run:
+            engine = self._roster.engines[task.engine_id]
+            self._board.without_inputs[task.id] = None
+            self._board.recall(
+                engine, dropwhile(lambda other: other is not task, engine.placed)
+            )
 
     def forget(self, session_id: SessionId) -> None:
         """Forget a client that is gone; ask others for the input values that it held."""

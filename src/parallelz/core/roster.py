@@ -55,6 +55,7 @@ class Needs(NamedTuple):
     labels: tuple[str, ...] = ()
     resources: tuple[tuple[str, float], ...] = ()
     refused: tuple[EngineId, ...] = ()
+    site: str = ""  # where its large inputs are
 
     def __str__(self) -> str:
         parts: list[str] = []
@@ -65,6 +66,8 @@ class Needs(NamedTuple):
         parts += [f"has {amount:g} {printable(name)}" for name, amount in self.resources]
         if self.refused:
             parts.append(f"is none of {list(self.refused)}, which refused it")
+        if self.site:
+            parts.append("is on the host that has its inputs")
         return " and ".join(parts) or "is there"
 
     def is_offered_by(self, engine: EngineInfo | Offer) -> bool:
@@ -82,7 +85,7 @@ def needs_of(batch: Batch) -> Needs:
     options = batch.options
     labels = () if options is None else tuple(sorted(options.labels))
     resources = () if options is None else tuple(sorted(options.resources.items()))
-    return Needs(batch.engine_ids, labels, resources, tuple(sorted(batch.refused)))
+    return Needs(batch.engine_ids, labels, resources, tuple(sorted(batch.refused)), batch.home)
 
 
 class Engine:
@@ -111,12 +114,14 @@ class Engine:
         "recall_count",
         "seen_count",
         "since_s",
+        "site",
         "takes_direct",
     )
 
-    def __init__(self, info: EngineInfo, shares: Shares) -> None:
+    def __init__(self, info: EngineInfo, shares: Shares, site: str = "") -> None:
         self.id = info.engine_id
         self.info = info
+        self.site = site  # whose values it can read in place; "": none
         self.placed = Chain()  # in the order in which they run
         self.direct = FairQueue(shares)  # READY tasks that were sent to this engine
         self.lanes: list[Lane] = []
@@ -166,6 +171,7 @@ class Engine:
         return (
             (needs.engine_ids is None or self.id in needs.engine_ids)
             and self.id not in needs.refused
+            and needs.site in ("", self.site)
             and needs.is_offered_by(self.info)
         )
 
@@ -220,6 +226,7 @@ class Roster:
         self.shares = Shares()
         self.engines: dict[EngineId, Engine] = {}
         self.by_session: dict[SessionId, Engine] = {}
+        self.by_site: dict[str, list[Engine]] = {}
         self._draw = draw
         self.placed_count = 0  # of all tasks that were ever placed
         self.ran_s = 0.0  # how long all tasks ran
@@ -237,10 +244,11 @@ class Roster:
 
     # -- coming and going ------------------------------------------------------------------
 
-    def add(self, info: EngineInfo) -> Engine:
+    def add(self, info: EngineInfo, site: str = "") -> Engine:
         """Add a new engine."""
         self._note_amounts(info.resources)
-        engine = Engine(info, self.shares)
+        engine = Engine(info, self.shares, site)
+        self.by_site.setdefault(site, []).append(engine)
         self.engines[engine.id] = engine
         self.by_session[engine.info.session_id] = engine
         for lane in self.lanes.values():
@@ -254,6 +262,9 @@ class Roster:
         self.note_gone(engine.id, why)
         del self.engines[engine.id]
         del self.by_session[engine.info.session_id]
+        self.by_site[engine.site].remove(engine)
+        if not self.by_site[engine.site]:
+            del self.by_site[engine.site]
         self._prefetching.pop(engine.id, None)
         for lane in list(engine.lanes):
             lane.discard(engine)
@@ -274,12 +285,16 @@ class Roster:
         """Return the lane in which balanced tasks wait."""
         options = batch.options
         is_picky = options is not None and (options.labels or options.resources)
-        if batch.engine_ids is None and not (is_picky or batch.refused):
+        if batch.engine_ids is None and not (is_picky or batch.refused or batch.home):
             return self.open
         needs = needs_of(batch)
         if needs.resources:
             resources = tuple((name, self._step(name, need)) for name, need in needs.resources)
             needs = needs._replace(resources=resources)
+        return self.lane_for(needs)
+
+    def lane_for(self, needs: Needs) -> Lane:
+        """Return the lane for these needs, which may be new."""
         return self.lanes.get(needs) or self._new_lane(needs)
 
     def _step(self, name: str, need: float) -> float:
@@ -517,3 +532,13 @@ def loss_message(engine: Engine, cause: str) -> str:
     """Return the sentence that says why an engine is gone."""
     peer = engine.info.peer
     return f"engine {engine.id} (pid {peer.pid} on {peer.host}) is gone: {cause}"
+
+
+def clients_waiting_for(engine: Engine) -> list[SessionId]:
+    """Return the clients that have tasks on this engine, or tasks that only it can run now."""
+    clients = [batch.session_id for batch in engine.placed]
+    clients += engine.direct.clients()
+    for lane in engine.lanes:
+        if lane.queue.count and all(other.is_away for other in lane.engines.values()):
+            clients += lane.queue.clients()
+    return list(dict.fromkeys(clients))

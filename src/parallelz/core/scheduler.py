@@ -34,6 +34,7 @@ from parallelz.core.events import (
     EnginesDismissed,
     EnginesMissed,
     Event,
+    InputLost,
     KillEngine,
     RecoveryBegan,
     RecoveryLoaded,
@@ -46,7 +47,15 @@ from parallelz.core.events import (
 )
 from parallelz.core.intake import Intake
 from parallelz.core.placement import Draw, LeastLoad, Room
-from parallelz.core.roster import PREFETCH_S, Engine, Lane, Roster, loss_message, needs_of
+from parallelz.core.roster import (
+    PREFETCH_S,
+    Engine,
+    Lane,
+    Roster,
+    clients_waiting_for,
+    loss_message,
+    needs_of,
+)
 from parallelz.core.shortage import Shortage
 from parallelz.core.task import ENDED, READY, WAITING, Stop, Transition
 from parallelz.errors import InitializerFailed
@@ -112,7 +121,7 @@ class Scheduler:
         self._stuck_check_s = 0.0
         self._clients_in_tasks: set[SessionId] = set()
 
-    def handle(  # noqa: C901, PLR0912 - one arm for each event, and nothing else
+    def handle(  # noqa: C901, PLR0912, PLR0915 - one arm for each event, and nothing else
         self, event: Event, source: SessionId, now_s: float, *, places: bool = True
     ) -> list[Action]:
         """Handle one event; return the resulting actions, in order.
@@ -168,6 +177,8 @@ class Scheduler:
                 self._intake.take_ends(event)
             case ValueProvided():
                 self._intake.take_value(event)
+            case InputLost():
+                self._intake.await_inputs(event)
             case ClientForgotten():
                 self._intake.forget(event.session_id)
                 self._clients_in_tasks.discard(event.session_id)
@@ -198,6 +209,8 @@ class Scheduler:
     def next_deadline_s(self) -> float | None:
         """Return when the next `Tick` is due; None if no timer is set."""
         alarm_s = self.board.alarms.next_s()
+        if (steal_s := self.board.locality.due_s) is not None:
+            alarm_s = steal_s if alarm_s is None else min(steal_s, alarm_s)
         if not self.roster.prefetches:
             return alarm_s
         stuck_s = self._stuck_check_s + STUCK_PERIOD_S
@@ -493,7 +506,7 @@ class Scheduler:
         self.board.recall_waiting(engine, is_direct=False)
 
     def _join(self, event: EngineArrived) -> None:
-        self.roster.add(event.engine)
+        self.roster.add(event.engine, event.site)
         self._intake.engine_joined()
         self.board.actions.append(AnnounceEngine(event.engine))
 
@@ -506,7 +519,7 @@ class Scheduler:
             self.board.check_direct_tasks(engine)
             if event.trouble:
                 text = f"engine {engine.id} {event.trouble}"
-                self.board.actions += [Warn(each, text) for each in _waiting_for(engine)]
+                self.board.actions += [Warn(each, text) for each in clients_waiting_for(engine)]
 
     def _lose(self, event: EngineLost) -> None:
         engine = self.roster.by_session.get(event.session_id)
@@ -532,6 +545,9 @@ class Scheduler:
         for batch in engine.direct.batches():
             self.board.end(batch, "engine-lost", error=error)
         for lane in lanes:
+            if lane.needs.site and not lane.engines:
+                self.board.rehome(lane.queue.batches())
+                lane = self.roster.lane_for(lane.needs._replace(site=""))
             if not lane.engines:
                 self._give_up_on(lane, error)
                 self.shortage.note_no_engines(lane)
@@ -669,16 +685,6 @@ def _series_end(numbers: Sequence[int], place: int, count_max: int) -> int:
     while end < end_max and numbers[end] == number + end - place:
         end += 1
     return end
-
-
-def _waiting_for(engine: Engine) -> list[SessionId]:
-    """Return the clients that have tasks on this engine, or tasks that only it can run now."""
-    clients = [batch.session_id for batch in engine.placed]
-    clients += engine.direct.clients()
-    for lane in engine.lanes:
-        if lane.queue.count and all(other.is_away for other in lane.engines.values()):
-            clients += lane.queue.clients()
-    return list(dict.fromkeys(clients))
 
 
 def _bound_for(batch: Batch, engine_ids: list[EngineId]) -> bool:

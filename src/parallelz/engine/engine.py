@@ -48,6 +48,7 @@ from parallelz.engine.tasks import flush_interval
 from parallelz.engine.tasks.batch_runner import BatchRunner
 from parallelz.engine.tasks.hand_over import hand_over
 from parallelz.engine.tasks.import_hooks import watch_imports
+from parallelz.engine.tasks.kept_results import KeptResults
 from parallelz.engine.tasks.main_thread_call import MainThreadCall
 from parallelz.engine.tasks.results import Results
 from parallelz.engine.tasks.runner import Outcome, Runner
@@ -85,6 +86,7 @@ from parallelz.protocol.messages import (
 )
 from parallelz.protocol.roles import ToEngine
 from parallelz.protocol.safe_strings import text_of
+from parallelz.protocol.transfers import KeepResults
 from parallelz.serialize.functions.definitions import DefinedFunction, FunctionTable
 from parallelz.serialize.modules import uploaded_files
 from parallelz.serialize.modules.importer import importable
@@ -93,6 +95,7 @@ from parallelz.system.lending import lenders
 from parallelz.transport.peer import PeerLink, PeerPoller, WatchedFd, endpoint_for
 from parallelz.transport.pool import Sharing
 from parallelz.transport.sockets import Waker, term_context
+from parallelz.transport.value_files import ValueFiles
 
 logger = logging.getLogger(__name__)
 
@@ -133,6 +136,8 @@ class Engine:
         The engine reports its labels and resources to the controller.
     started
         Where it notes the tasks that it starts. None: nowhere.
+    files
+        The large values of its depot. None: it has no depot.
 
     Attributes
     ----------
@@ -152,6 +157,7 @@ class Engine:
         parent_fd: int | None = None,
         options: EngineOptions = NO_OPTIONS,
         started: CrashLog | None = None,
+        files: ValueFiles | None = None,
     ) -> None:
         self._info = info
         self._options = options
@@ -170,12 +176,14 @@ class Engine:
         self._runner = Runner(self._main)
         self._freed = FreedMemory()
         self._sharing = Sharing(info, session_id)
+        self._kept = None if files is None else KeptResults(files)
         self._parent = None if parent_fd is None else WatchedFd(parent_fd)
         if started is not None:
             serve_dumps(started)
             # Before a controller can hear of it; see `Supervises.starting`.
             started.enter(Phase.WORKING)
         self._bulk = self._link("bulk")
+        self._bulk.open_values = None if files is None else files.open_values
         self._control = self._link("control")
         self._control.introduction = self._introduce
         self._main_waker = Waker()
@@ -221,6 +229,7 @@ class Engine:
             resources=self._options.offered_resources,
             is_supervised=self._parent is not None,
             leases=self._sharing.leases,
+            depot="" if self._kept is None else self._kept.files.id,
         )
 
     def run(self) -> int:
@@ -380,7 +389,7 @@ class Engine:
         number
             What `CrashLog.add` has returned for the task.
         """
-        result, buffers = outcome
+        result, buffers = outcome if self._kept is None else self._kept.stored(task, outcome)
         if buffers:
             # Copy what `place` did not: the next task may change it before it is sent.
             buffers = [
@@ -471,6 +480,8 @@ class Engine:
                     self._functions.define(
                         message.digest, message.name, message.data, buffers, message.parts
                     )
+                case KeepResults() if self._kept is not None:
+                    self._kept.add(message)
                 case TraceTasks():
                     self._runner.tracing.expect(message)
                 case Welcome():
@@ -616,6 +627,8 @@ class Engine:
             case ClearNamespace():
                 self._between.append(partial(self._clear, message.request_key))
                 self._main_waker.wake()
+            case KeepResults() if self._kept is not None:
+                self._kept.add(message)
             case TakeStacks():
                 StackTaker(message, self._report).start()
             case TellDebugger():

@@ -158,6 +158,37 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
         ),
     ] = 0.0
     core_share: int = 0  # cores per engine, if the launcher knows; 0: divide the usable ones
+    data_memory: Annotated[
+        int | None,
+        Option(
+            "how much shared memory the engines of a host may fill with large results and"
+            " arguments, if the controller is on another host; the rest is spilled to disk",
+            to_allowance,
+            default_means="a quarter of the memory of the host or job",
+            accepts=int | str | None,
+            keyword="data_memory",
+            metavar="SIZE",
+        ),
+    ] = None
+    spill_dir: Annotated[
+        str,
+        Option(
+            "directory on a local disk of the engines' host for data beyond data_memory",
+            to_path,
+            default_means="the temporary directory",
+            accepts=str | os.PathLike[str],
+            keyword="spill_dir",
+            metavar="DIR",
+        ),
+    ] = ""
+    listen: Annotated[
+        bool,
+        Option(
+            "open a port on the engines' host, at which other hosts fetch large data; without"
+            " one, this data passes through the controller",
+            keyword="listen",
+        ),
+    ] = True
 
     @property
     def engines_per_gpu(self) -> int:

@@ -86,6 +86,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument("--session-id", help=argparse.SUPPRESS)
     parser.add_argument("--alive-fd", type=int, help=argparse.SUPPRESS)
     parser.add_argument("--started-fd", type=int, help=argparse.SUPPRESS)
+    parser.add_argument("--depot-dir", type=Path, help=argparse.SUPPRESS)
     return parser
 
 
@@ -140,7 +141,14 @@ def _run(args: argparse.Namespace, info: ConnectionInfo, orders: Orders | None) 
         copy_log(args.log_file, *OWN_LOGGERS)
     if sys.path[0] != "":
         sys.path.insert(0, "")  # to import modules from the working directory, as at a prompt
-    plan = Plan(info, args.log_dir, options, log_file=args.log_file, engine_count=args.n)
+    plan = Plan(
+        info,
+        args.log_dir,
+        options,
+        log_file=args.log_file,
+        engine_count=args.n,
+        depot_dir=args.depot_dir,
+    )
     check_engine_count(args.n)
     if not args.session_id:  # otherwise its supervisor has done so, which knows the file
         note_cluster(info, args.file)

@@ -114,6 +114,20 @@ class Totals(msgspec.Struct, frozen=True):
     unrecorded_bytes: int = 0  # now: records that the recorder has not stored yet
 
 
+class HostLoad(msgspec.Struct, frozen=True):
+    """The large values that one depot holds, and its transfers since the controller started."""
+
+    host: str
+    value_count: int
+    held_bytes: int
+    spilled_bytes: int  # the part of these that is on disk
+    memory_bytes_max: int
+    arriving_bytes: int  # the size of the values that it is fetching
+    received_bytes: int
+    sent_bytes: int
+    relayed_bytes: int  # received from other hosts through the controller
+
+
 class Overview(msgspec.Struct, frozen=True):
     """How busy the cluster is now."""
 
@@ -131,6 +145,7 @@ class Overview(msgspec.Struct, frozen=True):
     balanced_count: int = 0  # ready tasks that more engines could run
     functions: list[Progress] = []  # unfinished ones first
     maps: list[Progress] = []
+    hosts: list[HostLoad] = []  # not the controller's host
 
 
 class Frame(msgspec.Struct, frozen=True, array_like=True):

@@ -20,9 +20,9 @@ from parallelz.ids import Digest, EngineId, SessionId, TaskId, task_id_of
 from parallelz.protocol.outputs import Outputs, Published
 from parallelz.protocol.slices import RangeCalls, check_frame_count
 
-PROTOCOL_VERSION = 16
+PROTOCOL_VERSION = 17
 
-Role = Literal["client", "engine", "supervisor", "recorder"]
+Role = Literal["client", "engine", "supervisor", "depot", "recorder"]
 LinkName = Literal["bulk", "control"]
 Question = Literal[
     "query",
@@ -99,6 +99,7 @@ class Hello(Message, frozen=True):
     shares_memory: bool = False  # it can read the cluster's shared memory
     is_supervised: bool = False  # of an engine: a supervisor will report its end
     secret: str = ""  # chosen by this process; later connections of its session must repeat it
+    depot: str = ""  # of an engine: the id of the depot that holds large values for it
 
 
 class Welcome(Message, frozen=True):
@@ -187,6 +188,7 @@ class TaskOptions(Value, frozen=True):
     inputs: list[TaskId] = []  # tasks whose results are arguments; it waits for them
     tags: dict[str, str | int | float] = {}
     is_private: bool = False  # the history must not have its arguments
+    keep: bool = False  # large results stay on their hosts until the client asks for them
 
 
 class SubmitTask(Message, frozen=True):

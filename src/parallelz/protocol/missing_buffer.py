@@ -10,6 +10,7 @@ import struct
 from collections.abc import Iterable
 
 from parallelz.protocol.buffers import Buffer, size_of, view_of
+from parallelz.protocol.held import marker_in
 
 # Drawn at random, so that no data of users begin like this.
 _MARK = bytes.fromhex("00f1c2e59ab84d3f76107bd0a9e66c5823d4915e0fb7")
@@ -23,8 +24,10 @@ def missing(nbytes: int) -> bytes:
 
 
 def check_present(buffers: Iterable[Buffer]) -> None:
-    """Raise MemoryError if something stands for one of these buffers."""
+    """Raise MemoryError or LookupError if something stands for one of these buffers."""
     for buffer in buffers:
+        if marker_in(buffer) is not None:
+            raise LookupError("this result is large, and stayed on the host that computed it")
         if size_of(buffer) == _MARKED_BYTES and view_of(buffer)[: len(_MARK)] == _MARK:
             (nbytes,) = _SIZE.unpack(view_of(buffer)[len(_MARK) :])
             raise MemoryError(

@@ -70,6 +70,20 @@ from parallelz.protocol.messages import (
     WidgetsChanged,
     WidgetsUsed,
 )
+from parallelz.protocol.transfers import (
+    CheckResults,
+    CopyResult,
+    DepotLeaving,
+    DepotMeasured,
+    DepotOpened,
+    DropValues,
+    FromReader,
+    KeepResults,
+    ReleaseResults,
+    ResultLost,
+    ResultReplaced,
+    ToReader,
+)
 
 FromClient = (
     DefineFunction
@@ -78,6 +92,9 @@ FromClient = (
     | SubmitMap
     | SubmitDirect
     | ProvideValue
+    | CopyResult
+    | ReleaseResults
+    | FromReader
     | AbortTasks
     | CancelTasks
     | DrainEngines
@@ -120,6 +137,7 @@ FromSupervisor = (
     | StacksTaken
     | Goodbye
 )
+FromDepot = DepotOpened | DepotMeasured | DepotLeaving | FromReader | Goodbye
 FromRecorder = Reply | StoreTrouble | Goodbye
 
 Greeting = Welcome | Refused | SayHello
@@ -132,6 +150,10 @@ ToClient = (
     | WidgetsChanged
     | DebuggerSaid
     | FetchValues
+    | CheckResults
+    | ResultLost
+    | ResultReplaced
+    | ToReader
     | Reply
     | EngineJoined
     | EngineLeft
@@ -143,6 +165,7 @@ ToEngine = (
     | DefineFunction
     | RunTask
     | TraceTasks
+    | KeepResults
     | RunBatch
     | DropTasks
     | InterruptTask
@@ -157,4 +180,5 @@ ToEngine = (
 ToSupervisor = (
     Greeting | EndEngine | SendSignal | TakeStacks | MeasureEngines | StopEngine | Goodbye
 )
+ToDepot = Greeting | ToReader | DropValues | StopEngine | Goodbye
 ToRecorder = Greeting | StoreRecords | AskHistory | Goodbye

@@ -42,7 +42,19 @@ def usable_core_count(
 
 def _quotas(root: Path, membership: Path) -> Iterator[int]:
     """Yield the quotas of this process's cgroup and of all above it, in cores (cgroups(7))."""
-    own = {"": "/", "cpu": "/"}  # by controller, which is also the mount point; "" is version 2
+    for directory, is_version_1 in _cgroups("cpu", root, membership):
+        names = ("cpu.cfs_quota_us", "cpu.cfs_period_us") if is_version_1 else ("cpu.max",)
+        text = " ".join(_text(directory / name) for name in names)
+        if found := re.fullmatch(r"(\d+)\s+(\d+)\s*", text):  # not "max" or -1
+            yield math.ceil(int(found[1]) / int(found[2]))
+
+
+def _cgroups(resource: str, root: Path, membership: Path) -> Iterator[tuple[Path, bool]]:
+    """Yield the cgroups that may limit this process, and whether each is of version 1."""
+    own = {
+        "": "/",
+        resource: "/",
+    }  # by controller, which is also the mount point; "" is version 2
     for line in _text(membership).splitlines():
         controllers, _, path = line.partition(":")[2].partition(":")
         own |= {name: path for name in controllers.split(",") if name in own}
@@ -50,10 +62,19 @@ def _quotas(root: Path, membership: Path) -> Iterator[int]:
         # In a container, the path may be that on the host, and only the top exists.
         group = PurePosixPath(path.lstrip("/"))
         for level in (group, *group.parents):
-            names = ("cpu.cfs_quota_us", "cpu.cfs_period_us") if controller else ("cpu.max",)
-            text = " ".join(_text(root / controller / level / name) for name in names)
-            if found := re.fullmatch(r"(\d+)\s+(\d+)\s*", text):  # not "max" or -1
-                yield math.ceil(int(found[1]) / int(found[2]))
+            yield root / controller / level, bool(controller)
+
+
+def usable_memory_bytes(
+    cgroup: Path = Path("/sys/fs/cgroup"), membership: Path = Path("/proc/self/cgroup")
+) -> int:
+    """Return the memory of this host, or the limit of the enclosing job or container."""
+    limits = [
+        _text(directory / ("memory.limit_in_bytes" if is_version_1 else "memory.max")).strip()
+        for directory, is_version_1 in _cgroups("memory", cgroup, membership)
+    ]
+    physical = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    return min([physical, *(int(limit) for limit in limits if limit.isdigit())])
 
 
 def job_core_count(environ: Mapping[str, str]) -> int:

@@ -71,6 +71,8 @@ class LinkEnd(ABC, Generic[M]):
         Called for each buffer that arrives through shared memory.
     took_shared
         Called after those of each envelope.
+    open_values
+        Returns the buffers of an envelope without markers, before it is acknowledged.
     is_connected
         Whether there is a connection to a controller, which may not have answered yet.
     """
@@ -94,6 +96,7 @@ class LinkEnd(ABC, Generic[M]):
         self._engine_id = EngineId(-1)
         self.take_shared: Callable[[SharedRef], Buffer] = _not_taken
         self.took_shared: Callable[[], None] = lambda: None
+        self.open_values: Callable[[Sequence[Buffer]], Sequence[Buffer]] | None = None
         self._sender = Sender(shares_memory=True)  # envelopes to the controller
         self._receiver = Receiver(settles=settle)
         self._decode: Callable[[Frame], Envelope[M]] = msgspec.msgpack.Decoder(
@@ -193,6 +196,8 @@ class LinkEnd(ABC, Generic[M]):
                 if not number:
                     self._take_greeting(message)
             return
+        if self.open_values is not None:
+            buffers = self.open_values(buffers)
         start = 0
         for message in envelope.messages:
             end = start + getattr(message, "frame_count", 0)

@@ -81,6 +81,8 @@ class PeerLink(LinkEnd[M]):
         Whether a supervisor watches this engine and tells the controller how it ended.
     leases
         For reading shared memory; None: this process shares none.
+    depot
+        The id of an engine's depot; "": it has none.
 
     Attributes
     ----------
@@ -102,6 +104,7 @@ class PeerLink(LinkEnd[M]):
         resources: Mapping[str, float] | None = None,
         is_supervised: bool = False,
         leases: Leases | None = None,
+        depot: str = "",
     ) -> None:
         hello = Hello(
             PROTOCOL_VERSION,
@@ -117,6 +120,7 @@ class PeerLink(LinkEnd[M]):
             shares_memory=leases is not None,
             is_supervised=is_supervised,
             secret=process_secret(),
+            depot=depot,
         )
         super().__init__(hello, incoming, settle=settle)
         if leases is not None:

@@ -58,7 +58,7 @@ def test_flags_go_with_calls_maps_and_decorated_functions() -> None:
 
 
 def test_all_options_of_a_direct_view_go_with_its_tasks() -> None:
-    flags: dict[str, object] = {"label": "load", "tags": {"run": 7}}
+    flags: dict[str, object] = {"label": "load", "tags": {"run": 7}, "keep": True}
     assert options_of(DirectView).keys() == flags.keys()
     engine = EngineInfo(EngineId(0), SessionId("e"), PeerInfo("host", "host", 1))
     with scripted() as (rc, controller):
@@ -69,7 +69,7 @@ def test_all_options_of_a_direct_view_go_with_its_tasks() -> None:
         dv.map_async(abs, [1])
         rc.direct_view().apply_async(abs, 1)
         tasks = [message for message, _ in controller.wait_for(SubmitDirect, 3)]
-        options = TaskOptions(label="load", tags={"run": 7})
+        options = TaskOptions(label="load", tags={"run": 7}, keep=True)
         assert [task.options for task in tasks] == [options, options, None]  # type: ignore[attr-defined]
 
 

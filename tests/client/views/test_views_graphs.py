@@ -63,7 +63,7 @@ def test_all_flags_of_the_view_hold_for_every_node() -> None:
             if getattr(call.options, field) == getattr(TaskOptions(), field)
         }
         # A view of all engines, a call without results, and what no view can set.
-        assert unset == {"engine_ids", "inputs", "is_private"}
+        assert unset == {"engine_ids", "inputs", "is_private", "keep"}
         assert node.options == msgspec.structs.replace(call.options, label="run: a")
 
 

@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import os
-import shutil
-import sys
 import threading
 from collections import Counter
 from collections.abc import Iterator
@@ -13,78 +9,27 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from helpers_hosts import Host, Network, network_of, obstacle
+from helpers_hosts import (
+    Host,
+    Network,
+    Script,
+    copy_file,
+    network_of,
+    require_hosts,
+    start_controller,
+    start_engines,
+)
 
 from parallelz.protocol.connection import ConnectionInfo
 
 pytestmark = [pytest.mark.service, pytest.mark.process, pytest.mark.slow]
 
-PREPARE = """
-import json, sys, time
-import numpy as np
-import parallelz
-rc = parallelz.Client("client.json", timeout=20)
-rc.wait_for_engines({engines}, timeout=60)
-lv = rc.load_balanced_view()
-def where():
-    import socket
-    return socket.gethostname()
-def engines_of(host):
-    found = rc[:].apply_async(where).get_dict(60)
-    return sorted(engine for engine, name in found.items() if name == host)
-def tell(value):
-    print(json.dumps(value), flush=True)
-"""
-
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[Network]:
-    reason = obstacle()
-    if reason and "root" not in reason and os.environ.get("PARALLELZ_REQUIRE_SERVICES"):
-        pytest.fail(reason)
-    if reason:
-        pytest.skip(reason)
+    require_hosts()
     with network_of(tmp_path, ["head", "worker-a", "worker-b", "desk"]) as network:
         yield network
-
-
-def start_controller(host: Host, *options: str) -> None:
-    controller = host.start_module("parallelz.cli.ipcontrollerz", *options)
-    assert controller.stdout is not None
-    assert controller.stdout.readline().startswith("Engines join with"), host.log
-
-
-def copy_file(role: str, source: Host, target: Host) -> Path:
-    security = source.directory / "ipython" / "profile_default" / "security"
-    copied = target.directory / f"{role}.json"
-    shutil.copy(security / f"ipcontrollerz-{role}.json", copied)
-    return copied
-
-
-def start_engines(host: Host, n: int = 2) -> None:
-    host.start_module("parallelz.cli.ipenginez", "-n", str(n), "--file", "engine.json")
-
-
-class Script:
-    """A client's program on a host, and what it tells the test."""
-
-    def __init__(self, host: Host, source: str, engines: int = 4) -> None:
-        self._host = host
-        code = PREPARE.replace("{engines}", str(engines)) + source
-        self._process = host.start(sys.executable, "-c", code)
-
-    def hear(self) -> object:
-        """Return the next thing that it tells."""
-        assert self._process.stdout is not None
-        line = self._process.stdout.readline()
-        assert line, self._host.log
-        return json.loads(line)
-
-    def go_on(self) -> None:
-        """Let its `input()` return."""
-        assert self._process.stdin is not None
-        self._process.stdin.write("\n")
-        self._process.stdin.flush()
 
 
 @pytest.fixture

@@ -20,6 +20,7 @@ from typing import Any, Self, cast, overload
 
 from parallelz.client.results.debugger import debug_first, wait_or_debug
 from parallelz.client.results.detached import DetachedResult, Shape
+from parallelz.client.results.held import held_among, is_unchanged, wait_for_copies, whereabouts
 from parallelz.client.results.outcomes import (
     METADATA_KEYS,
     Failed,
@@ -141,12 +142,14 @@ class AsyncResult(Future[Any]):
             self._name = name
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__}({self._name}): {self._summary().text()}>"
+        text = self._summary().text() + whereabouts(self._connection, self._notable_places())
+        return f"<{type(self).__name__}({self._name}): {text}>"
 
     def _repr_html_(self) -> str:
         failures = failed_tasks(self._notable_places(), self._failed_items)
+        where = whereabouts(self._connection, self._notable_places())
         return self._summary().html(
-            type(self).__name__, self._name, self._elapsed_s(), failures
+            type(self).__name__, self._name, self._elapsed_s(), failures, where
         )
 
     def _summary(self) -> Summary:
@@ -356,12 +359,17 @@ class AsyncResult(Future[Any]):
         KeyboardInterrupt
             You pressed Ctrl-C. The tasks continue.
         """
+        began_s = 0.0 if timeout is None else time.monotonic()
         if return_when is not None and not return_exceptions:
             self._raise_first(return_when, timeout)
         if timeout is None and return_when is None and not self._is_single:
             self._sliced.load_as_they_come(self._wait_until)
         if not self._is_done() and not self.wait(0 if return_when else timeout):
             raise self._not_ready()
+        if (timeout is not None or not self._is_single) and self._connection.held:
+            wait_for_copies(
+                self._connection, self._notable_places(), limit_of(timeout), began_s
+            )
         if self._is_single:
             value = self._value(0)
             if isinstance(value, Failed):
@@ -885,9 +893,12 @@ class AsyncResult(Future[Any]):
             return (DetachedResult, self._detached().parts())
         # A task that failed is an input, too: the new task ends with its error, not the call.
         has_value = self.ready() and not self._count_failures()
+        if has_value and self._connection.held and held_among(self._notable_places()):
+            has_value = not is_unchanged(self._values)  # else use the hosts' copies
         how = None if has_value else self._input_form()
         if how is None or not call.accepts(self._connection.ledger):
             return arguments.in_place(self.get)
+        self._connection.held.note_reader(self, self._submissions())
         return call.refer_to([(s, s.task_id(i)) for s, i in self._places], how)
 
     # -- joining and splitting -------------------------------------------------------------

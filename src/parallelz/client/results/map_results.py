@@ -223,6 +223,11 @@ class AsyncMapResult(AsyncResult):
             return value.error
         return [value.error] * self._chunk_lengths[index]
 
+    @property
+    def has_task_per_item(self) -> bool:
+        """Whether iterating gives the same as the values of the results from `split`."""
+        return self._chunk_lengths is None and self._is_ordered and not self._returns_exceptions
+
     def _input_form(self) -> How | None:
         if self._returns_exceptions:
             return None

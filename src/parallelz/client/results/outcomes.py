@@ -14,6 +14,7 @@ import msgspec
 from parallelz import errors
 from parallelz.client.results.failed_argument import make_impossible
 from parallelz.client.wire.pending.answer import Answer, SliceAnswer
+from parallelz.client.wire.pending.held_result import HeldResult
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.live_output import published
 from parallelz.client.wire.pending.submission import Submission
@@ -166,8 +167,11 @@ def value_of(ledger: Ledger, submission: Submission, index: int, method: str = "
     assert answer is not None
     method = method or submission.name
     if answer.status == "ok":
+        data, buffers = answer.data, answer.buffers
+        if type(buffers) is HeldResult:
+            data, buffers = buffers.payload()
         try:
-            value = load(answer.data, answer.buffers)
+            value = load(data, buffers)
         except BaseException as error:  # it runs code of the user's classes, which may exit
             if _is_by_the_user(error):
                 raise

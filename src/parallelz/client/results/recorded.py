@@ -125,9 +125,10 @@ def look_up(connection: Connection, tasks: Sequence[RecordedTask]) -> bool:
         is_all = is_all and not pending
         for record in ends.ended:
             ended, buffers = ended_from(record)
+            held = connection.held.buffers_of(ended, buffers, by_id[ended.task_id])
             received_s = cast("float", record["received"] or 0.0)
             engine_uuid = cast("str", record["engine_uuid"] or "")
-            answer = Answer.of(ended, buffers, received_s, engine_uuid)
+            answer = Answer.of(ended, held, received_s, engine_uuid)
             by_id[ended.task_id].take(0, answer)
         for task_id in task_ids[: ends.looked_up_count]:
             if task_id not in pending:

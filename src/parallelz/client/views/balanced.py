@@ -28,6 +28,7 @@ from parallelz.client.views.option_checks import (
     checked_seconds_or_none,
     unchecked,
 )
+from parallelz.client.views.over_results import as_results
 from parallelz.client.views.partition import (
     Sliceable,
     check_chunksize,
@@ -144,10 +145,17 @@ class LoadBalancedView(View):
     def _submit_items(
         self, function: Function, kind: int, sequences: Sequence[Iterable[object]]
     ) -> list[Submission]:
+        results = as_results(self._connection, sequences)
+        sequences = results or sequences
         if streams := self._streams:
             kind, sequences = kind | SEEDED, streams.columns(sequences)
         options = self._options_with(streams)
-        submissions = self._connection.submit_items(function, kind, sequences, options)
+        if results is None:
+            submissions = self._connection.submit_items(function, kind, sequences, options)
+        else:
+            fixed, rows = self._connection.fixed(function), zip(*sequences, strict=False)
+            tasks = [self._connection.prepare(fixed, (kind, args, {})) for args in rows]
+            submissions = self._connection.submit_batch(tasks, lambda *_: options)
         for submission in submissions:
             self._note(submission)
         return submissions or [self._submit_map(function, [])]
@@ -268,6 +276,7 @@ class LoadBalancedView(View):
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
         seed: Seed | None = None,
+        keep: bool | None = None,
         **others: Never,
     ) -> AsyncMapResult:
         """Call `f` on each item without waiting, with `chunksize` items per task; see `map`."""
@@ -277,7 +286,7 @@ class LoadBalancedView(View):
         check_iterable(sequences)
         size = 1 if chunksize is None else check_chunksize(chunksize)
         is_bound = self.bound if bound is None else bound
-        view = self.marked(label, tags, seed)
+        view = self.marked(label, tags, seed=seed, keep=keep)
         lengths: list[int] | None = None
         with items_named(2 if size == 1 else 3, lambda call, at: call * size + at % size):
             if size == 1:

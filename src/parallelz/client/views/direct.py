@@ -184,6 +184,7 @@ class DirectView(View):
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
         seed: Seed | None = None,
+        keep: bool | None = None,
         **others: Never,
     ) -> AsyncMapResult:
         """Call `f` on each item without waiting, with one part per engine; see `map`."""
@@ -200,7 +201,7 @@ class DirectView(View):
             (kind, tuple(cut(col, part) for col in cols), kwargs) for part in parts
         ]
         self._connection.engine_names.note_call(f, (PLAIN, (), {}))
-        view = self.marked(label, tags, seed)
+        view = self.marked(label, tags, seed=seed, keep=keep)
         indices = map(view._stream_indices().__getitem__, parts)
         with items_named(3, lambda call, place: parts[call].start + place):
             submission = view._submit_parts(f, calls, engine_ids, indices)

@@ -34,6 +34,13 @@ def unchecked(name: str, value: object) -> object:
     return value
 
 
+def checked_flag(name: str, value: object) -> bool:
+    """Return True or False."""
+    if not isinstance(value, bool):
+        raise TypeError(f"{name} must be True or False, not {brief_repr(value)}")
+    return value
+
+
 def checked_count(name: str, value: object) -> int:
     """Return an integer of at least 0."""
     count = integer_of(value)

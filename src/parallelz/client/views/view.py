@@ -7,7 +7,7 @@ import functools
 from abc import ABC, abstractmethod
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ContextDecorator
+from contextlib import AbstractContextManager
 from itertools import chain
 from pathlib import Path
 from types import MappingProxyType
@@ -35,7 +35,8 @@ from parallelz.client.views.imap import (
     submitter_of,
 )
 from parallelz.client.views.keywords import refuse
-from parallelz.client.views.option_checks import checked_label, checked_tags
+from parallelz.client.views.option_checks import checked_flag, checked_label, checked_tags
+from parallelz.client.views.over_results import as_results
 from parallelz.client.views.partition import Sliceable, check_iterable
 from parallelz.client.views.reduction import reduced, reduced_later
 from parallelz.client.views.remote import (
@@ -50,6 +51,7 @@ from parallelz.client.views.seeds import Seed, Streams, streams_of
 from parallelz.client.views.task_option import (
     Changing,
     TaskOption,
+    TemporaryFlags,
     changing_among,
     changing_options_of,
     lasting_options,
@@ -105,12 +107,15 @@ class View(ABC):
     tags
         A small dictionary of texts and numbers that is stored with the tasks. Queries find them
         with ``{"tags.NAME": value}``. Names consist of letters, digits, - and _.
+    keep
+        Whether large results of engines on other hosts stay there until you call ``get``.
     """
 
     bound: bool = False
     track: bool = False
     label = TaskOption[str]("label", "", checked_label)
     tags = TaskOption[Mapping[str, TagValue]]("tags", MappingProxyType({}), checked_tags, dict)
+    keep = TaskOption[bool]("keep", False, checked_flag)  # noqa: FBT003
 
     _lasting: list[TaskOptions | None]  # prepared options; empty: they must be prepared again
     _changing: Changing = ()
@@ -277,7 +282,7 @@ class View(ABC):
 
     def temp_flags(self, **flags: object) -> AbstractContextManager[None]:
         """Set options for a ``with`` block. This affects all threads."""
-        return _TemporaryFlags(self, flags)
+        return TemporaryFlags(flags, self._change, self._restore)
 
     def with_flags(self, **flags: object) -> Self:
         """Return a copy of the view with other options. The history of both is shared.
@@ -287,11 +292,9 @@ class View(ABC):
         """
         return copy.copy(self).set_flags(**flags)
 
-    def marked(
-        self, label: str | None, tags: Mapping[str, TagValue] | None, seed: Seed | None = None
-    ) -> Self:
-        """Return this view, or a copy with another label, other tags or another seed."""
-        given = {"label": label, "tags": tags, "seed": seed}
+    def marked(self, label: str | None, tags: object, **others: object) -> Self:
+        """Return this view, or a copy with those of these flags that are not None."""
+        given = {"label": label, "tags": tags, **others}
         flags = {name: value for name, value in given.items() if value is not None}
         return self.with_flags(**flags) if flags else self
 
@@ -460,6 +463,7 @@ class View(ABC):
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
         seed: Seed | None = None,
+        keep: bool | None = None,
         **others: Never,
     ) -> AsyncMapResult:
         """Call `f` on each item without waiting; see `map`."""
@@ -490,6 +494,7 @@ class View(ABC):
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
         seed: Seed | None = None,
+        keep: bool | None = None,
     ) -> Value:
         """Call `f` on each item of a sequence, or on corresponding items of several.
 
@@ -515,6 +520,8 @@ class View(ABC):
             tasks at once.
         label, tags
             Stored with the tasks. None: as in the view.
+        keep
+            Leave large results on other hosts until you get them. None: as in the view.
         seed
             Give each item its own reproducible random numbers; see `parallelz.rng`. None: as in
             the view.
@@ -543,7 +550,7 @@ class View(ABC):
         }
         is_blocking = self._is_blocking(block)
         if max_outstanding is None:
-            result = self.map_async(f, *sequences, **how, fail_fast=fail_fast)
+            result = self.map_async(f, *sequences, **how, fail_fast=fail_fast, keep=keep)
             return result.get_or_cancel() if is_blocking else result
         if not is_blocking:
             raise ValueError(
@@ -629,7 +636,7 @@ class View(ABC):
             raise ValueError("imap needs at least one sequence")
         check_iterable(sequences)
         is_bound = self.bound if bound is None else bound
-        view = self.marked(label, tags, seed)
+        view = self.marked(label, tags, seed=seed)
         submit = submitter_of(self._connection, f, view._submitter())
         call_of = functools.partial(
             call_for,
@@ -703,12 +710,12 @@ class View(ABC):
         """
         refuse("reduce", others)
         definition = named_definition("functools", "reduce")
-        engine_count = max(1, len(self))
-        if not block:
-            submit = functools.partial(self._submit_waiting, definition)
-            return reduced_later(f, sequence, initial, engine_count, submit)
-        call_each = functools.partial(self._call_each, definition)
-        return reduced(f, sequence, initial, engine_count, call_each)
+        results: Value = as_results(self._connection, [sequence])
+        reduction = (f, results[0] if results else sequence, initial, max(1, len(self)))
+        if block and not results:
+            return reduced(*reduction, functools.partial(self._call_each, definition))
+        result = reduced_later(*reduction, functools.partial(self._submit_waiting, definition))
+        return result.get_or_cancel() if block else result
 
     @abstractmethod
     def _call_each(
@@ -872,21 +879,6 @@ class View(ABC):
         if targets is not None:
             return targets
         return "all" if self._targets is None else self._targets
-
-
-class _TemporaryFlags(ContextDecorator, AbstractContextManager[None]):
-    """Other options of a view for a ``with`` block, which may surround every single call."""
-
-    def __init__(self, view: View, flags: Mapping[str, object]) -> None:
-        self._view = view
-        self._flags = flags
-        self._before: list[Mapping[str, object]] = []
-
-    def __enter__(self) -> None:
-        self._before.append(self._view._change(self._flags))
-
-    def __exit__(self, *_: object) -> None:
-        self._view._restore(self._before.pop())
 
 
 @functools.cache

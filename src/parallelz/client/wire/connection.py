@@ -18,6 +18,7 @@ from functools import partial
 from typing import NamedTuple, NoReturn
 
 from parallelz.client.wire.callbacks import CallbackThread
+from parallelz.client.wire.closing import close_all
 from parallelz.client.wire.debugger import Debuggers
 from parallelz.client.wire.exit_signals import exit_handler
 from parallelz.client.wire.inbox import Inbox
@@ -107,6 +108,8 @@ class Connection:
         What engines run before the tasks of this client.
     engine_names
         The names that this client has set on engines.
+    held
+        The large results that have stayed on other hosts.
     max_outstanding
         No more tasks are submitted while so many are unfinished.
     when_full
@@ -159,7 +162,7 @@ class Connection:
         self._start_pump(self._link(endpoint, "bulk"), self._link(endpoint, "control"))
         # Nothing here refers to this object, so a client that is dropped gets closed.
         self._finalizer = weakref.finalize(
-            self, _close, self.pump, self.callbacks, self._sharing, tunnel
+            self, close_all, self.pump, self.callbacks, self._sharing, tunnel
         )
         self._tunnel = tunnel
         disowned_by_forks(self)
@@ -187,7 +190,14 @@ class Connection:
         bulk.introduction = inbox.introduce_bulk
         control.introduction = inbox.introduce_control
         control.is_repeated = False  # unanswered requests are repeated instead
-        self.pump = Pump(bulk, control, inbox.handle, self._sharing.tick, waiting)
+        self.held = held = inbox.held
+        sharing = self._sharing
+
+        def tick(now_s: float) -> float:
+            return min(sharing.tick(now_s), held.tick(now_s))
+
+        self.pump = held.pump = Pump(bulk, control, inbox.handle, tick, waiting)
+        self.at_close.append(held.finish)
         self.pump.awaited = self.ledger.awaited
         self.receipts = Receipts(lambda: registration.next_number, self.pump.put)
         self.pump.is_handed_over = self.receipts.covers_all
@@ -726,14 +736,3 @@ class Connection:
             exit_handler.stay()
             self.check_open()  # if another thread has closed the client, say so
             raise
-
-
-def _close(
-    pump: Pump, callbacks: CallbackThread, sharing: Sharing, tunnel: Tunnel | None
-) -> None:
-    with contextlib.ExitStack() as rest:  # even if Ctrl-C ends the wait below
-        if tunnel is not None:
-            rest.callback(tunnel.close)
-        rest.callback(sharing.close)
-        pump.close()
-        callbacks.close()

@@ -10,10 +10,12 @@ from itertools import chain
 import msgspec
 
 from parallelz.client.wire.debugger import Debuggers
+from parallelz.client.wire.held_results import HeldMessage, HeldResults
 from parallelz.client.wire.outgoing.definitions import Definitions
 from parallelz.client.wire.outgoing.name_conflicts import NameConflicts
 from parallelz.client.wire.outgoing.outbox import FOLLOWING, SmallTask, Unsent, pop_definitions
 from parallelz.client.wire.pending.answer import Answer
+from parallelz.client.wire.pending.held_result import HeldResult
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pump import Pump
 from parallelz.client.wire.receipts import Receipts
@@ -63,6 +65,7 @@ class Inbox:
         self.kept_messages: Callable[[], Iterator[msgspec.Raw]]
         self._loss = ""
         self._ledger = ledger
+        self.held = HeldResults(ledger)
         self._definitions = definitions
         self._registration = registration  # keeps other threads from submitting
         self._views = WidgetViews(self._put_control)
@@ -78,7 +81,7 @@ class Inbox:
             case BatchEnded():
                 self._ledger.end_batch(message, buffers)
             case TaskEnded():
-                self._ledger.end(message, buffers)
+                self._ledger.end(message, buffers and self.held.buffers_of(message, buffers))
             case LiveOutput():
                 self._ledger.show(message)
             case WidgetsChanged():
@@ -100,6 +103,8 @@ class Inbox:
             case FetchValues():
                 for task_id in message.task_ids:
                     self._provide(task_id)
+            case _ if isinstance(message, HeldMessage):
+                self.held.handle(message, buffers)
             case _:
                 self._ledger.handle(message, buffers)
                 self._check_new_engines()
@@ -139,11 +144,14 @@ class Inbox:
         buffers = [
             each.view() if isinstance(each, SharedBuffer) else each for each in answer.buffers
         ]
-        message = ProvideValue(task_id, data=answer.data, frame_count=len(buffers))
+        data = answer.buffers.data if isinstance(answer.buffers, HeldResult) else answer.data
+        message = ProvideValue(task_id, data=data, frame_count=len(buffers))
         self.pump.put_urgent((message, buffers))
 
     def _take_welcome(self, welcome: Welcome, *, is_control: bool) -> None:
         self._ledger.welcome(welcome, is_control=is_control)
+        if is_control:
+            self.held.introduce(welcome.controller_id)
         self._check_new_engines()
         self.pump.is_abandoned = False
         self.pump.expected_end = ""

@@ -38,6 +38,7 @@ from parallelz.system.cores import thread_variables, usable_core_count
 from parallelz.system.joblib_hook import backend_of_engines, introduce_to_joblib
 from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.sockets import new_session_id
+from parallelz.transport.value_files import ValueFiles
 
 logger = logging.getLogger(__name__)
 
@@ -59,6 +60,7 @@ class Plan(NamedTuple):
     has_groups: bool = True
     log_file: Path | None = None  # takes up the events of all engines, too
     engine_count: int = 1  # how many engines share the cores, at least
+    depot_dir: Path | None = None  # None: they have no depot
 
     def slots(self, *, only_looks: bool = False) -> Slots:
         """Open the slots of the cluster on this host."""
@@ -240,6 +242,8 @@ def spawn(plan: Plan, slot: Slot, alive_fd: int, *, is_replacement: bool = True)
     command += ["--started-fd", str(started.fd), *as_arguments(plan.options)]
     if plan.log_dir is not None:
         command += ["--log-dir", str(plan.log_dir)]
+    if plan.depot_dir is not None:
+        command += ["--depot-dir", str(plan.depot_dir)]
     if plan.log_file is not None:
         command += ["--log-file", str(plan.log_file)]
     try:
@@ -294,7 +298,8 @@ def run_engine(
     introduce_to_joblib(backend_of_engines)
     sidecars.serve(plan.info, alive_fd, plan.options.memory_limit)
     try:
-        engine = Engine(plan.info, session_id, alive_fd, plan.options, started)
+        files = None if plan.depot_dir is None else ValueFiles(plan.depot_dir)
+        engine = Engine(plan.info, session_id, alive_fd, plan.options, started, files)
         if not (plan.options.startup_file or plan.options.startup_code):
             # No library has started threads by then, and more engines may have joined.
             engine.before_first_task.append(share_cores)

@@ -25,6 +25,7 @@ import msgspec
 
 from parallelz import settings
 from parallelz.engine.crash_log.log import Phase
+from parallelz.engine.depot.process import DepotProcess
 from parallelz.engine.engine import EXIT_REFUSED
 from parallelz.engine.runtime.startup import EXIT_STARTUP
 from parallelz.engine.slots import Slot
@@ -134,8 +135,10 @@ class Supervisor:
         self._exit_code = 0
         self._alive_fd, self._kept_fd = os.pipe()
         self._stop_reason = ""
+        self._stopped_s = math.inf  # when it began to obey that reason
         self._ack_by_s = 0.0  # how long to wait for a controller, to report a death
         self._waker: Waker | None = None
+        self._depot: DepotProcess | None = None
 
     def run(self, n: int) -> int:
         """Start `n` engines and wait until the last has ended; return the exit status.
@@ -154,12 +157,17 @@ class Supervisor:
                 signal.signal(
                     number, self._on_passed if self._passes_signals else self._on_signal
                 )
+        self._depot = depot = DepotProcess.claim(self._plan.info, self._plan.options)
+        if depot is not None:
+            self._plan = self._plan._replace(depot_dir=depot.files.directory)
         for slot in slots:
             if sys.platform == "darwin":
                 child = spawn(self._plan, slot, self._alive_fd, is_replacement=False)
             else:
                 child = fork(self._plan, slot, self._alive_fd, self._kept_fd)
             self._add(child, slot)
+        if depot is not None:
+            depot.fork(self._alive_fd, self._kept_fd)
         self._waker = Waker()
         link: PeerLink[ToSupervisor] = PeerLink(
             endpoint_for(self._plan.info),
@@ -174,10 +182,13 @@ class Supervisor:
             if self._has_failed:
                 link.put(EnginesFailed())
         finally:
+            self._may_wait()  # engines and depot share one grace period
             self._end_children(self._waker)
             link.put(Goodbye("its engines have ended"))
             link.flush()
             link.close(linger_s=0.5)
+            if depot is not None:
+                depot.close(self._may_wait)
             self._waker.close()
             os.close(self._alive_fd)
             os.close(self._kept_fd)
@@ -219,6 +230,12 @@ class Supervisor:
             elif now_s > self._answered_s + self._controller_wait_s:
                 wait_s = self._controller_wait_s
                 self._stop_reason = f"no controller has answered for {wait_s:g} s"
+
+    def _may_wait(self) -> bool:
+        """Return whether there is still time for the depot to hand its values over."""
+        if self._stop_reason:
+            self._stopped_s = min(self._stopped_s, time.monotonic())
+        return time.monotonic() < self._stopped_s + self._plan.options.engine_grace_s
 
     def _is_done(self, link: PeerLink[ToSupervisor], now_s: float) -> bool:
         """Return whether no engine is left and the controller, if there is one, knows why."""
@@ -458,6 +475,8 @@ class Supervisor:
 
     def _start_what_is_due(self, now_s: float, link: PeerLink[ToSupervisor]) -> float:
         """Start replacements whose pause is over; return when the next one is due."""
+        if self._depot is not None:
+            self._depot.replace_if_dead(now_s, self._alive_fd)
         for due in [due for due in self._successors if due.start_s <= now_s]:
             self._successors.remove(due)
             self._replace(link, due.slot, due.pause_s)

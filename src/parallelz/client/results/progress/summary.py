@@ -42,14 +42,21 @@ class Summary(NamedTuple):
         return ", ".join((pending if self.pending_text else [end]) + self.setbacks())
 
     def html(
-        self, kind: str, name: str, elapsed_s: float, failures: Iterable[FailedTask]
+        self,
+        kind: str,
+        name: str,
+        elapsed_s: float,
+        failures: Iterable[FailedTask],
+        more: str = "",
     ) -> str:
         """Return what notebooks show: the text, a progress bar, and the errors."""
         rows = failure_rows(failures)
         amounts = f'value="{self.done_count}" max="{max(self.total, 1)}"'
         colour = ' style="accent-color:#d32f2f"' if rows else ""
         bar = f" <progress {amounts}{colour}></progress>"
-        return html_table(kind, f"{name}: {self.text()}, {elapsed_s:.1f} s", rows, extra=bar)
+        return html_table(
+            kind, f"{name}: {self.text()}{more}, {elapsed_s:.1f} s", rows, extra=bar
+        )
 
 
 def count_states(tasks: Numbered) -> Counter[str]:

@@ -1,0 +1,65 @@
+"""What results do differently if their values have stayed on other hosts."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+
+from parallelz.client.results.outcomes import engine_of
+from parallelz.client.results.task_group import Place
+from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.pending.answer import Answer
+from parallelz.client.wire.pending.held_result import HeldResult
+from parallelz.options.values import size_text
+from parallelz.serialize.reducers.arrays import array_type
+
+HOSTS_COUNT_MAX = 3  # that a text names
+
+Numbered = Iterable[tuple[int, Place]]
+
+
+def held_among(tasks: Numbered) -> list[tuple[Answer, HeldResult]]:
+    """Return the answers of these tasks whose values are on other hosts."""
+    answers = (submission.answers[index] for _, (submission, index) in tasks)
+    return [(a, a.buffers) for a in answers if a and isinstance(a.buffers, HeldResult)]
+
+
+def wait_for_copies(
+    connection: Connection, tasks: Numbered, timeout_s: float | None, began_s: float
+) -> None:
+    """Copy the values of these tasks here, several at a time.
+
+    The timeout, which counts from `began_s`, is only for ``keep=True``. Other programs expect
+    that a result which is ready can be read.
+    """
+    results = [held for _, held in held_among(tasks)]
+    left_s = None
+    if timeout_s is not None and any(held.is_kept for held in results):
+        left_s = max(began_s + timeout_s - time.monotonic(), 0.0)
+    if not connection.held.wait(results, left_s):
+        nbytes = size_text(sum(held.nbytes for held in results if not held.is_settled))
+        raise TimeoutError(
+            f"Result not ready. {nbytes} are still being copied to this process."
+        )
+
+
+def is_unchanged(values: dict[int, object] | None) -> bool:
+    """Return whether the program cannot have changed the values that it has read."""
+    return all(map(_is_read_only, (values or {}).values()))
+
+
+def _is_read_only(value: object) -> bool:
+    is_array = type(value) is array_type()
+    return type(value) in (bytes, str) or (is_array and not value.flags.writeable)  # type: ignore[attr-defined]
+
+
+def whereabouts(connection: Connection, tasks: Numbered) -> str:
+    """Return a phrase such as ``", 40 MB on n1"``; "" if all values are here."""
+    found = held_among(tasks) if connection.held else []
+    away = [(answer, held) for answer, held in found if not held.is_settled]
+    if not away:
+        return ""
+    engines = (engine_of(connection.ledger, a.engine_id, a.engine_uuid) for a, _ in away)
+    hosts = sorted({engine.peer.host for engine in engines if engine is not None})
+    where = ", ".join(hosts) if 0 < len(hosts) <= HOSTS_COUNT_MAX else f"{len(hosts)} hosts"
+    return f", {size_text(sum(held.nbytes for _, held in away))} on {where}"

@@ -1,0 +1,89 @@
+"""Keeps a host that is leaving until its values are safe elsewhere.
+
+A host leaves when all its engines are being drained, or its depot says so. Its engines are
+released only after the hand-over, because their launcher may then end the whole job.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from parallelz.controller.sessions import Session, Sessions
+from parallelz.controller.transfers import Transfers
+from parallelz.core.locations import Site
+from parallelz.core.roster import Roster
+from parallelz.ids import EngineId
+from parallelz.options.values import size_text
+from parallelz.protocol.messages import Notice, StopEngine
+
+logger = logging.getLogger(__name__)
+
+
+class HandOver:
+    """The departures of all depots.
+
+    Parameters
+    ----------
+    bytes_max
+        How much the controller takes over if no other depot has room.
+
+    Attributes
+    ----------
+    is_active
+        Whether `advance` must be called when values have changed.
+    """
+
+    def __init__(
+        self, roster: Roster, sessions: Sessions, transfers: Transfers, bytes_max: int
+    ) -> None:
+        self._roster = roster
+        self._sessions = sessions
+        self._transfers = transfers
+        self._bytes_max = bytes_max
+        self._drained: dict[EngineId, Session] = {}  # engines that have nothing left to do
+        self._told: set[tuple[str, str]] = set()  # sessions of depots, and their states
+        self.is_active = False
+
+    def release(self, engine_id: EngineId) -> None:
+        """Tell a drained engine to end, as soon as its host has nothing to hand over."""
+        self._drained[engine_id] = self._sessions.by_engine[engine_id]
+        self.advance()
+
+    def advance(self) -> None:
+        """Move the values of leaving depots; release the engines and depots that are done."""
+        depots = self._transfers.depots()
+        for site, peer in depots:
+            engines = self._roster.by_site.get(site.id, [])
+            are_drained = all(each.is_draining or each.is_dismissed for each in engines)
+            site.is_leaving = peer.is_dismissed or (bool(engines) and are_drained)
+        leaving = [(site, peer) for site, peer in depots if site.is_leaving]
+        busy = {site.id for site, peer in leaving if not self._hand_over(site, peer)}
+        for engine_id, engine in list(self._drained.items()):
+            if engine.depot not in busy:
+                del self._drained[engine_id]
+                engine.control.put(StopEngine("it was drained"))
+        self.is_active = bool(leaving)
+        if not leaving:
+            self._told.clear()
+
+    def _hand_over(self, site: Site, peer: Session) -> bool:
+        """Return whether a depot has no value that would be lost with it."""
+        state = self._transfers.locations.hand_over(site, self._bytes_max)
+        # Its last engines may still report results.
+        may_end = peer.is_dismissed and site.id not in self._roster.by_site
+        if (peer.id, state) in self._told:
+            return state == "done"
+        if state == "done" and may_end:
+            self._told.add((peer.id, state))
+            peer.control.put(StopEngine("its values are safe"))
+        elif state == "full":
+            self._told.add((peer.id, state))
+            text = (
+                f"the host {site.host} cannot leave yet, because nobody has room for the"
+                f" {size_text(site.held_bytes)} of results that it holds. Start engines on"
+                " another host, or drop the results that you no longer need"
+            )
+            logger.warning("! %s", text)
+            for client in self._sessions.of_role("client"):
+                client.control.put(Notice(text))
+        return state == "done"

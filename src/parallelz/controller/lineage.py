@@ -1,0 +1,182 @@
+"""Computes results again that were lost with their host, if their tasks have retries left.
+
+The controller remembers how such a result was made for as long as the result, or one made from
+it, is held. The core sees a rerun as a new task of a session of its own, so each task still
+ends once. Neither the client's ledger nor the history hears of it.
+"""
+
+from __future__ import annotations
+
+import itertools
+import weakref
+from collections.abc import Callable, Sequence
+
+from msgspec import structs
+
+from parallelz.controller.inputs import Inputs
+from parallelz.controller.sessions import Sessions
+from parallelz.controller.transfers import Transfers
+from parallelz.controller.work import KeptResult, Work
+from parallelz.core.events import ClientForgotten, EndBatch
+from parallelz.core.locations import Site, Value
+from parallelz.ids import SessionId, TaskId, session_of, task_id_of
+from parallelz.protocol.buffers import Buffer, size_of
+from parallelz.protocol.held import RERUN_MARK, first_marker, owner_of
+from parallelz.protocol.messages import TaskFinished
+from parallelz.protocol.transfers import ResultLost, ResultReplaced
+
+RECIPES_COUNT_MAX = 100_000
+RECIPES_BYTES_MAX = 1024**3  # of arguments; results beyond these limits are not computed again
+
+
+class _Recipe:
+    """How to compute a result again. It keeps the recipes of its inputs alive."""
+
+    def __init__(self, work: Work, result: KeptResult, retries: int) -> None:
+        self.work = work
+        self.result = result  # the latest one
+        self.retries = retries  # that are left
+        self.inputs: list[tuple[KeptResult, _Recipe | None]] = []
+        self.is_running = False
+
+
+class Lineage:
+    """Holds the results that stay on their hosts, and runs their tasks again if necessary.
+
+    Parameters
+    ----------
+    submit
+        Submits a task to the core, given its id and its work.
+
+    Attributes
+    ----------
+    reruns
+        The original task and its recipe, by the id of each unfinished rerun.
+    """
+
+    def __init__(
+        self,
+        sessions: Sessions,
+        transfers: Transfers,
+        inputs: Inputs,
+        submit: Callable[[TaskId, Work], None],
+    ) -> None:
+        self._sessions = sessions
+        self._transfers = transfers
+        self._locations = transfers.locations
+        self._inputs = inputs
+        self._submit = submit
+        self.reruns: dict[TaskId, tuple[TaskId, _Recipe]] = {}
+        self._recipes: weakref.WeakValueDictionary[TaskId, _Recipe] = (
+            weakref.WeakValueDictionary()
+        )
+        self._nbytes = 0
+        self._numbers = itertools.count()
+        transfers.recompute = self._recompute
+
+    def hold(self, action: EndBatch, work: Work, result: KeptResult) -> None:
+        """Hold the result of a task for its client, if it has stayed on its host."""
+        (task_id,) = action.task_ids()
+        marker = first_marker(result.buffers)
+        if marker is None or task_id in self.reruns:
+            return
+        owners, site = self._transfers.owners, self._depot_of(action)
+        value = owners.hold(action.session_id, marker.key, marker.value_bytes, site)
+        value.task_id = task_id
+        retries = 0 if work.options is None else work.options.retries + 1 - action.run_count
+        if retries > 0 and all(each in self._inputs.values for each in work.inputs):
+            item = work.items[action.number - action.origin]
+            alone = Work(work.digest, work.definition, [item], 1, work.buffers, work.inputs)
+            alone.options = work.options
+            value.lineage = self._remember(task_id, _Recipe(alone, result, retries))
+
+    def _depot_of(self, action: EndBatch) -> Site | None:
+        engine = self._sessions.by_engine.get(action.engine_id)
+        if engine is None or not engine.depot:
+            return None  # after a restart; its depot will report the value
+        return self._locations.site(engine.depot, "depot", engine.peer.host)
+
+    def _remember(self, task_id: TaskId, recipe: _Recipe) -> _Recipe | None:
+        work = recipe.work
+        recipe.inputs = [(self._inputs.values[i], self._recipes.get(i)) for i in work.inputs]
+        payloads = [(b"", [*work.items, *work.buffers]), *(each for each, _ in recipe.inputs)]
+        nbytes = sum(len(data) + sum(map(size_of, buffers)) for data, buffers in payloads)
+        if len(self._recipes) >= RECIPES_COUNT_MAX or self._nbytes + nbytes > RECIPES_BYTES_MAX:
+            return None
+        self._count(nbytes)
+        weakref.finalize(recipe, self._count, -nbytes)
+        self._recipes[task_id] = recipe
+        return recipe
+
+    def _count(self, nbytes: int) -> None:
+        self._nbytes += nbytes
+
+    def _value_of(self, result: KeptResult) -> Value | None:
+        marker = first_marker(result.buffers)
+        return None if marker is None else self._locations.values.get(marker.key)
+
+    def _recompute(self, task_id: TaskId) -> bool:
+        """Run a task again, or use the result of its last rerun; return whether possible."""
+        recipe = self._recipes.get(task_id)
+        if recipe is None or recipe.is_running:
+            return recipe is not None
+        value = self._value_of(recipe.result)
+        if first_marker(recipe.result.buffers) is None or (value and not value.loss):
+            self._announce(task_id, recipe.result, [session_of(task_id)])
+            return True
+        if recipe.retries <= 0:
+            return False
+        recipe.retries -= 1
+        recipe.is_running = True
+        work = recipe.work
+        assert work.options is not None
+        options = structs.replace(
+            work.options, retries=recipe.retries, after=None, follow=None, wait_timeout_s=0.0
+        )
+        # With a session of its own, its result never arrives in a batch with others.
+        serial = f"{self._sessions.controller_id[:8]}{next(self._numbers)}"
+        rerun_id = task_id_of(SessionId(f"{session_of(task_id)}{RERUN_MARK}{serial}"), 0)
+        self.reruns[rerun_id] = task_id, recipe
+        for input_id, (result, source) in zip(work.inputs, recipe.inputs, strict=True):
+            self._inputs.want(input_id, rerun_id)
+            self._inputs.offer(input_id, result if source is None else source.result)
+        self._submit(rerun_id, structs.replace(work, items=[*work.items], options=options))
+        return True
+
+    def rerun_ended(
+        self, action: EndBatch, said: TaskFinished | None, buffers: Sequence[Buffer]
+    ) -> None:
+        """Tell the tasks and clients that need the result what the rerun has given."""
+        task_id, recipe = self.reruns.pop(action.task_ids()[0])
+        recipe.is_running = False
+        recipe.retries -= max(action.run_count - 1, 0)
+        self._inputs.later((ClientForgotten(action.session_id), action.session_id))
+        lost = self._value_of(recipe.result)
+        clients = [] if lost is None else self._transfers.owners.holding(lost)
+        if action.status == "ok" and said is not None:
+            recipe.result = KeptResult(said.data, buffers)
+            if (marker := first_marker(buffers)) is not None:
+                key, nbytes, owners = marker.key, marker.value_bytes, self._transfers.owners
+                value = owners.presume(key, nbytes)
+                owners.hold(owner_of(key), key, nbytes, self._depot_of(action))
+                value.task_id, value.lineage = task_id, recipe
+            self._announce(task_id, recipe.result, clients)
+            return
+        recipe.retries = 0
+        if lost is not None and lost.loss:
+            error = action.error or (said and said.error)
+            cause = f"{error.ename}: {error.evalue}" if error else action.status
+            lost.loss += f", and running it again failed ({cause})"
+        for client in filter(None, map(self._sessions.by_id.get, clients)):
+            if lost is not None and lost.loss:
+                client.control.put(ResultLost(task_id, lost.loss))
+            else:  # its host has returned meanwhile
+                self._announce(task_id, recipe.result, [client.id])
+        self._inputs.answer(task_id)
+
+    def _announce(self, task_id: TaskId, result: KeptResult, clients: list[SessionId]) -> None:
+        for client in filter(None, map(self._sessions.by_id.get, clients)):
+            message = ResultReplaced(task_id, result.data, len(result.buffers))
+            client.control.put(message, result.buffers)
+        self._inputs.replace(task_id, result)
+        self._inputs.answer(task_id)

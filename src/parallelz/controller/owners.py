@@ -1,0 +1,105 @@
+"""Holds results on their hosts for clients, until these release them or are gone.
+
+A depot may report a value that the controller does not know: after a restart, or if the message
+about its task is late or was ignored. The controller then presumes that the client for which it
+was computed needs it, and asks that client from time to time.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+
+from parallelz.controller.sessions import PAST_COUNT_MAX, Sessions
+from parallelz.core.locations import Locations, Site, Value
+from parallelz.ids import SessionId, TaskId
+from parallelz.protocol.held import owner_of, task_of
+from parallelz.protocol.transfers import CheckResults
+
+CHECK_PERIOD_S = 2.0
+
+
+class Owners:
+    """The values that each client holds.
+
+    Parameters
+    ----------
+    grace_s
+        How long to hold them for a client that was given up, but may return.
+    """
+
+    def __init__(self, locations: Locations, sessions: Sessions, grace_s: float) -> None:
+        self._locations = locations
+        self._sessions = sessions
+        self._grace_s = grace_s
+        self._held: dict[SessionId, dict[str, Value]] = {}
+        self._presumed: dict[SessionId, dict[str, None]] = {}
+        self._until_s: OrderedDict[SessionId, float] = OrderedDict()  # of absent clients
+        self._checked_s = 0.0
+
+    def hold(self, client: SessionId, key: str, nbytes: int, site: Site | None = None) -> Value:
+        """Hold a value for a client that knows of it, or is about to be told."""
+        value = self._locations.hold(key, nbytes, client, site)
+        self._held.setdefault(client, {})[key] = value
+        return value
+
+    def presume(self, key: str, nbytes: int) -> Value:
+        """Return a value that a site reports; hold it for its client until that says no."""
+        known = self._locations.values.get(key)
+        if known is not None and not known.task_id and known.holders:
+            return known  # an argument, or presumed before
+        owner = owner_of(key)
+        if not owner:  # an argument that an earlier controller had shared
+            self._until_s[owner] = 0.0
+        if key not in self._held.get(owner, ()):
+            self._presumed.setdefault(owner, {})[key] = None
+        return self.hold(owner, key, nbytes)
+
+    def release(self, client: SessionId, keys: Iterable[str]) -> None:
+        """Stop holding these values for a client."""
+        held, presumed = self._held.get(client, {}), self._presumed.get(client, {})
+        for key in keys:
+            presumed.pop(key, None)
+            if (value := held.pop(key, None)) is not None:
+                site = self._locations.sites.get(client)
+                self._locations.release(value, client)
+                if site is not None and (client in value.copies or client in value.arriving):
+                    self._locations.evict(value, site)
+        if not held:
+            self._held.pop(client, None)
+        if not presumed:
+            self._presumed.pop(client, None)
+
+    def holding(self, value: Value) -> list[SessionId]:
+        """Return the clients that hold a value."""
+        return [client for client, held in self._held.items() if value.key in held]
+
+    def part(self, client: SessionId) -> None:
+        """Note that a client has ended, so that nothing is held for it any more."""
+        self._until_s[client] = 0.0
+        if len(self._until_s) > PAST_COUNT_MAX:
+            self._until_s.popitem(last=False)
+
+    def check_timers(self, now_s: float, is_needed: Callable[[TaskId], bool]) -> None:
+        """Ask clients about presumed values, and release those of clients that are gone.
+
+        Parameters
+        ----------
+        is_needed
+            Returns whether a task is live, or live tasks are still waiting for its result.
+        """
+        is_due = now_s >= self._checked_s + CHECK_PERIOD_S
+        if is_due:
+            self._checked_s = now_s
+        for client, held in list(self._held.items()):
+            session = self._sessions.by_id.get(client)
+            if session is None:
+                if now_s >= self._until_s.setdefault(client, now_s + self._grace_s):
+                    self.release(client, [key for key in held if not is_needed(task_of(key))])
+                continue
+            self._until_s.pop(client, None)
+            is_there = session.control.routing_id is not None and not session.is_returning
+            if is_due and is_there:
+                keys = [k for k in self._presumed.get(client, ()) if not is_needed(task_of(k))]
+                if keys:
+                    session.control.put(CheckResults(keys))

@@ -1,0 +1,233 @@
+"""Holds back what is placed on an engine until the large values in it are on the engine's host.
+
+To the core, such a task is simply on its way to the engine. Later messages wait behind it,
+because an engine must get its tasks in order. If the engine has no depot, or its depot has no
+room, the controller fetches the values and sends their bytes along with the task.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Sequence
+
+from parallelz.controller.sessions import Session, Sessions
+from parallelz.controller.transfers import Transfers
+from parallelz.core.events import InputLost
+from parallelz.core.locations import Site, Value
+from parallelz.ids import TaskId
+from parallelz.options.values import size_text
+from parallelz.protocol.buffers import Buffer
+from parallelz.protocol.held import marker_in
+from parallelz.protocol.messages import DefineFunction, Message, RunTask
+
+DETOURS_COUNT_MAX = 10_000
+
+
+class _Staged:
+    """A message for an engine; it holds the controller's own values that it refers to."""
+
+    def __init__(self, message: Message) -> None:
+        self.message = message
+        self.buffers: Sequence[Buffer] = ()
+        self.keys: list[str] = []
+        self.held: list[Value] = []
+        self.envelope_count = 0  # of the link, once it has been sent
+
+
+class Stage:
+    """The messages for one engine, in order."""
+
+    def __init__(self, engine: Session, transfers: Transfers) -> None:
+        self.engine = engine
+        self.waiting: deque[_Staged] = deque()
+        self.sent: deque[_Staged] = deque()  # until the engine has opened their values
+        self._transfers = transfers
+        self._next = _Staged(Message())
+
+    def share(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
+        """Return markers for buffers of the next message that other engines need, too."""
+        if not buffers or self.depot is None:
+            return buffers
+        shared = self._transfers.share(buffers, self._next)
+        if shared is None:
+            return buffers
+        self._next.held.append(shared[0])
+        return shared[1]
+
+    @property
+    def depot(self) -> Site | None:
+        """The depot of the engine, unless it has none or that was given up."""
+        return self._transfers.locations.sites.get(self.engine.depot)
+
+    def put(self, message: Message, buffers: Sequence[Buffer] = ()) -> None:
+        """Send a message as soon as its values are there; see `Staging.advance`."""
+        if not (buffers or self.waiting):
+            self.engine.bulk.put(message)
+            return
+        if isinstance(message, DefineFunction):
+            buffers = self.share(buffers)
+        staged, self._next = self._next, _Staged(Message())
+        staged.message, staged.buffers = message, buffers
+        markers = filter(None, map(marker_in, buffers))
+        staged.keys = list(dict.fromkeys(marker.key for marker in markers))
+        self.waiting.append(staged)
+
+
+class Staging:
+    """The stages of all engines.
+
+    Parameters
+    ----------
+    report
+        Called for a task whose input is lost. The core then recalls it, and all behind it.
+
+    Attributes
+    ----------
+    is_due
+        Whether `advance` has something to do even if no value has changed.
+    """
+
+    def __init__(
+        self, transfers: Transfers, sessions: Sessions, report: Callable[[InputLost], None]
+    ) -> None:
+        self._transfers = transfers
+        self._locations = transfers.locations
+        self._sessions = sessions
+        self._report = report
+        self.stages: dict[Session, Stage] = {}
+        self.is_due = False
+        self._detours: OrderedDict[TaskId, str] = OrderedDict()
+
+    def stage_of(self, engine: Session) -> Stage:
+        """Return the stage of an engine. The caller must call `advance` after using it."""
+        self.is_due = True
+        if engine not in self.stages:
+            self.stages[engine] = Stage(engine, self._transfers)
+        return self.stages[engine]
+
+    def recall(self, engine: Session, runs: Iterable[tuple[TaskId, int]]) -> None:
+        """Forget tasks that an engine is asked to give back, so that they block nothing."""
+        if (stage := self.stages.get(engine)) is None:
+            return
+        recalled = set(runs)
+        for staged in list(stage.waiting):
+            task = staged.message
+            if isinstance(task, RunTask) and (task.task_id, task.run) in recalled:
+                stage.waiting.remove(staged)
+                self._release(staged)
+                self.is_due = True
+
+    def advance(self) -> None:
+        """Order the values that are missing, and send the messages that have all of theirs."""
+        self.is_due = False
+        for engine, stage in list(self.stages.items()):
+            if self._sessions.by_id.get(engine.id) is not engine:
+                for staged in (*stage.waiting, *stage.sent):
+                    self._release(staged)
+                del self.stages[engine]
+            elif stage.waiting:
+                self._advance(stage)
+            elif not stage.sent:
+                del self.stages[engine]
+
+    def _advance(self, stage: Stage) -> None:
+        is_first = True
+        for staged in list(stage.waiting):
+            values = [self._locations.values.get(key) for key in staged.keys]
+            found = [value for value in values if value is not None and not value.loss]
+            if len(found) < len(values):
+                if is_first:
+                    assert isinstance(staged.message, RunTask)  # the others hold their values
+                    self._report(InputLost(staged.message.task_id, staged.message.run))
+                    self._release(stage.waiting.popleft())
+                    self.is_due = True
+                return
+            are_there = [self._is_there(stage, staged, value) for value in found]
+            is_first = is_first and all(are_there)
+            if is_first:
+                self._send(stage, stage.waiting.popleft())
+
+    def _target(self, stage: Stage, value: Value) -> Site:
+        depot = stage.depot
+        has_room = depot is not None and (
+            depot.id in value.copies or depot.id not in value.refused
+        )
+        return depot if depot is not None and has_room else self._locations.controller
+
+    def _is_there(self, stage: Stage, staged: _Staged, value: Value) -> bool:
+        """Return whether the engine can get a value now; if not, order it."""
+        target = self._target(stage, value)
+        self._locations.want(value, target)
+        if isinstance(staged.message, RunTask) and (detour := _detour(stage, value, target)):
+            self._detours[staged.message.task_id] = detour
+            if len(self._detours) > DETOURS_COUNT_MAX:
+                self._detours.popitem(last=False)
+        return target.id in value.copies
+
+    def _send(self, stage: Stage, staged: _Staged) -> None:
+        here, values = self._locations.controller, self._locations.values
+        attached = {key for key in staged.keys if self._target(stage, values[key]) is here}
+        buffers = list(staged.buffers)
+        for index, marker in enumerate(map(marker_in, buffers) if attached else ()):
+            if marker is not None and marker.key in attached:
+                buffers[index] = self._transfers.bytes[marker.key].buffer(marker)
+        link = stage.engine.bulk
+        link.put(staged.message, buffers)
+        if staged.held:
+            staged.envelope_count = link.sender.taken_count + 1
+            stage.sent.append(staged)
+
+    def _release(self, staged: _Staged) -> None:
+        for value in staged.held:
+            self._locations.release(value, staged)
+
+    def check_timers(self) -> None:
+        """Release what engines have received, and the controller's spare copies."""
+        needed: set[str] = set()
+        for engine, stage in self.stages.items():
+            self.is_due = True
+            count = engine.bulk.sender.acknowledged_count
+            while stage.sent and stage.sent[0].envelope_count <= count:
+                self._release(stage.sent.popleft())
+            needed.update(key for staged in stage.waiting for key in staged.keys)
+        here = self._locations.controller
+        for key, value in list(here.values.items()):
+            depots = [site for site in value.copies.values() if site.kind == "depot"]
+            is_spare = any(not (site.is_leaving or site.is_away) for site in depots)
+            is_used = key in needed or value.arriving or self._transfers.is_shared(key)
+            if is_spare and not is_used and self._locations.results.get(value.task_id) is None:
+                self._locations.evict(value, here)
+
+    def why(self, task_id: TaskId) -> str:
+        """Return what to add to the sentence that says why a task waits, or how it ended."""
+        detour = self._detours.get(task_id, "")
+        detour = (
+            detour and f"; its data takes a detour through the controller, because {detour}"
+        )
+        for stage in self.stages.values():
+            for staged in stage.waiting:
+                if isinstance(staged.message, RunTask) and staged.message.task_id == task_id:
+                    return self._awaited(stage) + detour
+        return detour
+
+    def _awaited(self, stage: Stage) -> str:
+        found = (self._locations.values.get(key) for key in stage.waiting[0].keys)
+        values = [v for v in found if v and self._target(stage, v).id not in v.copies]
+        hosts = {site.host: None for value in values for site in value.copies.values()}
+        nbytes = size_text(sum(value.nbytes for value in values))
+        where = ", ".join(hosts) or "hosts that have yet to reconnect"
+        return f"; its engine is still waiting for {nbytes} of data from {where}"
+
+
+def _detour(stage: Stage, value: Value, target: Site) -> str:
+    """Return why a value for a depot passes through the controller; "": it does not."""
+    host = stage.engine.peer.host
+    if cause := value.refused.get(stage.engine.depot):
+        return f"{host} has no room for it ({cause})"
+    transfer = value.arriving.get(target.id)
+    source = None if transfer is None or transfer.is_direct else transfer.source
+    if source is None or not source.kind == target.kind == "depot":
+        return ""
+    if not source.url:
+        return f"{source.host} does not listen for other hosts"
+    return f"{host} cannot reach {source.host} at {source.url}"

@@ -1,0 +1,112 @@
+"""Sends tasks to their data, unless waiting for that host costs more than moving the bytes.
+
+A ready task with large inputs gets a *home*: the site that has most of their bytes. It waits in
+a lane that only the engines of that site belong to. An idle engine elsewhere *steals* the first
+task of such a lane if the lane's backlog would take longer than the additional transfers. If
+nobody knows how long a running task takes, it is expected to run as long again as it has run.
+So a task never waits much longer for its home than the transfer would have taken.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+
+from parallelz.core.batch import Batch
+from parallelz.core.locations import Locations, Value, missing_bytes
+from parallelz.core.roster import Engine, Lane, Roster
+
+PERIOD_S = 0.05  # how often to reconsider while tasks wait for their homes
+
+
+class Locality:
+    """Chooses the homes of tasks, and the tasks that leave them.
+
+    Attributes
+    ----------
+    due_s
+        When to look for tasks to steal, even if nothing happens. None: no task has a home.
+    """
+
+    def __init__(self, roster: Roster, locations: Locations) -> None:
+        self._roster = roster
+        self._locations = locations
+        self.due_s: float | None = None
+
+    def choose_home(self, task: Batch, now_s: float) -> None:
+        """Set the home of a ready task; "" if any engine will do."""
+        task.home = ""
+        values = self._inputs_of(task)
+        if not values:
+            return
+        lane = self._roster.lane_of(task)
+
+        def cost(engine: Engine) -> tuple[int, float]:
+            return missing_bytes(values, engine.site), self._left_s(engine, now_s)
+
+        best = min(filter(_takes_tasks, self._near(values, lane)), key=cost, default=None)
+        if best is not None:
+            task.home, self.due_s = best.site, now_s + PERIOD_S
+
+    def thefts(self, now_s: float) -> Iterator[tuple[Batch, Engine]]:
+        """Yield tasks and the idle engines that should run them; the caller places each."""
+        lanes = [
+            lane for lane in self._roster.lanes.values() if lane.needs.site and lane.queue.count
+        ]
+        self.due_s = now_s + PERIOD_S if lanes else None
+        for lane in lanes:
+            while (task := lane.queue.head()) is not None and lane.room.choose(0) is None:
+                thief = self._thief_of(task, lane, now_s)
+                if thief is None:
+                    break
+                yield task, thief
+
+    def _thief_of(self, task: Batch, lane: Lane, now_s: float) -> Engine | None:
+        wide = self._roster.lane_for(lane.needs._replace(site=""))
+        idle, rival = wide.room.choose(0), wide.queue.head()
+        if idle is None or (rival is not None and rival.priority > task.priority):
+            return None
+        values = self._inputs_of(task)
+        engines = [*(e for e in self._near(values, wide) if not e.rank), wide.engines[idle.id]]
+        thief = min(engines, key=lambda engine: missing_bytes(values, engine.site))
+        more_bytes = missing_bytes(values, thief.site) - missing_bytes(values, task.home)
+        is_worth = more_bytes / self._locations.bytes_per_s <= self._backlog_s(
+            task, lane, now_s
+        )
+        return thief if is_worth else None
+
+    def _backlog_s(self, first: Batch, lane: Lane, now_s: float) -> float:
+        """Return how long the last task of a lane should have to wait for its home."""
+        engines = [engine for engine in lane.engines.values() if _takes_tasks(engine)]
+        if not engines:
+            return math.inf
+        left_s = min(self._left_s(engine, now_s) for engine in engines)
+        each_s = self._roster.duration_s(first.digest)
+        if each_s is None:
+            alike = [e for e in engines if e.current and e.current.digest == first.digest]
+            each_s = max((now_s - engine.since_s for engine in alike), default=0.0)
+        # Tasks with a higher priority may keep the home busy, so the wait so far counts, too.
+        return max(
+            left_s + (lane.queue.count - 1) * each_s / len(engines), now_s - first.ready_s
+        )
+
+    def _left_s(self, engine: Engine, now_s: float) -> float:
+        """Return how long an engine should need for the tasks that it has."""
+        current = engine.current
+        if current is None:
+            return 0.0
+        usual_s = self._roster.duration_s(current.digest) or 0.0
+        return abs(usual_s - (now_s - engine.since_s)) + engine.load_s - current.expected_s
+
+    def _inputs_of(self, task: Batch) -> list[Value]:
+        return [] if task.options is None else self._locations.inputs(task.options.inputs)
+
+    def _near(self, values: Sequence[Value], lane: Lane) -> list[Engine]:
+        """Return the engines of a lane whose sites have or are fetching any of these values."""
+        sites = {site: None for value in values for site in (*value.copies, *value.arriving)}
+        found = (engine for site in sites for engine in self._roster.by_site.get(site, ()))
+        return [engine for engine in found if engine.id in lane.engines]
+
+
+def _takes_tasks(engine: Engine) -> bool:
+    return not (engine.is_away or engine.is_draining or engine.is_dismissed)

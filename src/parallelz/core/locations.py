@@ -1,0 +1,405 @@
+"""Where the large values are, who needs them, and from where each copy is fetched.
+
+Theory of operation
+-------------------
+A value has copies at *sites*: depots, clients, and the controller. It lives while it has a
+*holder*, such as a client or a task; then all its copies are dropped. It is *lost* when it has
+no complete copy.
+
+A site that wants a value reads it from the source that has the fewest readers. A depot can be a
+source while it is still fetching, so a value that many hosts want flows through them in a chain
+and leaves its origin once. If anything about a value changes, all its transfers get new
+sources, one after another. So a source is always complete or was chosen earlier, and there are
+no cycles.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable
+from typing import Literal, NamedTuple
+
+from parallelz.ids import TaskId
+from parallelz.protocol.transfers import FetchEnded, FetchValue
+
+CONTROLLER = "controller"  # the id of its site
+USUAL_BYTES_PER_S = 100e6  # until a transfer has been measured
+SPEED_WEIGHT = 0.3  # of the newest measurement in the moving average
+FREED = "stayed on the host that computed it, and is no longer there"
+
+SiteKind = Literal["depot", "client", "controller"]
+
+
+class Site:
+    """A place that can have copies of values.
+
+    Attributes
+    ----------
+    url
+        Where depots can reach it. "": only through the controller.
+    unreachable
+        The ids of the depots that this one has failed to reach.
+    is_away
+        Its connection to the controller is broken; its copies may still return.
+    is_leaving
+        Its values must be moved elsewhere.
+    """
+
+    def __init__(self, site_id: str, kind: SiteKind, host: str) -> None:
+        self.id, self.kind, self.host = site_id, kind, host
+        self.url = ""
+        self.values: dict[str, Value] = {}  # of which it has complete copies
+        self.unreachable: set[str] = set()
+        self.is_away = kind == "depot"
+        self.is_leaving = False
+        self.reader_count = 0
+        self.held_bytes = self.arriving_bytes = 0
+        self.sent_bytes = self.received_bytes = self.relayed_bytes = 0  # totals
+
+    def reaches(self, source: Site) -> bool:
+        """Return whether it can read from a source without the controller's help."""
+        return self.kind == "depot" and bool(source.url) and source.id not in self.unreachable
+
+
+class Transfer:
+    """A copy that is on its way. Without a source, it waits for a site to return."""
+
+    def __init__(self, target: Site) -> None:
+        self.target = target
+        self.source: Site | None = None
+        self.number = 0
+        self.is_direct = False
+
+
+class Value:
+    """A large payload, whose bytes the core never sees.
+
+    Attributes
+    ----------
+    task_id
+        The task whose result it is; "": none, or not known yet.
+    refused
+        Why sites had no room for it, by their ids.
+    loss
+        What has happened to it, such as "was lost with the host n2"; "": it is not lost.
+    lineage
+        Whatever the controller must keep to compute it again.
+    """
+
+    def __init__(self, key: str, nbytes: int) -> None:
+        self.key, self.nbytes = key, nbytes
+        self.task_id = TaskId("")
+        self.copies: dict[str, Site] = {}
+        self.arriving: dict[str, Transfer] = {}  # by target
+        self.holders: dict[Hashable, None] = {}
+        self.refused: dict[str, str] = {}
+        self.loss = ""
+        self.lineage: object = None
+
+
+class Fetch(NamedTuple):
+    """Send this order to a site."""
+
+    site: Site
+    order: FetchValue
+
+
+class Drop(NamedTuple):
+    """Tell a site to delete its copy of a value, or to stop fetching it."""
+
+    site: Site
+    key: str
+
+
+class Changed(NamedTuple):
+    """A value has arrived somewhere, was refused, or is lost; look at what waits for it."""
+
+    value: Value
+    failed: tuple[Site, ...] = ()  # these sites were fetching it when it was lost
+
+
+class Locations:
+    """All sites and values.
+
+    Attributes
+    ----------
+    results
+        The values that live tasks need as inputs, by the task that computed them.
+    actions
+        What the controller must do, in order. It takes them out.
+    is_recovering
+        Depots may still report to a new controller, so a value without a copy is not lost yet.
+    bytes_per_s
+        The measured speed of transfers to depots.
+    """
+
+    def __init__(self) -> None:
+        self.controller = Site(CONTROLLER, "controller", "the controller")
+        self.sites = {CONTROLLER: self.controller}
+        self.values: dict[str, Value] = {}
+        self.results: dict[TaskId, Value] = {}
+        self.actions: list[Fetch | Drop | Changed] = []
+        self.is_recovering = False
+        self.bytes_per_s = USUAL_BYTES_PER_S
+        self._moving: dict[str, Value] = {}  # those with transfers
+        self._order_count = 0
+
+    # -- sites -----------------------------------------------------------------------------
+
+    def site(self, site_id: str, kind: SiteKind, host: str) -> Site:
+        """Return a site, which may be new. A new depot is away until `open` is called."""
+        if site_id not in self.sites:
+            self.sites[site_id] = Site(site_id, kind, host)
+        return self.sites[site_id]
+
+    def open(self, site: Site, url: str = "") -> None:
+        """Note that a site is connected. It may be a new process that knows no orders."""
+        site.url, site.is_away = url, False
+        for other in self.sites.values():
+            other.unreachable.discard(site.id)
+        self._replan_around(site)
+
+    def suspend(self, site: Site) -> None:
+        """Use other sources while a site is not connected."""
+        site.is_away = True
+        self._replan_around(site)
+
+    def close(self, site: Site, loss: str) -> None:
+        """Remove a site for good; `loss` says what happened to values that only it had."""
+        del self.sites[site.id]
+        for value in [*{**site.values, **self._moving}.values()]:
+            if site.id in value.arriving:
+                self._end_transfer(value, site)
+            self._remove_copy(value, site)
+            self._replan(value, loss)
+
+    def _replan_around(self, site: Site) -> None:
+        for value in list(self._moving.values()):
+            if site.id in value.copies or site.id in value.arriving:
+                self._replan(value)
+
+    def end_recovery(self) -> None:
+        """Give up the values that no site has reported to this controller."""
+        self.is_recovering = False
+        for value in list(self.values.values()):
+            if not value.copies:
+                self._replan(value, "was on a host that did not return after a restart")
+
+    # -- values ----------------------------------------------------------------------------
+
+    def hold(self, key: str, nbytes: int, holder: Hashable, site: Site | None = None) -> Value:
+        """Keep a value, which may be new, for a holder. `site` has a complete copy."""
+        value = self.values.get(key)
+        if value is None:
+            value = self.values[key] = Value(key, nbytes)
+            value.loss = "" if self.is_recovering else FREED
+        value.holders[holder] = None
+        if site is not None:
+            self.add_copy(value, site)
+        return value
+
+    def release(self, value: Value, holder: Hashable) -> None:
+        """Remove a holder; free the value if it was the last one."""
+        value.holders.pop(holder, None)
+        if value.holders or self.values.get(value.key) is not value:
+            return
+        del self.values[value.key]
+        for site in [
+            *(each.target for each in value.arriving.values()),
+            *value.copies.values(),
+        ]:
+            self._drop(value, site)
+
+    def add_copy(self, value: Value, site: Site) -> None:
+        """Note that a site has a complete copy."""
+        if site.id in value.copies:
+            return
+        if site.id in value.arriving:
+            self._end_transfer(value, site)
+        value.copies[site.id], site.values[value.key] = site, value
+        site.held_bytes += value.nbytes
+        value.loss = ""
+        self.actions.append(Changed(value))
+        if any(each.source is None for each in value.arriving.values()):
+            self._replan(value)
+
+    def evict(self, value: Value, site: Site) -> None:
+        """Drop the copy at a site, or stop its transfer there."""
+        self._drop(value, site)
+        self._replan(value)
+
+    def _drop(self, value: Value, site: Site) -> None:
+        if site.id in value.arriving:
+            self._end_transfer(value, site)
+        self._remove_copy(value, site)
+        self.actions.append(Drop(site, value.key))
+
+    def _remove_copy(self, value: Value, site: Site) -> None:
+        if value.copies.pop(site.id, None) is not None:
+            del site.values[value.key]
+            site.held_bytes -= value.nbytes
+
+    # -- transfers -------------------------------------------------------------------------
+
+    def want(self, value: Value, target: Site) -> None:
+        """Bring a value to a site, unless it is there, on its way, or lost."""
+        if value.loss or target.id in value.copies or target.id in value.arriving:
+            return
+        transfer = Transfer(target)
+        self._plan(value, transfer)
+        value.arriving[target.id] = transfer
+        target.arriving_bytes += value.nbytes
+        self._moving[value.key] = value
+
+    def fetch_ended(self, target: Site, ended: FetchEnded) -> None:
+        """Handle the report of a site about a transfer, unless it has a newer order."""
+        value = self.values.get(ended.key)
+        transfer = None if value is None else value.arriving.get(target.id)
+        if value is None or transfer is None or transfer.number != ended.number:
+            return
+        source = transfer.source
+        if source is None:
+            return
+        if ended.obstacle is None:
+            self._count(value, transfer, source, ended.seconds)
+            self.add_copy(value, target)
+            return
+        if ended.obstacle == "unreachable":
+            target.unreachable.add(source.id)
+        elif ended.obstacle == "missing":
+            self._remove_copy(value, source)
+        else:
+            value.refused[target.id] = ended.cause
+            self._end_transfer(value, target)
+        self._replan(value, f"has disappeared from the host {source.host}")
+
+    def _count(self, value: Value, transfer: Transfer, source: Site, seconds: float) -> None:
+        target = transfer.target
+        source.sent_bytes += value.nbytes
+        target.received_bytes += value.nbytes
+        if not transfer.is_direct and source.kind == target.kind == "depot":
+            target.relayed_bytes += value.nbytes
+        if target.kind == "depot" and seconds > 0:
+            # Averaging times, not speeds, keeps one quick transfer from hiding slow ones.
+            s_per_byte = 1 / self.bytes_per_s
+            s_per_byte += SPEED_WEIGHT * (seconds / value.nbytes - s_per_byte)
+            self.bytes_per_s = 1 / s_per_byte
+
+    def _end_transfer(self, value: Value, target: Site) -> None:
+        _unplan(value.arriving.pop(target.id))
+        target.arriving_bytes -= value.nbytes
+        if not value.arriving:
+            del self._moving[value.key]
+
+    def _replan(self, value: Value, loss: str = FREED) -> None:
+        """Choose new sources for all transfers of a value, or note that it is lost."""
+        transfers = list(value.arriving.values())
+        if not (value.copies or value.loss or self.is_recovering):
+            value.loss = loss
+            for transfer in transfers:
+                self._drop(value, transfer.target)
+            self.actions.append(Changed(value, tuple(each.target for each in transfers)))
+            return
+        for transfer in transfers:
+            _unplan(transfer)
+        for transfer in transfers:
+            self._plan(value, transfer)
+        self.actions.append(Changed(value))
+
+    def _plan(self, value: Value, transfer: Transfer) -> None:
+        target = transfer.target
+        sources = [site for site in value.copies.values() if not site.is_away]
+        sources += [
+            each.target
+            for each in value.arriving.values()
+            if each.source is not None and target.reaches(each.target)
+        ]
+        if target.is_away or not sources:
+            return
+
+        def cost(source: Site) -> tuple[bool, bool, int, bool, bool]:
+            is_here = source is self.controller
+            is_relayed = not (is_here or target.reaches(source))
+            is_partial = source.id not in value.copies
+            return source.kind == "client", is_relayed, source.reader_count, is_here, is_partial
+
+        transfer.source = source = min(sources, key=cost)
+        source.reader_count += 1
+        transfer.is_direct = target.reaches(source)
+        transfer.number = self._order_count = self._order_count + 1
+        url = source.url if transfer.is_direct else ""
+        order = FetchValue(value.key, value.nbytes, url, transfer.number)
+        self.actions.append(Fetch(target, order))
+
+    # -- hosts that leave --------------------------------------------------------------------
+
+    def hand_over(
+        self, site: Site, controller_bytes_max: int
+    ) -> Literal["done", "busy", "full"]:
+        """Move values that only leaving sites have to other depots, or to the controller."""
+        state: Literal["done", "busy", "full"] = "done"
+        for value in list(site.values.values()):
+            if any(map(_stays, value.copies.values())):
+                continue
+            if not any(_stays(each.target) for each in value.arriving.values()):
+                heir = self._heir_of(value, controller_bytes_max)
+                if heir is None:
+                    state = "full"
+                    continue
+                self.want(value, heir)
+            state = "busy" if state == "done" else state
+        return state
+
+    def _heir_of(self, value: Value, controller_bytes_max: int) -> Site | None:
+        def load(site: Site) -> int:
+            return site.held_bytes + site.arriving_bytes
+
+        sites = [s for s in self.sites.values() if _stays(s) and s.id not in value.refused]
+        if load(self.controller) + value.nbytes > controller_bytes_max:
+            sites = [site for site in sites if site is not self.controller]
+        return min(sites, key=lambda site: (site is self.controller, load(site)), default=None)
+
+    # -- questions -------------------------------------------------------------------------
+
+    def inputs(self, task_ids: Iterable[TaskId]) -> list[Value]:
+        """Return those results of these tasks that are held somewhere."""
+        return [self.results[task_id] for task_id in task_ids if task_id in self.results]
+
+    @property
+    def transfer_count(self) -> int:
+        """How many copies are on their way."""
+        return sum(len(value.arriving) for value in self._moving.values())
+
+    def validate(self) -> None:
+        """Check all invariants. Takes time proportional to sites times values."""
+        values = self.values.values()
+        transfers = [(value, each) for value in values for each in value.arriving.values()]
+        assert self._moving.keys() == {value.key for value, _ in transfers}
+        for value in values:
+            assert value.holders, value.key
+            assert not (value.loss and (value.copies or value.arriving)), value.key
+            assert value.loss or value.copies or self.is_recovering, value.key
+            assert value.copies.keys() | value.arriving.keys() <= self.sites.keys(), value.key
+        for value, transfer in transfers:
+            if transfer.source is not None and transfer.source.id not in value.copies:
+                assert value.arriving[transfer.source.id].number < transfer.number, value.key
+        for site in self.sites.values():
+            assert site.held_bytes == sum(v.nbytes for v in values if site.id in v.copies)
+            assert site.reader_count == sum(each.source is site for _, each in transfers)
+
+
+def _unplan(transfer: Transfer) -> None:
+    if transfer.source is not None:
+        transfer.source.reader_count -= 1
+        transfer.source = None
+
+
+def _stays(site: Site) -> bool:
+    """Return whether a copy at this site is safe from the departure of other hosts."""
+    return site.kind != "client" and not (site.is_leaving or site.is_away)
+
+
+def missing_bytes(values: Iterable[Value], site_id: str) -> int:
+    """Return how many bytes of these values a site neither has nor is fetching."""
+    return sum(
+        v.nbytes for v in values if site_id not in v.copies and site_id not in v.arriving
+    )

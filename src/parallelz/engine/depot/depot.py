@@ -1,0 +1,234 @@
+"""The loop of a depot: answers readers, obeys the controller, and hands over before it ends.
+
+A depot decides nothing. It is a process of its own so that transfers go on while all engines
+compute, and so that the values of a killed supervisor can still be handed over. It serves a
+value while that is still arriving, which turns a broadcast into a pipeline.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+from parallelz.engine.depot.downloads import Downloads
+from parallelz.protocol.connection import ConnectionInfo
+from parallelz.protocol.held import is_key
+from parallelz.protocol.messages import Goodbye, Refused, StopEngine, Welcome
+from parallelz.protocol.roles import ToDepot
+from parallelz.protocol.transfers import (
+    DepotLeaving,
+    DepotMeasured,
+    DepotOpened,
+    DropValues,
+    FetchValue,
+    HoldValues,
+    Piece,
+    ReadPiece,
+    piece_bytes,
+)
+from parallelz.transport.depot_sockets import Listener
+from parallelz.transport.peer import PeerLink, PeerPoller, WatchedFd, endpoint_for
+from parallelz.transport.sockets import Waker, new_session_id
+from parallelz.transport.value_files import ValueFiles
+
+logger = logging.getLogger(__name__)
+
+PERIOD_S = 0.25  # of signs of life, and of reports
+SCAN_PERIOD_S = 5.0
+MISSING_S = 1.0  # a reader may ask before the controller has told this depot to fetch the value
+STALLED_S = 600.0  # a question about a download that does not advance is forgotten
+CONTROLLER_WAIT_S = 60.0  # how long a depot that is leaving waits for an absent controller
+
+
+class _Question(NamedTuple):
+    asked: ReadPiece
+    answer: Callable[[Piece], None]
+    since_s: float
+
+
+class Depot:
+    """One life of the process that serves a directory of values.
+
+    Parameters
+    ----------
+    alive_fd
+        A pipe that breaks when the supervisor ends.
+    listens
+        Whether other depots may connect to it.
+    """
+
+    def __init__(
+        self, info: ConnectionInfo, files: ValueFiles, alive_fd: int, *, listens: bool
+    ) -> None:
+        self._files = files
+        self._parent: WatchedFd | None = WatchedFd(alive_fd)
+        self._waker = Waker()
+        self._link: PeerLink[ToDepot] = PeerLink(
+            endpoint_for(info),
+            "control",
+            session_id=new_session_id(),
+            role="depot",
+            token=info.token,
+            incoming=ToDepot,
+        )
+        self._link.is_repeated = False  # a new controller gives new orders
+        self._listener = Listener.open(info) if listens else None
+        self._downloads = Downloads(info, files, self._link.put)
+        self._parked: list[_Question] = []
+        self._reported: dict[str, bool] = {}  # whether each file that was seen is reported
+        self._measured = DepotMeasured(0, 0)
+        self._controller_id = ""
+        self._due_s = self._scan_s = 0.0
+        self._answered_s = time.monotonic()
+        self._is_leaving = self._has_said_so = self._has_engines_ended = self._is_over = False
+        self._poller: tuple[list[object], PeerPoller] | None = None
+
+    def leave(self, *, has_engines_ended: bool) -> None:
+        """Hand the values over, and end; may be called from a signal handler."""
+        self._is_leaving = True
+        self._has_engines_ended = self._has_engines_ended or has_engines_ended
+        self._due_s = 0.0
+        self._waker.wake()
+
+    def run(self) -> None:
+        """Serve until the values are safe or no longer needed."""
+        try:
+            while not self._is_over:
+                self._turn()
+            self._link.put(Goodbye("its depot has ended"))
+            self._link.flush()
+        finally:
+            self._downloads.close()
+            if self._listener is not None:
+                self._listener.router.close(0)
+            self._link.close(linger_s=0.2)
+            self._waker.close()
+
+    def _turn(self) -> None:
+        self._wait()
+        now_s = time.monotonic()
+        for message, _ in self._link.receive():
+            self._obey(message, now_s)
+        self._downloads.receive()
+        if (listener := self._listener) is not None:
+            for address, asked in listener.receive():
+                self._parked.append(_Question(asked, partial(listener.send, address), now_s))
+        is_due = now_s >= self._due_s
+        self._parked = [each for each in self._parked if not self._answer(each, now_s)]
+        self._downloads.ask(now_s)
+        if is_due:
+            self._due_s = now_s + PERIOD_S
+            self._check_timers(now_s)
+        self._link.flush()
+
+    def _wait(self) -> None:
+        now_s = time.monotonic()
+        timeout_s = min(self._link.tick(now_s), self._due_s) - now_s
+        sources = list(self._downloads.sources.values())
+        fds = [source.fd for source in sources]
+        has_news = any(source.has_news() for source in sources)
+        if self._listener is not None:
+            timeout_s = self._listener.router.limit_strangers(timeout_s)
+            fds += self._listener.router.fds()
+            has_news = has_news or self._listener.router.has_news()
+        watched = [*map(WatchedFd, fds), *filter(None, [self._parent])]
+        if self._poller is None or self._poller[0] != watched:
+            self._poller = [*watched], PeerPoller(self._link, self._waker, *watched)
+        ready = self._poller[1].poll(0.0 if has_news else max(timeout_s, 0.0))
+        if self._waker in ready:
+            self._waker.drain()
+        if self._parent in ready:
+            logger.info("= the supervisor is gone: the depot hands its values over")
+            self._parent = None
+            self.leave(has_engines_ended=False)
+
+    def _obey(self, message: ToDepot, now_s: float) -> None:
+        match message:
+            case Piece():
+                self._downloads.accept(message)
+            case ReadPiece():
+                self._parked.append(_Question(message, self._link.put, now_s))
+            case FetchValue():
+                self._downloads.obey(message)
+            case DropValues():
+                for key in filter(is_key, message.keys):
+                    self._downloads.cancel(key)
+                    self._files.remove(key)
+            case Welcome():
+                self._introduce(message.controller_id)
+            case StopEngine() | Refused():
+                self._is_over = True
+            case _:
+                pass  # the link handles it
+
+    def _introduce(self, controller_id: str) -> None:
+        if controller_id != self._controller_id:
+            self._controller_id, self._has_said_so = controller_id, False
+            self._measured = DepotMeasured(0, 0)
+            self._downloads.close()
+            sizes = self._files.scan()
+            self._reported = dict.fromkeys(sizes, True)
+            url = "" if self._listener is None else self._listener.url
+            self._link.put(DepotOpened(self._files.id, url, sizes))
+
+    def _answer(self, question: _Question, now_s: float) -> bool:
+        """Answer a question unless its piece may yet arrive; return whether it is done."""
+        key, offset, number, reader = question.asked.parts
+        download = self._downloads.by_key.get(key)
+        if download is not None:
+            if download.file is None or offset >= download.received_bytes:
+                return now_s > question.since_s + STALLED_S
+            data = os.pread(
+                download.file.fd, piece_bytes(download.order.nbytes, offset), offset
+            )
+        else:
+            try:
+                with open(self._files.open(key), "rb", buffering=0) as file:
+                    nbytes = piece_bytes(os.fstat(file.fileno()).st_size, offset)
+                    data = os.pread(file.fileno(), nbytes, offset) if nbytes else b""
+            except OSError as error:
+                # After other errors, such as too many open files, it tries again.
+                if (
+                    not isinstance(error, FileNotFoundError)
+                    or now_s < question.since_s + MISSING_S
+                ):
+                    return False
+                data = b""
+        question.answer(Piece(key, offset, data, number, reader, is_missing=not data))
+        return True
+
+    def _check_timers(self, now_s: float) -> None:
+        for each in {each.asked.number: each for each in self._parked}.values():
+            if not each.asked.reader:  # other readers have a link, with its own heartbeats
+                each.answer(Piece(each.asked.key, -1))
+        is_connected = self._link.welcome is not None
+        if is_connected:
+            self._answered_s = now_s
+            self._report(now_s)
+        if self._is_leaving:
+            is_empty = self._has_engines_ended and not self._files.scan()
+            self._is_over |= is_empty or now_s > self._answered_s + CONTROLLER_WAIT_S
+
+    def _report(self, now_s: float) -> None:
+        measured = DepotMeasured(*self._files.usage())
+        if measured != self._measured:
+            self._measured = measured
+            self._link.put(measured)
+        if self._is_leaving and not self._has_said_so:
+            self._has_said_so = True
+            self._link.put(DepotLeaving())
+        if now_s < self._scan_s:
+            return
+        self._scan_s = now_s + SCAN_PERIOD_S
+        with contextlib.suppress(OSError):
+            os.utime(self._files.directory)
+        # The controller may never hear of a result, for example if it had given up its task.
+        sizes, seen = self._files.scan(), self._reported
+        self._reported = {key: key in seen for key in sizes}
+        if old := {key: nbytes for key, nbytes in sizes.items() if seen.get(key) is False}:
+            self._link.put(HoldValues(old))

@@ -1,0 +1,161 @@
+"""The process of a depot, and how its supervisor starts, replaces and ends it."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import logging
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+
+from parallelz import settings
+from parallelz.engine.options import EngineOptions
+from parallelz.protocol.connection import ConnectionInfo
+from parallelz.system.cores import usable_memory_bytes
+from parallelz.system.log_tee import LOG_FORMAT
+from parallelz.transport.sockets import is_this_host, term_context
+from parallelz.transport.value_files import ValueFiles, default_spill_dir
+
+logger = logging.getLogger(__name__)
+
+MEMORY_SHARE = 0.25  # of the usable memory, unless the user sets a limit
+REPLACE_PERIOD_S = 1.0
+WAIT_PERIOD_S = 0.005
+ENGINES_ENDED = signal.SIGURG  # which batch systems do not send, and is ignored by default
+_IGNORED = ("SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")  # meant for the engines
+
+
+class DepotProcess:
+    """The depot of a supervisor's engines, as the supervisor sees it."""
+
+    def __init__(
+        self, info: ConnectionInfo, files: ValueFiles, fd: int, *, listens: bool
+    ) -> None:
+        self.files = files
+        self._info = info
+        self._fd = fd  # locks the directory
+        self._listens = listens
+        self._pid = 0  # 0: there is no process now
+        self._process: subprocess.Popen[bytes] | None = None
+        self._start_s = 0.0  # when the next one may start
+
+    @classmethod
+    def claim(cls, info: ConnectionInfo, options: EngineOptions) -> DepotProcess | None:
+        """Take a directory for values; None if the engines need no depot or can have none."""
+        is_near = not info.host_id or is_this_host(info.host_id)
+        if is_near or settings.shared_memory_bytes_max() == 0:
+            return None
+        root = settings.shared_memory_root()
+        name = hashlib.sha256(info.token.encode()).hexdigest()[:12]
+        bytes_max = options.data_memory
+        try:
+            files, fd = ValueFiles.claim(
+                root if root.is_dir() else default_spill_dir(),
+                name,
+                Path(options.spill_dir or default_spill_dir()),
+                int(MEMORY_SHARE * usable_memory_bytes()) if bytes_max is None else bytes_max,
+            )
+        except OSError as error:
+            logger.warning("! all large data will pass through the controller: %s", error)
+            return None
+        return cls(info, files, fd, listens=options.listen)
+
+    def fork(self, alive_fd: int, kept_fd: int) -> None:
+        """Start the first process, under the same conditions as `children.fork`."""
+        if sys.platform == "darwin":
+            return  # `replace_if_dead` starts it as a program
+        self._pid = os.fork()
+        if self._pid:
+            return
+        code = 1
+        try:
+            os.close(kept_fd)
+            os.setpgid(0, 0)  # so that it outlives a signal to the supervisor's group
+            os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+            code = serve(self._info, self.files, alive_fd, listens=self._listens)
+        finally:
+            logging.shutdown()
+            os._exit(code)
+
+    def _poll(self) -> int | None:
+        """Return the exit code of the process if it has just ended."""
+        if self._process is not None:
+            code = self._process.poll()
+        else:
+            pid, status = os.waitpid(self._pid, os.WNOHANG)
+            code = os.waitstatus_to_exitcode(status) if pid else None
+        if code is not None:
+            self._pid, self._process = 0, None
+        return code
+
+    def replace_if_dead(self, now_s: float, alive_fd: int) -> None:
+        """Start another process if the last one was killed or has failed."""
+        if self._pid and (code := self._poll()) is not None:
+            if not code:
+                self._start_s = float("inf")  # it was told to end
+                return
+            logger.warning("! the depot ended with status %d; starting another one", code)
+        if self._pid or now_s < self._start_s:
+            return
+        self._start_s = now_s + REPLACE_PERIOD_S
+        arguments = [str(self.files.directory), str(alive_fd), str(int(self._listens))]
+        try:
+            self._process = process = subprocess.Popen(
+                [sys.executable, "-m", __name__, *arguments],
+                pass_fds=[alive_fd, self._fd],
+                stdin=subprocess.PIPE,
+                process_group=0,
+            )
+        except OSError as error:  # such as too many processes, which may pass
+            logger.error("! cannot start a depot yet; trying again: %s", error)
+            return
+        self._pid = process.pid
+        assert process.stdin is not None
+        with contextlib.suppress(BrokenPipeError), process.stdin as first:
+            first.write(msgspec.json.encode(self._info))
+
+    def close(self, may_wait: Callable[[], bool]) -> None:
+        """Let the depot hand over while `may_wait`, after all engines have ended; clean up."""
+        while self._pid and self._poll() is None:
+            # Repeated, because a process that is still starting would miss it.
+            os.kill(self._pid, ENGINES_ENDED if may_wait() else signal.SIGKILL)
+            time.sleep(WAIT_PERIOD_S)
+        self.files.destroy()
+        os.close(self._fd)
+
+
+def serve(info: ConnectionInfo, files: ValueFiles, alive_fd: int, *, listens: bool) -> int:
+    """Run a depot in this process; return the exit status."""
+    from parallelz.engine.depot.depot import Depot  # engines need none of it
+
+    for name in _IGNORED:
+        signal.signal(getattr(signal, name), signal.SIG_IGN)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    # A batch system signals the whole job, and the supervisor says when the engines have ended.
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    try:
+        depot = Depot(info, files, alive_fd, listens=listens)
+        signal.signal(ENGINES_ENDED, lambda *_: depot.leave(has_engines_ended=True))
+        signal.signal(signal.SIGTERM, lambda *_: depot.leave(has_engines_ended=False))
+        depot.run()
+    except Exception:
+        logger.exception("! the depot has failed")
+        return 1
+    finally:
+        term_context()
+    files.destroy()
+    return 0
+
+
+if __name__ == "__main__":
+    logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)
+    directory, fd, flag = sys.argv[1:]
+    given = ConnectionInfo.decode(sys.stdin.buffer.read())
+    sys.exit(serve(given, ValueFiles(Path(directory)), int(fd), listens=flag == "1"))

@@ -1,0 +1,75 @@
+"""Leaves large results with the host's depot, if the controller has asked for that."""
+
+from __future__ import annotations
+
+import platform
+import secrets
+import threading
+import time
+from collections import deque
+
+from msgspec import structs
+
+from parallelz.engine.tasks.runner import Outcome
+from parallelz.engine.tasks.workqueue import QueuedTask
+from parallelz.protocol.buffers import size_of
+from parallelz.protocol.held import key_of
+from parallelz.protocol.messages import ErrorInfo, TaskFinished
+from parallelz.protocol.transfers import KeepResults
+from parallelz.settings import PAYLOAD_BYTES_MAX
+from parallelz.transport.value_files import ValueFiles
+
+ORDERS_COUNT_MAX = 10_000  # more than an engine has tasks
+YOUNG_S = 0.2
+"""A task may finish sooner than the program submits the tasks that need its result."""
+WAIT_BYTES_PER_S = 1e9  # then wait for an order, but not as long as sending the result takes
+
+
+class KeptResults:
+    """The tasks whose results stay here. Both threads of the engine receive such orders."""
+
+    def __init__(self, files: ValueFiles) -> None:
+        self.files = files
+        self._orders: deque[KeepResults] = deque(maxlen=ORDERS_COUNT_MAX)
+        self._changed = threading.Condition()
+
+    def add(self, order: KeepResults) -> None:
+        """Note an order, which may arrive while its task is running."""
+        with self._changed:
+            self._orders.append(order)
+            self._changed.notify()
+
+    def _order_for(self, task: QueuedTask) -> KeepResults | None:
+        for order in reversed(self._orders):
+            is_within = 0 <= task.number - order.first_number < order.count
+            if is_within and order.session_id == task.session_id:
+                return order
+        return None
+
+    def stored(self, task: QueuedTask, outcome: Outcome) -> Outcome:
+        """Return the outcome to report: with markers in place of its buffers, if they stay."""
+        finished, buffers = outcome
+        if not buffers or not isinstance(finished, TaskFinished) or finished.status != "ok":
+            return outcome
+        if (nbytes := sum(map(size_of, buffers))) <= PAYLOAD_BYTES_MAX:
+            return outcome
+        wait_s = min(finished.started_s + YOUNG_S - time.time(), nbytes / WAIT_BYTES_PER_S)
+        with self._changed:
+            order = self._changed.wait_for(lambda: self._order_for(task), max(wait_s, 0.0))
+        if order is None:
+            return outcome
+        try:
+            return finished, self.files.store(
+                key_of(task.task_id, secrets.token_hex(16)), buffers
+            )
+        except OSError as error:
+            if not order.is_required:
+                return outcome
+            text = (
+                f"the host {platform.node()} cannot keep the result: {error.strerror}. Drop"
+                " results that you no longer need, or run the task without keep=True"
+            )
+        info = ErrorInfo("OSError", text, f"OSError: {text}")
+        return structs.replace(
+            finished, status="error", data=b"", frame_count=0, error=info
+        ), ()

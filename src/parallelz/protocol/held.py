@@ -1,0 +1,111 @@
+"""Markers: what stands in a message for a large buffer that is held on a host.
+
+All buffers of a payload together are one *value*, a block of bytes with a key that nobody can
+guess. Each buffer is replaced by a marker, a tiny frame that gives its position in that block.
+So messages, the crash log and the history carry such a payload like any small one. Real frames
+are much larger than markers, so user data is never mistaken for one.
+"""
+
+from __future__ import annotations
+
+import struct
+from bisect import bisect_right
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from parallelz.ids import SessionId, TaskId, session_of
+from parallelz.protocol.buffers import Buffer, size_of, view_of
+
+ALIGNMENT = 64
+KEY_LENGTH_MAX = 200
+RERUN_MARK = "+"  # a task that is run again has a session "<client>+<serial>"
+
+_MAGIC = bytes.fromhex("00d41b7e52c9a8f3605e97b1c02a4df8")
+_HEAD = struct.Struct(f"<{len(_MAGIC)}sQQQ")
+
+
+class Marker(NamedTuple):
+    """The position of a buffer in a value."""
+
+    key: str
+    value_bytes: int
+    offset: int
+    nbytes: int
+
+    def encode(self) -> bytes:
+        """Return its frame."""
+        return _HEAD.pack(_MAGIC, *self[1:]) + self.key.encode()
+
+
+def marker_in(buffer: Buffer) -> Marker | None:
+    """Return the marker that a frame is, or None if it is real data."""
+    if not isinstance(buffer, bytes | bytearray | memoryview):
+        return None
+    if not _HEAD.size < size_of(buffer) <= _HEAD.size + KEY_LENGTH_MAX:
+        return None
+    magic, *position = _HEAD.unpack_from(buffer)
+    key = bytes(buffer[_HEAD.size :]).decode(errors="replace")
+    return Marker(key, *position) if magic == _MAGIC and is_key(key) else None
+
+
+def first_marker(buffers: Sequence[Buffer]) -> Marker | None:
+    """Return the first marker of a payload, or None if the payload has its bytes."""
+    return marker_in(buffers[0]) if buffers else None
+
+
+def markers_for(key: str, buffers: Sequence[Buffer]) -> list[Marker]:
+    """Return where these buffers lie in a value that consists of them."""
+    positions, end = [], 0
+    for nbytes in map(size_of, buffers):
+        offset = end + -end % ALIGNMENT
+        positions.append((offset, nbytes))
+        end = offset + nbytes
+    return [Marker(key, end, *position) for position in positions]
+
+
+def key_of(task_id: str, secret: str) -> str:
+    """Return the key of a task's result."""
+    return f"{task_id}.{secret}"
+
+
+def task_of(key: str) -> TaskId:
+    """Return the task whose result has this key."""
+    return TaskId(key.rpartition(".")[0])
+
+
+def owner_of(key: str) -> SessionId:
+    """Return the client for which the result with this key was computed."""
+    return SessionId(session_of(task_of(key)).partition(RERUN_MARK)[0])
+
+
+def is_key(text: str) -> bool:
+    """Return whether a text can be a key, and therefore safely names a file."""
+    is_plain = text.isascii() and text.isprintable() and "/" not in text
+    return is_plain and "." in text[1:] and text[0] != "." and len(text) <= KEY_LENGTH_MAX
+
+
+class ValueBytes:
+    """The bytes of a value in this process: its buffers, or one block with all of them."""
+
+    def __init__(self, buffers: Sequence[Buffer]) -> None:
+        self.buffers = buffers
+        self._offsets = [marker.offset for marker in markers_for("", buffers)]
+
+    def part(self, offset: int, nbytes: int) -> memoryview:
+        """Return up to `nbytes` from an offset on, as far as they lie in one buffer."""
+        index = bisect_right(self._offsets, offset) - 1
+        start = offset - self._offsets[index]
+        return view_of(self.buffers[index]).cast("B")[start : start + nbytes]
+
+    def read(self, offset: int, nbytes: int) -> bytes:
+        """Return exactly `nbytes`, with zeros between the buffers."""
+        parts: list[memoryview | bytes] = []
+        end = offset + nbytes
+        while offset < end:
+            parts.append(self.part(offset, end - offset) or b"\0")
+            offset += len(parts[-1])
+        return b"".join(parts)
+
+    def buffer(self, marker: Marker) -> memoryview:
+        """Return the buffer for which a marker stands."""
+        return self.part(marker.offset, marker.nbytes)

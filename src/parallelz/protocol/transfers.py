@@ -1,0 +1,197 @@
+"""The messages that move values between hosts, and the reader's side of a transfer.
+
+Bytes move in one way only: the reader asks for pieces (`ReadPiece`), a few at a time, and gets
+them in order (`Piece`). It asks the depot that has the value or, if it cannot reach that depot,
+the controller, which forwards both messages. So a transfer needs little memory on the way, and
+can continue from any other source where it broke.
+"""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from parallelz.ids import SessionId, TaskId
+from parallelz.protocol.messages import Message
+
+PIECE_BYTES = 240 * 1024  # with its envelope, it fits into one frame on the network
+WINDOW_COUNT = 16  # pieces that a reader has asked for and not received
+
+Obstacle = Literal["unreachable", "missing", "full"]
+
+
+class KeepResults(Message, frozen=True):
+    """Controller to engine: leave large results of these tasks on your host."""
+
+    session_id: SessionId
+    first_number: int
+    count: int
+    is_required: bool = (
+        False  # if there is no room, fail the task instead of sending the result
+    )
+
+
+class DepotOpened(Message, frozen=True):
+    """Depot to controller, after each `Welcome`: I serve this directory."""
+
+    depot_id: str
+    url: str  # where other depots can reach it; "": nowhere
+    values: dict[str, int]  # as in `HoldValues`
+
+
+class HoldValues(Message, frozen=True):
+    """Depot or client to controller: I have complete copies of these values."""
+
+    values: dict[str, int]  # their sizes, by key
+
+
+class DepotMeasured(Message, frozen=True):
+    """Depot to controller: how many bytes it holds on disk, and may hold in memory."""
+
+    spilled_bytes: int
+    memory_bytes_max: int
+
+
+class DepotLeaving(Message, frozen=True):
+    """Depot to controller: my host is leaving, so move my values. Answered by `StopEngine`."""
+
+
+class FetchValue(Message, frozen=True):
+    """Controller to depot or client: get a value, or the rest of it, from this source."""
+
+    key: str
+    nbytes: int
+    url: str  # "": through the controller
+    number: int  # of this order; the source has an earlier one, if it is still fetching itself
+
+
+class FetchEnded(Message, frozen=True):
+    """Depot or client to controller: the value has arrived, or why it has not."""
+
+    key: str
+    number: int
+    seconds: float = 0.0  # how long it took
+    obstacle: Obstacle | None = None
+    cause: str = ""
+
+
+class DropValues(Message, frozen=True):
+    """Controller to depot: delete these values, and stop fetching them."""
+
+    keys: list[str]
+
+
+class ReadPiece(Message, frozen=True):
+    """Reader to source, perhaps through the controller: send this piece of a value."""
+
+    key: str
+    offset: int
+    number: int  # of the reader's order
+    reader: str = ""  # the controller adds it
+
+    @property
+    def parts(self) -> tuple[str, int, int, str]:
+        """All fields."""
+        return self.key, self.offset, self.number, self.reader
+
+
+class Piece(Message, frozen=True):
+    """Source to reader: a piece of a value. Without data, it only shows a sign of life."""
+
+    key: str
+    offset: int
+    data: bytes = b""
+    number: int = 0  # as in the question
+    reader: str = ""
+    is_missing: bool = False  # the source does not have this value
+
+
+class CopyResult(Message, frozen=True):
+    """Client to controller: I want a copy of this result. Answered by `FetchValue`."""
+
+    task_id: TaskId
+    key: str
+    nbytes: int
+
+
+class ResultLost(Message, frozen=True):
+    """Controller to client: there is no copy of this result any more."""
+
+    task_id: TaskId
+    cause: str  # such as "was lost with the host n2"
+
+
+class ResultReplaced(Message, frozen=True):
+    """Controller to client: this result was lost, and running its task again gave this one."""
+
+    task_id: TaskId
+    data: bytes
+    frame_count: int
+
+
+class CheckResults(Message, frozen=True):
+    """Controller to client: do you still need these? Answered by `ReleaseResults`."""
+
+    keys: list[str]
+
+
+class ReleaseResults(Message, frozen=True):
+    """Client to controller: the program has dropped these results."""
+
+    keys: list[str]
+
+
+class Download:
+    """Which pieces of a value a reader has, and which it has asked for.
+
+    Attributes
+    ----------
+    order
+        The latest order to fetch it.
+    received_bytes
+        All bytes before this offset have arrived.
+    """
+
+    def __init__(self, order: FetchValue) -> None:
+        self.order = order
+        self.received_bytes = self._asked_bytes = 0
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all pieces have arrived."""
+        return self.received_bytes >= self.order.nbytes
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether any question has not been answered."""
+        return self._asked_bytes > self.received_bytes
+
+    def redirect(self, order: FetchValue) -> None:
+        """Continue from another source; earlier questions may never be answered."""
+        self.order = order
+        self._asked_bytes = self.received_bytes
+
+    def questions(self, window_count: int = WINDOW_COUNT) -> list[ReadPiece]:
+        """Return the questions to send now."""
+        start = max(self._asked_bytes, self.received_bytes)
+        end = min(self.received_bytes + window_count * PIECE_BYTES, self.order.nbytes)
+        offsets = range(start, end, PIECE_BYTES)
+        self._asked_bytes = start + len(offsets) * PIECE_BYTES
+        return [ReadPiece(self.order.key, offset, self.order.number) for offset in offsets]
+
+    def accept(self, piece: Piece) -> bool:
+        """Count a piece if it is the next one; return whether the caller must store it."""
+        nbytes = piece_bytes(self.order.nbytes, self.received_bytes)
+        if piece.offset != self.received_bytes or not 0 < len(piece.data) == nbytes:
+            return False
+        self.received_bytes += nbytes
+        return True
+
+
+def piece_bytes(value_bytes: int, offset: int) -> int:
+    """Return the size of the piece at an offset; 0 if the value has none there."""
+    return min(PIECE_BYTES, value_bytes - offset) if 0 <= offset < value_bytes else 0
+
+
+ToReader = FetchValue | ReadPiece | Piece
+"""What the controller sends to everybody who reads and holds values."""
+FromReader = FetchEnded | HoldValues | ReadPiece | Piece

@@ -1,0 +1,305 @@
+"""The files in which a host holds large values; its depot and its engines all use them.
+
+Each value is one file, named by its key, that never changes. It lies in shared memory, or on
+the local disk if the values in memory have reached their limit::
+
+    /dev/shm/parallelz_depot-<user>-<cluster>-<number>/   id, used, memory/<key>, disk/<key>
+
+`disk` is a link into the temporary directory. The files do not depend on any process, so the
+successors of a killed supervisor and depot find them. A file is written under another name and
+renamed when it is complete. Its writer locks it meanwhile, so others can tell if it was killed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import itertools
+import os
+import secrets
+import shutil
+import struct
+import tempfile
+import time
+import weakref
+from collections.abc import Iterator, Sequence
+from mmap import mmap
+from pathlib import Path
+
+from parallelz.options.values import size_text
+from parallelz.protocol.buffers import (
+    MAPPINGS_COUNT_MAX,
+    Buffer,
+    Gone,
+    MappedFile,
+    SharedBuffer,
+    SharedRef,
+    view_of,
+)
+from parallelz.protocol.held import Marker, is_key, marker_in, markers_for
+from parallelz.transport.pool import WRITE_BYTES
+from parallelz.transport.shared_memory import (
+    NEWBORN_S,
+    is_usable,
+    lock,
+    make_directory,
+    open_directory,
+)
+
+PREFIX = "parallelz_depot"
+PARTIAL = "~"  # the first character in the name of an incomplete file
+MEMORY_FREE_MIN = 0.25  # share of the file system that is left to others
+DISK_FREE_MIN = 0.05
+DISK_FREE_ENOUGH_BYTES = 1024**3
+SLOTS_COUNT_MAX = 4096
+
+_USED = struct.Struct("<qqq")  # limit of memory; bytes in memory; bytes on disk
+_TIERS = ("memory", "disk")
+
+
+class PartialFile:
+    """A value that is being written."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self.temporary = path.with_name(PARTIAL + path.name)
+        flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+        self.fd = os.open(self.temporary, flags, 0o600)
+        lock(self.fd, wait=True)
+
+    def write(self, offset: int, data: bytes | memoryview) -> None:
+        """Write bytes; raise OSError if there is no room after all."""
+        view = memoryview(data).cast("B")
+        while view:
+            count = os.pwrite(self.fd, view[:WRITE_BYTES], offset)
+            view, offset = view[count:], offset + count
+
+    def complete(self) -> None:
+        """Let readers find the file, and close it."""
+        self.temporary.rename(self._path)
+        os.close(self.fd)
+
+
+class ValueFiles:
+    """The values in the directory of a depot.
+
+    Attributes
+    ----------
+    id
+        The id of the depot, which is the same for all its processes.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.id = (directory / "id").read_text()
+        self._mappings: weakref.WeakSet[mmap] = weakref.WeakSet()
+        self._opened: weakref.WeakSet[MappedFile] = weakref.WeakSet()
+
+    @classmethod
+    def claim(
+        cls, root: Path, name: str, spill_dir: Path, bytes_max: int
+    ) -> tuple[ValueFiles, int]:
+        """Take over the first directory of a cluster that is not in use, or make a new one.
+
+        Returns
+        -------
+        tuple
+            The files, and a descriptor that keeps others away while any process has it open.
+
+        Raises
+        ------
+        OSError
+            If no directory can be made.
+        """
+        for number in range(SLOTS_COUNT_MAX):
+            directory = root / f"{PREFIX}-{os.geteuid()}-{name}-{number}"
+            directory.mkdir(mode=0o700, exist_ok=True)
+            if not is_usable(directory):
+                continue
+            fd = open_directory(directory)
+            if lock(fd) and os.fstat(fd).st_nlink:
+                break
+            os.close(fd)
+        else:
+            raise OSError(errno.EBUSY, f"all directories in {root} are in use")
+        if not (directory / "id").exists():
+            depot_id = secrets.token_hex(8)
+            (directory / "memory").mkdir(exist_ok=True)
+            (directory / "disk").unlink(missing_ok=True)
+            (directory / "disk").symlink_to(spill_dir.absolute() / f"{PREFIX}_{depot_id}")
+            (directory / "id").write_text(depot_id)
+        (directory / "used").write_bytes(_USED.pack(bytes_max, 0, 0))
+        files = cls(directory)
+        files.scan()
+        _remove_abandoned(root)
+        return files, fd
+
+    @contextlib.contextmanager
+    def _accounting(self) -> Iterator[list[int]]:
+        """Yield the fields of `_USED` to be changed, while no other process can do so."""
+        with (self.directory / "used").open("r+b", buffering=0) as file:
+            lock(file.fileno(), wait=True)
+            used = list(_USED.unpack(file.read()))
+            yield used
+            os.pwrite(file.fileno(), _USED.pack(*used), 0)
+
+    def usage(self) -> tuple[int, int]:
+        """Return how many bytes are on disk, and how many may be in memory."""
+        with self._accounting() as (bytes_max, _, spilled_bytes):
+            return spilled_bytes, bytes_max
+
+    # -- writing ---------------------------------------------------------------------------
+
+    def create(self, key: str, nbytes: int) -> PartialFile:
+        """Begin a value in memory, or else on disk; raise OSError if neither has room."""
+        with self._accounting() as used:
+            memory = shutil.disk_usage(self.directory)
+            room = min(used[0] - used[1], memory.free - MEMORY_FREE_MIN * memory.total)
+            tier = int(nbytes > room)
+            if tier:
+                self._check_disk(nbytes, used[1])
+            partial = PartialFile(self.directory / _TIERS[tier] / key)
+            try:
+                os.ftruncate(partial.fd, nbytes)
+            except OSError:  # such as a limit on the size of files
+                partial.temporary.unlink()
+                os.close(partial.fd)
+                raise
+            used[1 + tier] += nbytes
+            return partial
+
+    def _check_disk(self, nbytes: int, memory_bytes: int) -> None:
+        path = (self.directory / "disk").readlink()
+        why = f"{path.parent} cannot be written"
+        if make_directory(path):
+            disk = shutil.disk_usage(path)
+            if disk.free - nbytes >= min(DISK_FREE_MIN * disk.total, DISK_FREE_ENOUGH_BYTES):
+                return
+            why = f"{path.parent} has only {size_text(disk.free)} free"
+        raise OSError(
+            errno.ENOSPC,
+            f"{size_text(nbytes)} do not fit into memory beside the {size_text(memory_bytes)}"
+            f" held there (--data-memory), and {why} (--spill-dir)",
+        )
+
+    def store(self, key: str, buffers: Sequence[Buffer]) -> list[bytes]:
+        """Write buffers as a value, and return their markers. Raises OSError."""
+        markers = markers_for(key, buffers)
+        partial = self.create(key, markers[0].value_bytes)
+        try:
+            for marker, buffer in zip(markers, buffers, strict=True):
+                partial.write(marker.offset, view_of(buffer))
+            partial.complete()
+        except BaseException:
+            self.abandon(partial)
+            raise
+        return [marker.encode() for marker in markers]
+
+    def abandon(self, partial: PartialFile) -> None:
+        """Delete a file that will not be completed."""
+        with contextlib.suppress(FileNotFoundError):
+            self._unlink(partial.temporary)
+        os.close(partial.fd)
+
+    def remove(self, key: str) -> None:
+        """Delete a value, if it is here. Processes that have opened it can go on reading."""
+        for tier in _TIERS:
+            with contextlib.suppress(FileNotFoundError):
+                self._unlink(self.directory / tier / key)
+
+    def _unlink(self, path: Path) -> None:
+        # While it is open, the slow part of deleting it does not happen under the lock.
+        with path.open("rb") as file, self._accounting() as used:
+            used[1 + _TIERS.index(path.parent.name)] -= os.fstat(file.fileno()).st_size
+            path.unlink()
+
+    def scan(self) -> dict[str, int]:
+        """Return the sizes of all complete values; delete what killed writers have left."""
+        sizes: dict[str, int] = {}
+        with self._accounting() as used:
+            for index, tier in enumerate(_TIERS, 1):
+                used[index] = 0
+                with contextlib.suppress(FileNotFoundError):
+                    for path in list((self.directory / tier).iterdir()):
+                        used[index] += _measure(path, sizes)
+        return sizes
+
+    def destroy(self) -> None:
+        """Delete everything."""
+        _destroy(self.directory)
+
+    # -- reading ---------------------------------------------------------------------------
+
+    def open(self, key: str) -> int:
+        """Return a descriptor for reading a complete value; raise OSError if there is none."""
+        if not is_key(key) or key.startswith(PARTIAL):
+            raise FileNotFoundError(errno.ENOENT, "this is not the key of a value")
+        try:
+            return os.open(self.directory / "memory" / key, os.O_RDONLY | os.O_CLOEXEC)
+        except FileNotFoundError:
+            return os.open(self.directory / "disk" / key, os.O_RDONLY | os.O_CLOEXEC)
+
+    def open_values(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
+        """Return the buffers of an envelope, with the data in place of each marker."""
+        markers = list(map(marker_in, buffers))
+        if not any(markers):
+            return buffers
+        opened: list[Buffer] = []
+        pairs = zip(markers, buffers, strict=True)
+        for key, group in itertools.groupby(pairs, lambda pair: pair[0] and pair[0].key):
+            if key:
+                opened += self._buffers_of(key, [marker for marker, _ in group if marker])
+            else:
+                opened += [buffer for _, buffer in group]
+        return opened
+
+    def _buffers_of(self, key: str, markers: list[Marker]) -> list[Buffer]:
+        refs = [SharedRef("", 0, 0, marker.offset, marker.nbytes) for marker in markers]
+        try:
+            file = MappedFile(self.open(key), self._mappings)
+        except OSError as error:
+            return [SharedBuffer(ref, Gone(str(error))) for ref in refs]
+        if len(self._opened) + len(self._mappings) >= MAPPINGS_COUNT_MAX // 2:
+            return [memoryview(file.copy(ref)).toreadonly() for ref in refs]
+        self._opened.add(file)  # it takes one descriptor now, and another one when it is read
+        return [SharedBuffer(ref, file) for ref in refs]
+
+
+def default_spill_dir() -> Path:
+    """Return where values go that do not fit into memory, unless the user says otherwise."""
+    return Path(tempfile.gettempdir())
+
+
+def _measure(path: Path, sizes: dict[str, int]) -> int:
+    """Return the size of a file, and add it to `sizes` if it is a complete value."""
+    try:
+        with path.open("rb") as file:
+            nbytes = os.fstat(file.fileno()).st_size
+            if not path.name.startswith(PARTIAL):
+                sizes[path.name] = nbytes
+            elif lock(file.fileno()):
+                path.unlink()
+                return 0
+    except FileNotFoundError:  # its writer has just renamed it
+        return _measure(path.with_name(path.name[1:]), sizes) if path.name[0] == PARTIAL else 0
+    return nbytes
+
+
+def _destroy(directory: Path) -> None:
+    with contextlib.suppress(OSError):
+        disk = (directory / "disk").readlink()
+        if is_usable(disk):
+            shutil.rmtree(disk, ignore_errors=True)
+    shutil.rmtree(directory, ignore_errors=True)
+
+
+def _remove_abandoned(root: Path) -> None:
+    """Remove the directories of depots whose processes were all killed some time ago."""
+    for directory in filter(is_usable, root.glob(f"{PREFIX}-*")):
+        with contextlib.suppress(OSError):
+            fd = open_directory(directory)
+            try:  # a living depot touches its directory regularly
+                if time.time() - os.fstat(fd).st_mtime > NEWBORN_S and lock(fd):
+                    _destroy(directory)
+            finally:
+                os.close(fd)

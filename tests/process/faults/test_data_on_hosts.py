@@ -1,0 +1,377 @@
+"""Large data on hosts in network namespaces: it stays, travels directly, and survives kills."""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+
+import pytest
+from helpers_hosts import (
+    WAIT_S,
+    Host,
+    Network,
+    Script,
+    copy_file,
+    network_of,
+    require_hosts,
+    start_engines,
+)
+
+from parallelz import settings
+
+pytestmark = [pytest.mark.service, pytest.mark.process, pytest.mark.slow]
+
+MB = 1_000_000
+TOOLS = """
+import os
+N = 1_000_000  # numbers in 8 MB
+def on(host, **flags):
+    view = rc.load_balanced_view()
+    view.set_flags(labels=host, **flags)
+    return view
+def make(seed, log="runs"):
+    with open(os.path.join(SHARED, log), "a") as file:
+        print(seed, file=file)
+    return np.full(N, float(seed))
+def total(*arrays):
+    return sum(float(array.sum()) for array in arrays) / N
+def gated(*arrays):
+    open(os.path.join(SHARED, "started"), "w").close()
+    while not os.path.exists(os.path.join(SHARED, "gate")):
+        time.sleep(0.01)
+    return sum(arrays)
+def failure(result):
+    error = result.exception(60)
+    return f"{type(error).__name__}: {error}"
+"""
+
+
+class Cluster:
+    """A controller and the clients on `head`, and engines on `a`, `b` and `c`."""
+
+    def __init__(self, network: Network, directory: Path) -> None:
+        self.network, self.directory = network, directory
+        self.head, *self.workers = network.hosts
+        self.a, self.b, self.c = self.workers
+        self.supervisors = {}
+
+    def start(self, *options: str, n: int = 1, is_watched: bool = False) -> None:
+        """Start everything; a watcher comes with an engine on the head."""
+        command = ["ipclusterz", "start", "-n", "1"] if is_watched else ["ipcontrollerz"]
+        arguments = [*command[1:], "--ip=*", "--Limits.away_grace_s=3"]
+        self.head.start_module(f"parallelz.cli.{command[0]}", *arguments)
+        until(lambda: "= listens on" in self.log())
+        copy_file("client", self.head, self.head)
+        for host in self.workers:
+            copy_file("engine", self.head, host)
+            self.supervisors[host] = start_engines(host, n, f"--labels={host.name}", *options)
+        self._engine_count = n * len(self.workers) + is_watched
+
+    def script(self, source: str) -> Script:
+        shared = f"SHARED = {str(self.directory)!r}\n"
+        return Script(self.head, shared + TOOLS + source, self._engine_count)
+
+    def log(self) -> str:
+        """Return the log of the controller."""
+        return "".join(path.read_text() for path in self.head.directory.rglob("controller.log"))
+
+    def open_gate(self) -> None:
+        (self.directory / "gate").touch()
+
+    def runs(self) -> list[int]:
+        return sorted(map(int, (self.directory / "runs").read_text().split()))
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    require_hosts()
+    monkeypatch.delenv(settings.SHARED_MEMORY_DIR_VARIABLE, raising=False)
+    with network_of(tmp_path, ["head", "a", "b", "c"]) as network:
+        yield Cluster(network, tmp_path)
+
+
+def moved(host: Host) -> int:
+    """Return how many bytes have passed the host's link."""
+    lines = Path(f"/proc/{host.pid}/net/dev").read_text().splitlines()
+    counts = next(line for line in lines if "eth0" in line).split(":")[1].split()
+    return int(counts[0]) + int(counts[8])
+
+
+def files(host: Host, pattern: str = "dev/shm/parallelz_depot*/memory/*") -> list[Path]:
+    return list(Path(f"/proc/{host.pid}/root").glob(pattern))
+
+
+def spilled(host: Host) -> list[Path]:
+    return files(host, "mnt/parallelz_depot*/*")
+
+
+def until(is_so: Callable[[], object]) -> None:
+    give_up_s = time.monotonic() + 12
+    while not is_so():
+        assert time.monotonic() < give_up_s
+        time.sleep(0.02)
+
+
+def nothing_is_held(hosts: Sequence[Host]) -> None:
+    until(lambda: not any(files(host) or spilled(host) for host in hosts))
+
+
+def kill(cluster: Cluster, kind: str, host: Host, name: str = "KILL") -> None:
+    """Send a signal to a process on a host, which the log of the controller names."""
+    pattern = rf"= {kind} ?\w* \(pid (\d+) on {host.name}\) has connected"
+    found = re.search(
+        r"(\d+) I \S+ = listens on" if kind == "controller" else pattern, cluster.log()
+    )
+    host.run("sh", "-c", f"kill -{name} {found[1]}")
+
+
+def test_results_stay_and_tasks_go_to_them_or_fetch_them_directly(cluster: Cluster) -> None:
+    cluster.start(n=2)
+    script = cluster.script("""
+def chain(host):
+    last = on(host).apply_async(make, 1)
+    for _ in range(3):
+        last = lv.apply_async(np.add, last, 1)
+    return lv.apply_async(lambda array: (where(), total(array)), last)
+tell(0); input()
+tell(chain("b").get(60)); input()
+made = lambda host, seed: on(host).apply_async(make, seed)
+tell(on("c").apply_async(total, made("a", 2), made("b", 3)).get(60)); input()
+one = on("a", keep=True).apply_async(make, 4)
+many = [on("b").apply_async(total, one) for _ in range(6)]
+tell([each.get(60) for each in many]); input()
+del one
+tell(0); input()
+""")
+    script.hear()
+    head, a, b = (moved(host) for host in (cluster.head, cluster.a, cluster.b))
+    script.go_on()
+    assert script.hear() == ["b", 4.0]
+    assert moved(cluster.b) - b < MB
+    script.go_on()
+    assert script.hear() == 5.0
+    assert 8 * MB < moved(cluster.a) - a < 10 * MB
+    b = moved(cluster.b)
+    script.go_on()
+    assert script.hear() == [4.0] * 6
+    assert 8 * MB < moved(cluster.b) - b < 10 * MB  # once for both engines
+    assert moved(cluster.head) - head < MB
+    script.go_on()
+    script.hear()
+    nothing_is_held(cluster.workers)
+
+
+def test_held_result_is_copied_unless_it_is_kept(cluster: Cluster) -> None:
+    cluster.start()
+    script = cluster.script("""
+kept = on("a").map_async(make, [1, 2], keep=True)
+kept.wait(60)
+tell([repr(kept), lv.map_sync(total, kept), total(lv.reduce(np.add, kept.split() * 2))])
+input()
+tell([total(array) for array in kept.get(60)])
+held = on("b").apply_async(make, 5)
+on("b").apply_async(total, held).get(60)
+while " on b" in repr(held):
+    time.sleep(0.02)
+late = on("b").apply_async(make, 6)
+on("b").apply_async(total, late).get(60)
+rc.close()
+tell([total(held.get(0)), total(late.get(0))])
+""")
+    text, *totals = script.hear()
+    assert (text.split(", ")[-1], totals) == ("16 MB on a>", [[1.0, 2.0], 6.0])
+    assert moved(cluster.head) < 12 * MB  # only the sum
+    script.go_on()
+    assert script.hear() == [1.0, 2.0]
+    assert script.hear() == [5.0, 6.0]
+    nothing_is_held(cluster.workers)
+
+
+def test_what_many_hosts_need_leaves_the_head_once(cluster: Cluster) -> None:
+    cluster.start(n=2)
+    script = cluster.script("""
+rc[:].push({"array": np.full(N, 2.0)}, block=True)
+tell(rc[:].apply_sync(total, parallelz.Reference("array"))); input()
+table = np.full(N, 3.0)
+tell(lv.map_sync(lambda _: time.sleep(0.05) or total(table), range(12))); input()
+tell(lv.map_sync(lambda array: time.sleep(0.05) or total(array), [np.full(N, 4.0)] * 12));
+input()
+""")
+    for step, expected in enumerate([[2.0] * 6, [3.0] * 12, [4.0] * 12], 1):
+        assert script.hear() == expected
+        assert moved(cluster.head) < step * 10 * MB
+        script.go_on()
+    nothing_is_held(cluster.workers)
+
+
+PIPELINE = """
+first = [on(host).apply_async(make, seed) for seed, host in enumerate("aab", 1)]
+middle = on("c").apply_async(gated, first[2])
+last = on("b").apply_async(total, first[0], first[1], middle)
+kept = on("a", keep=True).apply_async(make, 4)
+del first, middle
+kept.wait(60)
+tell(0)
+tell([last.get(60), total(kept.get(60))])
+del kept
+tell(0); input()
+"""
+
+
+@pytest.mark.parametrize("kind", ["engine", "depot", "supervisor", "controller"])
+def test_kill_in_the_middle_loses_nothing_and_repeats_nothing(
+    cluster: Cluster, kind: str
+) -> None:
+    cluster.start(is_watched=kind == "controller")
+    script = cluster.script(PIPELINE)
+    script.hear()
+    until((cluster.directory / "started").exists)
+    kill(cluster, kind, cluster.head if kind == "controller" else cluster.a)
+    cluster.open_gate()
+    assert script.hear() == [6.0, 4.0]
+    assert cluster.runs() == [1, 2, 3, 4]
+    script.hear()
+    nothing_is_held(cluster.workers)
+
+
+def test_values_of_a_killed_client_are_freed(cluster: Cluster) -> None:
+    cluster.start()
+    cluster.script(PIPELINE).hear()
+    assert files(cluster.a)
+    kill(cluster, "client", cluster.head)
+    cluster.open_gate()
+    nothing_is_held(cluster.workers)
+
+
+def test_lost_host_means_rerun_with_retries_and_otherwise_a_named_cause(
+    cluster: Cluster,
+) -> None:
+    cluster.start()
+    script = cluster.script("""
+busy = [on(host).apply_async(gated) for host in "bc"]
+again = rc.load_balanced_view()
+again.set_flags(retries=1, keep=True)
+second = again.apply_async(np.add, again.apply_async(make, 1), 1)
+once = on("a", keep=True).apply_async(make, 7)
+copied = on("a", keep=True).apply_async(make, 9)
+rc.wait([second, once], 60), copied.get(60)
+tell(once.msg_ids[0]); input()
+tell([on("b").apply_async(total, each).get(60) for each in (second, copied)])
+tell([total(second.get(60)), failure(lv.apply_async(total, once)), failure(once)])
+""")
+    task_id = script.hear()
+    cluster.a.close()
+    cluster.open_gate()
+    script.go_on()
+    assert script.hear() == [2.0, 9.0]
+    again, of_dependent, of_get = script.hear()
+    assert (again, cluster.runs()) == (2.0, [1, 1, 7, 9])
+    assert f"depends on {task_id}, which was lost with the host a" in of_dependent
+    assert f"TaskLost: the result of task {task_id} was lost with the host a" in of_get
+
+
+@pytest.mark.parametrize("how", ["drain", "SIGTERM"])
+def test_host_that_leaves_hands_its_values_over(cluster: Cluster, how: str) -> None:
+    cluster.start()
+    script = cluster.script(f"""
+kept = on("a", keep=True).map_async(make, [1, 2, 3])
+kept.wait(60)
+if {how == "drain"}:
+    rc.drain(engines_of("a"))
+tell(0); input()
+tell([total(array) for array in kept.get(60)])
+""")
+    script.hear()
+    if how == "SIGTERM":
+        kill(cluster, "supervisor", cluster.a, "TERM")
+    cluster.supervisors[cluster.a].wait(WAIT_S)
+    assert not files(cluster.a, "dev/shm/parallelz_depot*")
+    assert moved(cluster.head) < 2 * MB
+    script.go_on()
+    assert (script.hear(), cluster.runs()) == ([1.0, 2.0, 3.0], [1, 2, 3])
+
+
+@pytest.mark.parametrize("obstacle", ["firewall", "option"])
+def test_hosts_that_cannot_reach_each_other_use_the_controller(
+    cluster: Cluster, obstacle: str
+) -> None:
+    if obstacle == "firewall":
+        cluster.a.run("ip", "route", "add", "blackhole", cluster.network.address_of(cluster.b))
+    cluster.start(*(["--no-listen"] if obstacle == "option" else []))
+    script = cluster.script("""
+for seed in (1, 2):
+    began = time.monotonic()
+    result = on("b").apply_async(total, on("a").apply_async(make, seed))
+    tell([result.get(60), rc.why(result)])
+""")
+    cause = "b cannot reach a at tcp://" if obstacle == "firewall" else "a does not listen"
+    for seed in (1, 2):
+        value, why = script.hear()
+        assert value == seed
+        assert f"through the controller, because {cause}" in why
+    listening = cluster.a.run("ss", "-Hltn")
+    assert bool(listening.strip()) == (obstacle == "firewall")
+
+
+READER = """
+import json, sys, zmq
+from parallelz.protocol.envelope import encode
+from parallelz.protocol.transfers import ReadPiece
+url, key = sys.argv[1:]
+engine = json.load(open("engine.json"))
+def read(public, secret, key, wait_ms):
+    with zmq.Context() as context, context.socket(zmq.DEALER) as socket:
+        socket.linger = 0
+        if public:
+            socket.curve_serverkey = engine["public_key"].encode()
+            socket.curve_publickey, socket.curve_secretkey = public, secret
+        socket.connect(url)
+        socket.send(encode(ReadPiece(key, 0, 1)))
+        return len(socket.recv()) if socket.poll(wait_ms) else 0
+own = engine["public_key"].encode(), engine["secret_key"].encode()
+strangers = [read(*keys, key, 500) for keys in (zmq.curve_keypair(), (b"", b""))]
+print([read(*own, key, 60_000), read(*own, "../id", 60_000), *strangers])
+"""
+
+
+def test_depot_serves_only_values_and_only_to_peers_with_the_key(cluster: Cluster) -> None:
+    cluster.start()
+    cluster.script(
+        'kept = on("a", keep=True).apply_async(make, 1); tell(kept.wait(60)); input()'
+    ).hear()
+    (value,) = files(cluster.a)
+    address = cluster.a.run("ss", "-Hltn").split()[3]
+    printed = cluster.b.run(sys.executable, "-c", READER, f"tcp://{address}", value.name)
+    with_key, of_other_file, with_other_key, without_key = json.loads(printed)
+    assert with_key > 100_000
+    assert of_other_file < 100
+    assert with_other_key == without_key == 0
+
+
+def test_data_beyond_the_limit_is_spilled_and_a_full_disk_loses_nothing(
+    cluster: Cluster,
+) -> None:
+    cluster.c.run("mount", "-o", "remount,size=4M", "/mnt")
+    cluster.start("--data-memory=10MB")
+    script = cluster.script("""
+kept = on("a", keep=True).map_async(make, [1, 2, 3])
+tell(on("b").apply_async(total, *kept.split()).get(60)); input()
+wide = on("c").apply_async(total, *kept.split())
+tell([wide.get(60), rc.why(wide), failure(on("c", keep=True).apply_async(make, 4))])
+tell(on("b").apply_async(total, on("c").apply_async(make, 5)).get(60))
+""")
+    assert script.hear() == 6.0
+    for host in (cluster.a, cluster.b):
+        assert (len(files(host)), len(spilled(host))) == (1, 2)
+    script.go_on()
+    value, why, error = script.hear()
+    assert value == 6.0
+    assert "c has no room for it" in why
+    assert "the host c cannot keep the result" in error
+    assert "--spill-dir" in error
+    assert script.hear() == 5.0
+    nothing_is_held(cluster.workers)
