@@ -220,7 +220,7 @@ class Controller:
         self._outbox.piece_count = 0
         now_s = begin_s = self._clock()
         for arrival in self._router.receive(ARRIVALS_MAX):
-            # Not before it has arrived, because its deadlines would pass too early.
+            # Read the clock after the arrival; otherwise its deadlines would pass too early.
             now_s = self._clock()
             if self._membership.broken_lines:
                 self._membership.note_arrival(arrival.routing_id)
@@ -251,7 +251,7 @@ class Controller:
         return due_s
 
     def remains(self) -> dict[str, int]:
-        """Return the sizes of all temporary state; all are 0 when nothing is going on."""
+        """Return the sizes of all temporary state; all are 0 when the cluster is idle."""
         links = [link for session in self._sessions.by_id.values() for link in session.links]
         return {
             "live tasks": len(self._scheduler.tasks),

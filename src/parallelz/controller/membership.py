@@ -45,7 +45,7 @@ It reports within milliseconds, or seconds if the host is overloaded. Without it
 tasks placed on the engine count as started.
 """
 
-STOPPED_FACTOR = 4  # times the grace of an absent peer, because someone may continue it
+STOPPED_FACTOR = 4  # times the grace of an absent peer, because it may be resumed
 
 CHECK_PERIOD_S = 0.1  # a process may still exist when its connection breaks
 ENDED = "its process has ended"
@@ -57,7 +57,7 @@ _decode_greeting = msgspec.msgpack.Decoder(Envelope[Hello]).decode
 
 
 class Membership:
-    """Admits peers, finds out why a connection broke, and gives up peers that do not return.
+    """Admits peers, finds out why a connection broke, and drops peers that do not return.
 
     Parameters
     ----------
@@ -434,7 +434,7 @@ class Membership:
         return min(self._check_s, *[give_up_s for give_up_s, _, _ in self._suspects.values()])
 
     def check_timers(self, now_s: float) -> None:
-        """Give up peers whose time is over or whose process has ended."""
+        """Drop peers whose grace period is over or whose process has ended."""
         if self._suspects and now_s >= self._check_s:
             self._check_s = now_s + CHECK_PERIOD_S
             self._check_suspects(now_s)

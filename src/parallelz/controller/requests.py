@@ -328,7 +328,7 @@ class Requests:
             client.control.put(structs.replace(message, engine_id=engine_id))
 
     def pass_on_debugger(self, engine: Session, message: DebuggerSaid) -> None:
-        """Pass on what the debugger of a task says; if its client is gone, answer for it."""
+        """Forward the output of a task's debugger; if its client is gone, answer for it."""
         if engine.engine is None:
             return
         task_id, engine_id = message.task_id, engine.engine.engine_id
@@ -344,7 +344,7 @@ class Requests:
         client.control.put(structs.replace(message, engine_id=engine_id))
 
     def client_is_gone(self, client: Session) -> None:
-        """Let the tasks go on whose debuggers wait for this client."""
+        """Resume the tasks whose debuggers wait for this client."""
         for task_id, engine_id in self._debugged.pop(client.id, {}).items():
             self._send_to_engines([engine_id], TellDebugger(task_id, engine_id, "nobody"))
 

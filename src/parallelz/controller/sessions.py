@@ -180,7 +180,7 @@ class Sessions:
         self.to_ack: dict[Link, None] = {}  # links that may have envelopes to acknowledge
         self._by_fd: dict[int, Link] = {}
         self._departed: OrderedDict[SessionId, str] = OrderedDict()
-        # How often a session was given up.
+        # How often a session was dropped.
         self._lives: OrderedDict[SessionId, int] = OrderedDict()
         self._next_engine_id = 0
 
@@ -312,15 +312,15 @@ class Sessions:
         return None
 
     def have_supervisors_reported(self, newcomers: Set[SessionId]) -> bool:
-        """Return whether supervisors have told of all their engines, and these have returned.
+        """Return whether supervisors have reported all their engines, and these have returned.
 
-        What a supervisor sends before it tells this are the last results of dead engines.
+        Before that report, a supervisor sends the last results of dead engines.
 
         Parameters
         ----------
         newcomers
             Engines that no controller has admitted yet. They have nothing to report, like those
-            that were still starting when their supervisor told of them.
+            that were still starting when their supervisor reported them.
         """
         supervisors = self.of_role("supervisor")
         children = {child for each in supervisors for child in each.children}

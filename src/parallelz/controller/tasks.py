@@ -198,7 +198,7 @@ class Tasks:
                     self._recording.spilled.add(session.id, number, work)
 
     def keep_arguments(self, client: SessionId) -> None:
-        """Store what the history lacks of the tasks of a client that leaves."""
+        """Spill the data that the history lacks for the tasks of a departing client."""
         for input_id, result in self._inputs.values.items():
             if not result.is_large:
                 continue
@@ -328,7 +328,7 @@ class Tasks:
         *,
         places: bool = True,
     ) -> None:
-        """Let the core decide about an event, and perform the resulting actions.
+        """Pass an event to the core, and perform the resulting actions.
 
         Parameters
         ----------

@@ -1,4 +1,4 @@
-"""What the controller keeps of live tasks for the engines that run them."""
+"""The functions, arguments and inputs that the controller keeps for live tasks."""
 
 from __future__ import annotations
 
@@ -42,5 +42,5 @@ class KeptResult(NamedTuple):
 
     @property
     def is_large(self) -> bool:
-        """Whether the history keeps it only if no client was there to receive it."""
+        """Whether the history keeps it only if its client was not connected."""
         return not keeps(len(self.data) + sum(map(size_of, self.buffers)))

@@ -112,7 +112,7 @@ class Board:
         self.ended = EndedTasksByClient()
         # Placed tasks that must wait for their inputs again if they return to a queue.
         self.without_inputs: dict[TaskId, None] = {}
-        # By task: what the last engine that refused it said.
+        # By task: the reason of the last engine that refused it.
         self.refusals: dict[TaskId, str] = {}
         self.fetch_inputs: Callable[[Batch, str], None]  # `Intake` sets it
         self.function_of: Callable[[Batch], str] = lambda _: ""  # only the controller knows
@@ -229,7 +229,7 @@ class Board:
         return ""
 
     def reason_of_refusal(self, task: Batch) -> str:
-        """Return what the last engine that refused a task said, to append to a sentence."""
+        """Return the reason of the last engine that refused a task, to append to a sentence."""
         reason = self.refusals.get(task.id)
         return f" ({reason})" if reason else ""
 
@@ -416,7 +416,7 @@ class Board:
             self.check_direct_tasks(engine)
 
     def _limit(self, engine: Engine) -> None:
-        """See to it that the task which runs now does not do so for too long."""
+        """Enforce the time limit of the task that is running now."""
         task = engine.current
         if task is None:
             engine.has_limits = False
@@ -426,7 +426,7 @@ class Board:
                 self.alarms.set(task.id, Alarm.OVERRUN, due_s)
 
     def recall_waiting(self, engine: Engine, *, is_direct: bool = True) -> None:
-        """Recall what waits behind the task that an engine is running.
+        """Recall the tasks queued behind the one that an engine is running.
 
         Parameters
         ----------
@@ -526,7 +526,7 @@ class Board:
         how: str,
         root: str,
     ) -> None:
-        """Keep what dependent tasks and overviews say about tasks that did not end well."""
+        """Keep the details of failed tasks for their dependents and for overviews."""
         cause = HOW[status] if error is None else f"{error.ename}: {error.evalue}"
         how = how or HOW[status]
         for number, task_id in enumerate(batch.task_ids(), batch.number):
@@ -548,7 +548,7 @@ class Board:
                 self._news.append(news)
 
     def settle(self, waits: list[Wait]) -> None:
-        """Make tasks ready, or end them, whose waits are decided."""
+        """Make tasks ready, or end them, if their dependencies are decided."""
         for wait in waits:
             task = wait.task
             if task.state is not WAITING:

@@ -48,7 +48,7 @@ class EngineReachability(Item, frozen=True):
 
 
 class EngineLost(Item, frozen=True):
-    """An engine is gone for good."""
+    """An engine is gone permanently."""
 
     session_id: SessionId
     cause: str

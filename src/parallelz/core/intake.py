@@ -42,7 +42,7 @@ from parallelz.protocol.messages import (
 
 
 class Intake:
-    """Accepts submissions, and the answers to the questions that they raise."""
+    """Accepts submissions, and the answers to the lookups that they cause."""
 
     def __init__(self, board: Board) -> None:
         self._board = board
@@ -280,7 +280,7 @@ class Intake:
             self._board.settle(self._board.waits.settle(news))
 
     def take_value(self, event: ValueProvided) -> None:
-        """Record that an input value has arrived, or that nobody has it."""
+        """Record that an input value has arrived, or that no peer has it."""
         how = "ended well" if event.is_held else event.loss or "has no value any more"
         news = _news(event.task_id, how, ok=event.is_held)
         self._board.settle(self._board.fetches.settle(news))

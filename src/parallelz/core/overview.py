@@ -52,7 +52,7 @@ def overview(
     usage
         What engines use, if it is known.
     progress
-        Of functions and of maps.
+        The progress of functions and of maps.
     """
     roster, board = scheduler.roster, scheduler.board
     engines = list(roster.engines.values())

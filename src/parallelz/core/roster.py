@@ -38,7 +38,7 @@ BACKLOG_ROUNDS = 8  # more credit is so small a part of an engine's share of the
 PLACED_COUNT_MAX = 8000
 LOAD_STEPS = 16  # ranks of busy engines: their load in parts of their credit
 RANK_MAX = 1_000_000
-ROUNDS = 2  # an engine gets its share of the waiting tasks in at least so many parts
+ROUNDS = 2  # an engine gets its share of the waiting tasks in at least this many parts
 DURATIONS_COUNT_MAX = 1024
 GONE_COUNT_MAX = 10_000
 DURATION_MIN_S = 2e-6  # a task costs its engine at least this, however short its function
@@ -236,7 +236,7 @@ class Roster:
         self.lanes: dict[Needs, Lane] = {ANY: self.open}
         self._amounts: dict[str, set[float]] = {}  # by resource: what engines have had of it
         self.awake: dict[int, Lane] = {}  # by number: lanes with tasks and possibly with room
-        self._lanes_max = EMPTY_LANES_MAX  # beyond so many, look for empty lanes to drop
+        self._lanes_max = EMPTY_LANES_MAX  # beyond this many, drop empty lanes
         self._prefetching: dict[EngineId, Engine] = {}  # engines with more than one placed task
         self._durations: OrderedDict[Digest, float] = OrderedDict()
         self._gone: OrderedDict[EngineId, str] = OrderedDict()
@@ -276,7 +276,7 @@ class Roster:
             self._gone.popitem(last=False)
 
     def why_gone(self, engine_id: EngineId) -> str:
-        """Return why an engine is gone, as messages say it."""
+        """Return why an engine is gone, worded for messages."""
         return self._gone.get(engine_id, f"engine {engine_id} is not there (any more)")
 
     # -- lanes -----------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""The options of engines, and the conversion of what users give for them."""
+"""The options of engines, and their validation."""
 
 from __future__ import annotations
 
@@ -206,7 +206,7 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def engine_grace_s(self) -> float:
-        """How much of `stop_grace_s` an engine gets; the rest is for killing what is left."""
+        """The share of `stop_grace_s` that an engine gets; the rest is for killing it."""
         return max(self.stop_grace_s - STOP_MARGIN_S, STOP_SHARE * self.stop_grace_s)
 
 
@@ -222,7 +222,7 @@ class IpenginezOptions(EngineOptions, frozen=True, array_like=True):
 
 
 def to_labels(labels: Sequence[str] | str) -> tuple[str, ...]:
-    """Return labels, each once, from a collection or a text such as ``"gpu,fast"``."""
+    """Return labels, each once, from a collection or a string such as ``"gpu,fast"``."""
     given = _parts(labels) if isinstance(labels, str) else list(labels)
     check_labels(given)
     for label in given:
@@ -235,7 +235,7 @@ def to_labels(labels: Sequence[str] | str) -> tuple[str, ...]:
 
 
 def to_resources(resources: Mapping[str, float] | str) -> dict[str, float]:
-    """Return amounts by name, from a mapping or a text such as ``"gpu=1,mem=16"``."""
+    """Return amounts by name, from a mapping or a string such as ``"gpu=1,mem=16"``."""
     if isinstance(resources, str):
         pairs = [part.partition("=")[::2] for part in _parts(resources)]
         names = [name for name, _ in pairs]

@@ -12,7 +12,7 @@ from parallelz.protocol.buffers import Buffer, view_of
 from parallelz.protocol.messages import Reply, Usage
 
 NO_ENGINES = "there are no engines"
-"""How the sentence about a task ends that waits for the first engine."""
+"""The end of the sentence about a task that waits for the first engine."""
 
 CANCELLED = "it was cancelled while it ran"
 """The cause of the end of such a task."""
@@ -110,7 +110,7 @@ class Totals(msgspec.Struct, frozen=True):
     placed_count: int  # how many got one; a task that is tried again counts again
     ran_s: float
     ran_count: int
-    received_bytes: int = 0  # from all peers, including what lies in shared memory
+    received_bytes: int = 0  # from all peers, including buffers in shared memory
     unrecorded_bytes: int = 0  # now: records that the recorder has not stored yet
 
 
@@ -163,7 +163,7 @@ class Stack(msgspec.Struct, frozen=True, array_like=True):
 
     thread: str  # its name; "": the main thread, which runs the tasks
     frames: list[int]  # indices of `Stacks.frames`
-    seconds: float = 0.0  # how long a profile has found it so
+    seconds: float = 0.0  # how long a profile has sampled this stack
 
 
 class Stacks(msgspec.Struct, frozen=True):
@@ -174,8 +174,8 @@ class Stacks(msgspec.Struct, frozen=True):
 
     frames: list[Frame]
     stacks: list[Stack]
-    span_s: float = 0.0  # how long it was watched
-    remark: str = ""  # why it was looked at from outside, and what is odd about its process
+    span_s: float = 0.0  # how long it was sampled
+    remark: str = ""  # why the supervisor took the stack, and what is odd about the process
 
 
 def content_of(reply: Reply, buffers: Sequence[Buffer]) -> bytes | memoryview:

@@ -61,7 +61,7 @@ class Message(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
 
 
 class PeerInfo(Value, frozen=True):
-    """What a peer says about itself when it joins."""
+    """A peer's description of itself when it joins."""
 
     host: str
     host_id: str  # equal for all processes that share a kernel and its pids
@@ -149,7 +149,7 @@ class SayHello(Message, frozen=True):
 
 
 class DefineFunction(Message, frozen=True):
-    """To controller or engine: `digest` stands for this function, or for data of functions."""
+    """To controller or engine: `digest` names this function, or for data of functions."""
 
     digest: Digest
     name: str
@@ -168,9 +168,9 @@ class Dependency(Value, frozen=True):
 
 
 class TaskOptions(Value, frozen=True):
-    """What a view says about its tasks. Most tasks have no options.
+    """The options that a view sets for its tasks. Most tasks have none.
 
-    Direct tasks have `label` and `tags`; the other options tell how to place and retry a
+    Direct tasks have `label` and `tags`; the other options control how to place and retry a
     balanced task.
     """
 
@@ -323,7 +323,7 @@ class TaskFinished(Message, frozen=True):
 class BatchFinished(Message, frozen=True):
     """Engine to controller: tasks of a client have succeeded, and these are their results.
 
-    It stands for a `TaskFinished` for each task, without output.
+    It is equivalent to a `TaskFinished` for each task, without output.
     """
 
     session_id: SessionId
@@ -337,7 +337,7 @@ class BatchFinished(Message, frozen=True):
     frame_count: int = 0
 
     def __post_init__(self) -> None:
-        """Refuse a message that does not say the same of all tasks."""
+        """Refuse a message whose columns do not all describe the same tasks."""
         check_frame_count(self.data, self.frame_count)
         count = len(self.data)
         if not len(self.started_s) == len(self.completed_s) == count:
@@ -399,11 +399,11 @@ class LiveOutput(Message, frozen=True):
     data: list[Published] = []
     engine_id: EngineId = EngineId(-1)
     changing: tuple[str, str] = ("", "")  # last lines of both that may still be overwritten
-    displays_start: int = 0  # `displays` take the place of all from this one on
+    displays_start: int = 0  # `displays` replace all from this index on
 
 
 class CommMessage(Value, frozen=True):
-    """What one widget tells its view in the notebook, or the other way round.
+    """A message from a widget to its view in the notebook, or the other way round.
 
     Jupyter connects the two by a *comm*, and these are the messages of its protocol.
     """
@@ -415,7 +415,7 @@ class CommMessage(Value, frozen=True):
 
 
 class WidgetsChanged(Message, frozen=True):
-    """Engine to controller to client: widgets that your tasks have made changed like this.
+    """Engine to controller to client: changes of widgets that the client's tasks have created.
 
     Answered by `WidgetsUsed`. Until then, the engine combines further changes.
     """
@@ -428,7 +428,7 @@ class WidgetsChanged(Message, frozen=True):
 
 
 class WidgetsUsed(Message, frozen=True):
-    """Client to controller to engine: what the user has done with widgets of this engine."""
+    """Client to controller to engine: the user's input to widgets of this engine."""
 
     engine_id: EngineId
     comms: list[CommMessage] = []
@@ -438,7 +438,7 @@ class WidgetsUsed(Message, frozen=True):
 
 
 class DebuggerSaid(Message, frozen=True):
-    """Engine to controller to client: what the debugger of a running task says.
+    """Engine to controller to client: output of the debugger of a running task.
 
     * ``stopped``: the task waits for someone to open the debugger; `text` says where
     * ``prompt``: the debugger waits for a line; `text` is all that it has written since the
@@ -455,7 +455,7 @@ class DebuggerSaid(Message, frozen=True):
 
 
 class TellDebugger(Message, frozen=True):
-    """Client to controller to engine: what the user does in the debugger of a running task.
+    """Client to controller to engine: the user's input to the debugger of a running task.
 
     * ``seen``: the client has got ``stopped``; `text` is the number of tasks it has submitted
     * ``open``: someone is there; `text` is the name of IPython's colour theme
@@ -509,7 +509,7 @@ class TaskEnded(Message, frozen=True):
 class BatchEnded(Message, frozen=True):
     """Controller to client: the final answer for tasks that succeeded.
 
-    It stands for a `TaskEnded` for each task, without output.
+    It is equivalent to a `TaskEnded` for each task, without output.
     """
 
     first_number: int
@@ -593,7 +593,7 @@ class AbandonTasks(Message, frozen=True):
 
 
 class AskState(Message, frozen=True):
-    """Client to controller: a question about tasks or about the whole cluster.
+    """Client to controller: a query about tasks or about the whole cluster.
 
     `Reply.data` is msgpack: for "story" a list of `answers.StoryLine` per task, for "why" a
     sentence per task, for "running" whether each runs now, for "durations" how long each should
@@ -612,7 +612,7 @@ class AskStacks(Message, frozen=True):
 
     request_id: int
     engine_id: EngineId
-    seconds: float = 0.0  # watch it for so long; 0: look once
+    seconds: float = 0.0  # sample it for this long; 0: take one snapshot
     from_outside: bool = False  # ask its supervisor, because the engine does not answer
 
 
@@ -634,7 +634,7 @@ class TasksConfirmed(Message, frozen=True):
     """
 
     number_end: int
-    is_leaving: bool = False  # as in the question
+    is_leaving: bool = False  # as in the request
 
 
 class InterruptEngines(Message, frozen=True):
@@ -708,7 +708,7 @@ class EngineLeft(Message, frozen=True):
 
 
 class Notice(Message, frozen=True):
-    """Controller to client: a text that its user should read, once."""
+    """Controller to client: a message to show its user once."""
 
     text: str
 
@@ -723,7 +723,7 @@ class Goodbye(Message, frozen=True):
 class DropTasks(Message, frozen=True):
     """Controller to engine: give back these tasks if they have not started.
 
-    Some may not have arrived yet. `runs` tells them from later runs of the same tasks.
+    Some may not have arrived yet. `runs` distinguishes them from later runs of the same tasks.
     """
 
     task_ids: list[TaskId]
@@ -793,7 +793,7 @@ class StacksTaken(Message, frozen=True):
 
 
 class Usage(NamedTuple):
-    """What a process uses."""
+    """The CPU and memory use of a process."""
 
     cpu_percent: float | None  # share of one core since the last measurement; None: unknown
     memory_bytes: int | None
@@ -804,7 +804,7 @@ class MeasureEngines(Message, frozen=True):
 
 
 class EnginesMeasured(Message, frozen=True):
-    """Supervisor to controller: what its engines use."""
+    """Supervisor to controller: the CPU and memory use of its engines."""
 
     usage: dict[SessionId, Usage]
 

@@ -1,7 +1,7 @@
-"""What stands for a large buffer if a process on the way has no memory for it.
+"""A placeholder for a large buffer that a process on the way has no memory for.
 
-Without it, the connection would break, and the sender would send the same again for ever. So
-the rest of the message arrives, and whoever needs the buffer gets an error.
+Without it, the connection would break, and the sender would resend the message forever. So the
+rest of the message arrives, and whoever needs the buffer gets an error.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _MARKED_BYTES = len(_MARK) + _SIZE.size
 
 
 def missing(nbytes: int) -> bytes:
-    """Return what takes the place of a buffer of this size."""
+    """Return the placeholder for a buffer of this size."""
     return _MARK + _SIZE.pack(nbytes)
 
 

@@ -80,7 +80,7 @@ def usable_memory_bytes(
 def job_core_count(environ: Mapping[str, str]) -> int:
     """Return how many cores the enclosing batch job has on this host; 0 outside a job.
 
-    Many sites do not bind jobs to their cores, so the affinity does not tell.
+    Many sites do not bind jobs to their cores, so the affinity is not reliable.
     """
     # These name the hosts of the job with their cores. The first host runs the script.
     lsf_hosts = environ.get("LSB_MCPU_HOSTS", "")

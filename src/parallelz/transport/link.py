@@ -37,7 +37,7 @@ logger = logging.getLogger(__name__)
 M = TypeVar("M", bound=Message)
 
 GREETING_PERIOD_S = 2.0  # after which a hello without an answer is repeated
-ACK_DELAY_S = 0.1  # after which acknowledgements get an envelope of their own
+ACK_DELAY_S = 0.1  # after which acknowledgements get their own envelope
 UNSENT_ACKS_MAX = 32
 
 
@@ -259,7 +259,7 @@ class LinkEnd(ABC, Generic[M]):
         self._receiver.settle(number)
 
     def send_ack(self) -> None:
-        """Say at once what is acknowledged, and not with the next message or a little later."""
+        """Send the acknowledgement now, instead of with the next message or a little later."""
         if self._receiver.unsent_ack_count:
             self._send_ack()
 

@@ -1,8 +1,8 @@
 """A peer's connection to the controller.
 
-A `PeerLink` is a reliable link (`transport.link`) on a line (`transport.peer_line`) that makes
-its connection again whenever it breaks. The link then says hello, holds back new messages until
-the controller has answered, and sends again what was lost. It is owned by one thread at a time.
+A `PeerLink` is a reliable link (`transport.link`) on a line (`transport.peer_line`) that
+reconnects whenever it breaks. The link then says hello, holds back new messages until the
+controller has answered, and sends again what was lost. It is owned by one thread at a time.
 """
 
 from __future__ import annotations
@@ -76,9 +76,9 @@ class PeerLink(LinkEnd[M]):
         Whether received envelopes are acknowledged at once. Otherwise the owner calls `settle`
         when it has dealt with them.
     labels, resources
-        Those of an engine.
+        The labels and resources of an engine.
     is_supervised
-        Whether a supervisor watches this engine and tells the controller how it ended.
+        Whether a supervisor monitors this engine and tells the controller how it ended.
     leases
         For reading shared memory; None: this process shares none.
     depot
@@ -194,7 +194,7 @@ class WatchedFd(NamedTuple):
     fd: int
 
     def fileno(self) -> int:
-        """Return what to poll."""
+        """Return the file descriptor to poll."""
         return self.fd
 
 

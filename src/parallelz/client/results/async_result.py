@@ -1,6 +1,6 @@
-"""`AsyncResult`: the result of a call that may still run.
+"""`AsyncResult`: the result of a call that may still be running.
 
-It stands for one or more tasks. It keeps their answers as they arrived, and the thread that
+It represents one or more tasks. It keeps their answers as they arrived, and the thread that
 asks for a value unpickles it. Longer functions that work on its tasks are in `task_group`,
 `wait_conditions` and `summary`.
 """
@@ -85,10 +85,10 @@ from parallelz.serialize.inputs import How
 __tracebackhide__ = is_told_by_its_text
 
 Value = Any
-"""What a function of the user returned, or a list of that: only they know its type."""
+"""The return value of a user's function, or a list of them; the type is unknown here."""
 
 Shown = Any
-"""What one task showed, or a list with an entry for each of several tasks."""
+"""The output of one task, or a list with an entry for each of several tasks."""
 
 PICKLE_WAIT_S = 5.0  # for the controller to confirm the tasks of a result that is pickled
 
@@ -99,7 +99,7 @@ _becoming_future = threading.Lock()
 
 
 class AsyncResult(Future[Any]):
-    """The result of a call that may still run.
+    """The result of a call that may still be running.
 
     Views return it. For a call on one engine its value is what the function returned; for a
     call on a list of engines it is a list of those values, in the order of the engines.
@@ -125,12 +125,12 @@ class AsyncResult(Future[Any]):
         *,
         is_single: bool,
     ) -> None:
-        # `Future.__init__` is called when somebody needs it: it would slow down every call.
+        # `Future.__init__` is called lazily, because it would slow down every call.
         self._connection = connection
         self._is_single = is_single
         self._values: dict[int, object] | None = None
         self._slices: SliceValues | None = None
-        # All tasks of one submission, which is the usual case and must cost little, or a
+        # All tasks of one submission, which is the common case and must be cheap, or a
         # selection of tasks from several submissions.
         self._submission: Submission | None = None
         self._picked: Sequence[Place] | None = None
@@ -185,7 +185,7 @@ class AsyncResult(Future[Any]):
         return self._is_done()
 
     def _is_done(self) -> bool:
-        """Return the same, as far as this client knows without asking."""
+        """Return the same, as far as this client knows without a query."""
         if self._submission is not None:
             return not self._submission.pending_count
         return all(submission.answers[index] is not None for submission, index in self._places)
@@ -204,7 +204,7 @@ class AsyncResult(Future[Any]):
         return self._done_count()
 
     def _done_count(self) -> int:
-        """Return the same, as far as this client knows without asking."""
+        """Return the same, as far as this client knows without a query."""
         if self._submission is not None:
             return self._submission.count - self._submission.pending_count
         return sum(submission.answers[index] is not None for submission, index in self._places)
@@ -340,7 +340,7 @@ class AsyncResult(Future[Any]):
         timeout
             Seconds. None or a negative number: no limit. 0: do not wait.
         return_exceptions
-            Return exceptions in the places of missing results instead of raising them.
+            Return exceptions in place of missing results instead of raising them.
         return_when
             ``FIRST_EXCEPTION``: as soon as a task fails, raise its error without waiting for
             the others.
@@ -532,7 +532,7 @@ class AsyncResult(Future[Any]):
             raise TypeError("AsyncResults with a single result are not iterable.")
 
     def __getitem__(self, key: int | slice | str) -> Value:
-        """Return a result by its index, or by its name an entry of the metadata."""
+        """Return a result by its index, or an entry of the metadata by its name."""
         if isinstance(key, str):
             if key not in METADATA_KEYS:
                 raise KeyError(advice_on(key) or key)
@@ -553,7 +553,7 @@ class AsyncResult(Future[Any]):
     # -- callbacks and event loops ---------------------------------------------------------
 
     def add_done_callback(self, function: Callable[[Self], object]) -> None:
-        """Call ``function(self)`` when every task has ended; at once if they have.
+        """Call ``function(self)`` when every task has ended; immediately if they have.
 
         A separate thread calls all callbacks, one after the other. They may wait for results.
         """
@@ -565,7 +565,7 @@ class AsyncResult(Future[Any]):
     ) -> Callable[[], object]:
         """Call `function` when every task has ended, or else when nothing can arrive.
 
-        Return what to call if that is not needed any more.
+        Return a function that removes the callback.
         """
         pump = self._connection.pump if or_at_end else None
         return CallWhenDone(self._submissions(), self.ready, function, pump).give_up
@@ -612,7 +612,7 @@ class AsyncResult(Future[Any]):
         self._when_done(self._notify_waiters, or_at_end=True)
 
     def _notify_waiters(self) -> None:
-        # They learn only that it is over. For the result they call our own methods.
+        # They learn only that it is done. For the result they call our own methods.
         if self._is_done() and self.successful():
             self.set_result(None)
         else:
@@ -656,7 +656,7 @@ class AsyncResult(Future[Any]):
         bool
             False if every task had ended already. Otherwise they end soon: with `TaskAborted`,
             or with their result if they ended before the order reached their engine. Then
-            `cancelled` tells which.
+            `cancelled` shows which.
         """
         if self.ready():
             return False
@@ -837,7 +837,7 @@ class AsyncResult(Future[Any]):
         Raises
         ------
         NothingToDebug
-            If no task has failed, or the engine no longer has its frames. The text says why.
+            If no task has failed, or the engine no longer has its frames. The message says why.
         """
         places = self._places if index is None else [self._place_of(index)]
         debug_first(self._connection, places)
@@ -887,7 +887,7 @@ class AsyncResult(Future[Any]):
         """
         call = arguments.current()
         if call is None:
-            # Without a controller it is worth pickling, too: a later one may get the tasks.
+            # Pickle it even without a controller: a later one may get the tasks.
             with contextlib.suppress(ClusterError, ClientClosed):
                 self._wait_until(self._has_arrived, PICKLE_WAIT_S)
             return (DetachedResult, self._detached().parts())
@@ -909,7 +909,7 @@ class AsyncResult(Future[Any]):
         if not results:
             raise ValueError("join needs at least one result")
         places = [place for result in results for place in result._places]
-        # A result that looks for its tasks in the database does so for the others, too.
+        # A result that polls the database for its tasks does so for the others, too.
         first = next((r for r in results if r._looks_for_tasks), results[0])
         return first._regrouped(places, is_single=False)
 
@@ -930,7 +930,7 @@ class AsyncResult(Future[Any]):
         return values
 
     def _each_value(self) -> Iterator[object]:
-        """Yield what indices refer to: values, and `Failed`."""
+        """Yield the items that indices refer to: values, and `Failed`."""
         return map(self._value, range(len(self._places)))
 
     def _arrivals(self) -> Generator[Arrival]:
@@ -942,7 +942,7 @@ class AsyncResult(Future[Any]):
             )
 
     def _error_of(self, failures: Sequence[Failed], count: int) -> Exception:
-        """Return what to raise if some of `count` calls failed."""
+        """Return the exception to raise if some of `count` calls failed."""
         message = self._failure_text(failures, count)
         return CompositeError(message, [failure.error for failure in failures])
 
@@ -955,10 +955,10 @@ class AsyncResult(Future[Any]):
         return None
 
     def _locate(self, failure: Failed, number: int) -> None:
-        """Note on the failure of a task what the task was about."""
+        """Add a note to the failure of a task that says which item it concerns."""
 
     def _detached(self) -> DetachedResult:
-        """Return what it becomes in a pickle."""
+        """Return the object that replaces it in a pickle."""
         shape: Shape = "single" if self._is_single else "list"
         return DetachedResult(tuple(self.msg_ids), self._name, shape)
 

@@ -89,7 +89,7 @@ class AsyncMapResult(AsyncResult):
                 return ()
             values = self._sliced.starting_at(number)
             number += 1 if values is None else len(values)
-            # Lazily, because `chain` stops for good if this function raises.
+            # Lazily, because `chain` stops permanently if this function raises.
             return values or map(self._item, [number - 1])
 
         return itertools.chain.from_iterable(iter(next_values, ()))
@@ -134,7 +134,7 @@ class AsyncMapResult(AsyncResult):
         call = connection.callbacks.call
         # It does not refer to this result, which may be dropped before.
         cancel = partial(cancel_soon, connection, self._places)
-        once = iter([cancel])  # several threads may look at the same time
+        once = iter([cancel])  # several threads may check at the same time
         for submission in self._submissions():
 
             def look(index: int, task: Submission = submission) -> None:
@@ -169,7 +169,7 @@ class AsyncMapResult(AsyncResult):
         return super()._value_or_raise(index)
 
     def _locate(self, failure: Failed, index: int) -> None:
-        """Note which items of the input it was about."""
+        """Add a note that says which items of the input failed."""
         failure.items = self._failed_items(index)
         failure.error.add_note(note_on(failure.items))
 
@@ -198,7 +198,7 @@ class AsyncMapResult(AsyncResult):
         return self._places[bisect_right(self._first_items(), item) - 1]
 
     def _error_of(self, failures: Sequence[Failed], count: int) -> Exception:
-        """Return what to raise: the error itself if it is the only one."""
+        """Return the exception to raise: the error itself if it is the only one."""
         if len(failures) == 1:
             return failures[0].error.with_traceback(None)
         return super()._error_of(failures, count)

@@ -1,4 +1,4 @@
-"""Turn the answer of a task into its value, or the exception to raise, and its metadata."""
+"""Turns the answer of a task into its value, or the exception to raise, and its metadata."""
 
 from __future__ import annotations
 
@@ -67,11 +67,11 @@ METADATA_KEYS = (
 
 
 class Metadata(dict[str, object]):
-    """What is known of one task, as a dictionary whose keys are attributes, too.
+    """The metadata of one task, as a dictionary whose keys are also attributes.
 
-    What is not known yet is None. Times are aware datetimes: the clock of this process gives
-    ``submitted`` and ``received``, that of the engine ``started`` and ``completed``. ``ran_s``
-    and ``queued_s`` are seconds. ``retries`` counts the runs before the last one.
+    Values that are not known yet are None. Times are aware datetimes: the clock of this process
+    gives ``submitted`` and ``received``, that of the engine ``started`` and ``completed``.
+    ``ran_s`` and ``queued_s`` are seconds. ``retries`` counts the runs before the last one.
     """
 
     def __setitem__(self, key: str, value: object) -> None:
@@ -91,7 +91,7 @@ class Metadata(dict[str, object]):
 def engine_of(
     ledger: Ledger, engine_id: EngineId, engine_uuid: str | None = None
 ) -> EngineInfo | None:
-    """Return what is known of an engine that is connected, or was.
+    """Return the metadata of an engine that is or was connected.
 
     Parameters
     ----------
@@ -110,7 +110,7 @@ class Failed:
     Attributes
     ----------
     error
-        What to raise.
+        The exception to raise.
     items
         The numbers of the items of a map that it concerns. None: it was no map.
     """
@@ -128,7 +128,7 @@ def outcome_of(ledger: Ledger, submission: Submission, index: int, method: str =
     Parameters
     ----------
     method
-        The name of what was called, for people. "": the name of the task's function.
+        The name of the callable, for messages. "": the name of the task's function.
     """
     try:
         return value_of(ledger, submission, index, method)
@@ -156,7 +156,7 @@ def _failed_argument(ledger: Ledger, submission: Submission) -> Failed | None:
 
 
 def value_of(ledger: Ledger, submission: Submission, index: int, method: str = "") -> object:
-    """Return the value of a task that ended well; see `outcome_of`.
+    """Return the value of a task that succeeded; see `outcome_of`.
 
     Raises
     ------
@@ -267,7 +267,7 @@ def _with_exceptions(
 
 
 def metadata_of(ledger: Ledger, submission: Submission, index: int) -> Metadata:
-    """Return what is known of a task so far."""
+    """Return the metadata of a task so far."""
     options = submission.options or TaskOptions()
     metadata = Metadata(dict.fromkeys(METADATA_KEYS))
     metadata.update(

@@ -1,4 +1,4 @@
-"""Results that come from the database: those of other clients' tasks, and of earlier days.
+"""Results that come from the database: those of other clients and of earlier runs.
 
 Nothing notifies this client when such a task ends. A thread that waits for one polls the
 database: it asks for missing results only, and less often if the database is slow.
@@ -40,7 +40,7 @@ POLL_PERIOD_S = 0.1
 TROUBLE_PAUSE_S = 1.0  # after an error of the database
 STORE_ERROR = "StoreError"
 _END = object()
-PAUSE_FACTOR = 4.0  # how many times as long as the last question it pauses
+PAUSE_FACTOR = 4.0  # the pause, as a multiple of the duration of the last query
 
 TASK_KEYS = (
     "msg_id",

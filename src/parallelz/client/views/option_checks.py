@@ -97,7 +97,7 @@ def checked_resources(name: str, value: object) -> Mapping[str, float]:
 
 
 def checked_label(name: str, value: object) -> str:
-    """Return a text, where None becomes ""."""
+    """Return a string; None becomes ""."""
     if value is None:
         return ""
     if isinstance(value, str) and len(value) > LABEL_LENGTH_MAX:
@@ -110,7 +110,7 @@ def checked_label(name: str, value: object) -> str:
 
 
 def checked_tags(name: str, value: object) -> Mapping[str, TagValue]:
-    """Return an immutable dictionary of texts and numbers."""
+    """Return an immutable dictionary of strings and numbers."""
     if not isinstance(value, Mapping) or not all(map(is_name, value)):
         raise _wrong(name, "a dict, by names of letters, digits, - and _", value)
     if len(value) > COUNT_MAX:

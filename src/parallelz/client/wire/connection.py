@@ -111,9 +111,9 @@ class Connection:
     held
         The large results that have stayed on other hosts.
     max_outstanding
-        No more tasks are submitted while so many are unfinished.
+        No more tasks are submitted while this many are unfinished.
     when_full
-        What a call does then: wait, or raise `QueueFull`.
+        What a call does at that limit: wait, or raise `QueueFull`.
     history_start
         Number of the first task that the user has not purged.
     why_no_engines
@@ -237,7 +237,7 @@ class Connection:
         Parameters
         ----------
         end
-            What has happened, for errors of later calls.
+            The reason, for the errors of later calls.
         ends_cluster
             Whether the caller then stops the cluster, and all tasks end with it.
         """

@@ -164,7 +164,7 @@ class Inbox:
         """Return the functions of tasks that follow, and which sent tasks are unfinished."""
         with self._registration:
             pop_definitions(self.pump.waiting)  # they come first now
-            # A copy, because other threads append questions.
+            # A copy, because other threads append requests.
             first_unsent = _first_number(self.pump.waiting.copy())
             first_again, digests = _sent_tasks(self.kept_messages())
             needed = self._definitions_from(min(first_again, first_unsent))
@@ -196,7 +196,7 @@ class Inbox:
         return [message for message in wanted if isinstance(message, FOLLOWING) == is_following]
 
     def _lose(self, reason: str, *, is_last: bool = False) -> None:
-        """Note that the controller is gone; if `is_last`, end all tasks as lost."""
+        """Record that the controller is gone; if `is_last`, end all tasks as lost."""
         self.pump.is_abandoned = True
         self._loss = self.pump.obstacle or reason
         self.pump.set_obstacle(self._loss)

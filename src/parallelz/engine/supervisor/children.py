@@ -50,7 +50,7 @@ PASSED_ON = [
 
 
 class Plan(NamedTuple):
-    """What every engine of a supervisor is started with."""
+    """The settings with which a supervisor starts every engine."""
 
     info: ConnectionInfo
     log_dir: Path | None = None  # for a log per engine; None: they use the supervisor's output
@@ -58,7 +58,7 @@ class Plan(NamedTuple):
     # Whether each engine leads its own process group. Then `os.killpg` in a task reaches
     # neither other engines nor the supervisor.
     has_groups: bool = True
-    log_file: Path | None = None  # takes up the events of all engines, too
+    log_file: Path | None = None  # receives the events of all engines, too
     engine_count: int = 1  # how many engines share the cores, at least
     depot_dir: Path | None = None  # None: they have no depot
 
@@ -78,7 +78,7 @@ class Child:
     kill_due_s
         When to send SIGKILL (`time.monotonic`).
     started
-        What the engine has started and finished. The supervisor closes it after the end.
+        The engine's crash log. The supervisor closes it after the engine has exited.
     """
 
     def __init__(
@@ -281,7 +281,7 @@ def run_engine(
     Parameters
     ----------
     alive_fd, started
-        What the supervisor uses to watch the engine. None: it has no supervisor.
+        The supervisor's means of monitoring the engine. None: it has no supervisor.
     log_name
         Name of its log. "": its pid.
     """

@@ -50,7 +50,7 @@ class Answer(msgspec.Struct, frozen=True, gc=False):
         received_s: float,
         engine_uuid: str | None = None,
     ) -> Answer:
-        """Return the answer that a message brings."""
+        """Return the answer in a message."""
         return cls(
             ended.status,
             ended.engine_id,
@@ -95,7 +95,7 @@ class SliceAnswer(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def columns(self) -> Columns:
-        """What differs from task to task."""
+        """The fields that differ from task to task."""
         kept = self.kept
         return cast("Columns", _unpacked(kept)) if isinstance(kept, bytes) else kept
 
