@@ -375,3 +375,14 @@ tell(on("b").apply_async(total, on("c").apply_async(make, 5)).get(60))
     assert "--spill-dir" in error
     assert script.hear() == 5.0
     nothing_is_held(cluster.workers)
+
+
+def test_the_cache_stores_large_results_of_other_hosts(cluster: Cluster) -> None:
+    cluster.start()
+    script = cluster.script("""
+for _ in range(2):
+    arrays = on("a").map_sync(make, [1, 2], cache=os.path.join(SHARED, "cache"))
+tell([total(each) for each in arrays])
+""")
+    assert script.hear() == [1, 2]
+    assert cluster.runs() == [1, 2]

@@ -19,6 +19,7 @@ from parallelz.client.results.task_group import Place, submissions_of
 from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.answer import Answer
+from parallelz.client.wire.pending.held_result import HeldResult
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CannotCache
 from parallelz.ids import NOWHERE, SessionId, TaskId, parse_task_id
@@ -169,7 +170,7 @@ class Keeper:
         answers = ((key, submission.answers[index]) for (submission, index), key in ended)
         try:
             results = [
-                (key, answer.data, [*map(view_of, answer.buffers)])
+                (key, *_payload_of(answer))
                 for key, answer in answers
                 if answer is not None and answer.status == "ok"
             ]
@@ -178,6 +179,14 @@ class Keeper:
         except Exception as error:  # noqa: BLE001 - unpickling runs the user's code
             pass_on_signal_error(error)
             self._use.warn_once(not_kept_text(self._name, error))
+
+
+def _payload_of(answer: Answer) -> tuple[bytes, list[memoryview]]:
+    """Return the data and the frames of a result, after copying them from another host."""
+    data, buffers = answer.data, answer.buffers
+    if type(buffers) is HeldResult:
+        data, buffers = buffers.payload()
+    return data, [*map(view_of, buffers)]
 
 
 def not_kept_text(name: str, cause: object) -> str:

@@ -16,6 +16,7 @@ from parallelz.client.results.joined_results import AsyncJoinedResult
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.task_group import places_of
 from parallelz.client.suggestions import OF_BALANCED_VIEWS, explaining
+from parallelz.client.views.caching import CacheChoice, CachedCalls, refuse_cache
 from parallelz.client.views.dependencies import depends_on
 from parallelz.client.views.graphs import Graph, as_call, order_of, predecessors_of
 from parallelz.client.views.keywords import refuse
@@ -41,7 +42,7 @@ from parallelz.client.views.task_option import TaskOption
 from parallelz.client.views.unsendable import items_named
 from parallelz.client.views.view import Owner, View
 from parallelz.client.wire.connection import PreparedTask
-from parallelz.client.wire.outgoing.definitions import Function, UserFunction
+from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import SerializationError
 from parallelz.ids import EngineId, TaskId
@@ -122,6 +123,8 @@ class LoadBalancedView(View):
         bound: bool,
         name: str = "",
     ) -> AsyncResult:
+        if self._cache is not None and not isinstance(function, Definition | Fixed):
+            return CachedCalls(self, function, bound=bound).apply(args, kwargs)
         call, options = (BOUND if bound else PLAIN, args, kwargs), self._options()
         if self._streams is not None and (streams := self._streams_for(function)):
             options, call = streams.recorded(options), streams.seeded_next(call)
@@ -193,6 +196,7 @@ class LoadBalancedView(View):
         SerializationError
             If a job cannot be pickled. The message names the node.
         """
+        refuse_cache(self._cache, "submit_graph")
         results: dict[N, AsyncResult] = {}
         with collection_paused():
             predecessors = predecessors_of(graph)
@@ -276,6 +280,7 @@ class LoadBalancedView(View):
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
         seed: Seed | None = None,
+        cache: CacheChoice | None = None,
         keep: bool | None = None,
         **others: Never,
     ) -> AsyncMapResult:
@@ -286,7 +291,14 @@ class LoadBalancedView(View):
         check_iterable(sequences)
         size = 1 if chunksize is None else check_chunksize(chunksize)
         is_bound = self.bound if bound is None else bound
-        view = self.marked(label, tags, seed=seed, keep=keep)
+        view = self.marked(label, tags, seed=seed, keep=keep, cache=cache)
+        if view._cache is not None:
+            return CachedCalls(view, f, bound=bound).map(
+                sequences,
+                ordered=ordered,
+                return_exceptions=return_exceptions,
+                fail_fast=fail_fast,
+            )
         lengths: list[int] | None = None
         with items_named(2 if size == 1 else 3, lambda call, at: call * size + at % size):
             if size == 1:
@@ -323,6 +335,7 @@ class LoadBalancedView(View):
         chunksize: SupportsIndex | None = None,
     ) -> AsyncJoinedResult:
         """Call `f` on parts of the sequences, usually one per engine, and join the results."""
+        refuse_cache(self._cache, "a parallel function")
         length = len(sequences[0])
         if self._streams is not None:
             count = length

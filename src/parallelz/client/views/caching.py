@@ -13,6 +13,7 @@ import itertools
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from types import FunctionType, ModuleType
+from typing import Protocol
 
 from parallelz.client import tasks
 from parallelz.client.initializers import state_of_step
@@ -70,15 +71,30 @@ def cache_of(value: object) -> Cache | None:
     raise TypeError(f"cache must be True, False, a directory or a Cache, not {value!r:.80}")
 
 
-class CachedCalls:
-    """The calls of one map, or one single call.
+def refuse_cache(cache: Cache | None, what: str) -> None:
+    """Raise CannotCache if a view has a cache, because `what` would silently do without it."""
+    if cache is not None:
+        raise CannotCache(
+            f"cache applies to map, imap and apply, but not to {what}. Use"
+            " view.with_flags(cache=False) for it"
+        )
 
-    Parameters
-    ----------
-    submit
-        Given the function and calls, which have their random streams, submits a task for each.
-    takes_several
-        Whether `submit` takes more than one call.
+
+class _View(Protocol):
+    """The part of a view that its cached calls use."""
+
+    bound: bool
+    _cache: Cache | None
+    _connection: Connection
+    _streams: Streams | None
+
+    def _is_balanced(self) -> bool: ...
+    def _options(self) -> TaskOptions | None: ...
+    def _submitter(self) -> Callable[..., Submission]: ...
+
+
+class CachedCalls:
+    """The calls of one map, or one single call, of a view that has a cache.
 
     Raises
     ------
@@ -86,30 +102,22 @@ class CachedCalls:
         From all methods, if a result could change without its key.
     """
 
-    def __init__(
-        self,
-        connection: Connection,
-        cache: Cache,
-        function: UserFunction,
-        submit: Callable[..., Submission],
-        *,
-        streams: Streams | None,
-        options: TaskOptions | None,
-        is_bound: bool,
-        takes_several: bool,
-    ) -> None:
-        connection.check_open()
+    def __init__(self, view: _View, function: UserFunction, *, bound: bool | None) -> None:
+        assert view._cache is not None
+        view._connection.check_open()
         if not callable(function) and not isinstance(function, Reference):
             raise TypeError(f"f must be callable, not {type(function)}")
-        self._connection, self._function, self._streams = connection, function, streams
-        self._submit, self._group_max = submit, GROUP_MAX if takes_several else 1
-        self._name = name = name_of(function)
+        self._connection, self._cache = view._connection, view._cache
+        self._function, self._streams = function, view._streams
+        self._submit = view._submitter()
+        self._group_max = GROUP_MAX if view._is_balanced() else 1
+        self._name = name_of(function)
         self._fixed: Fixed | None = None
         self._found_count = self._count = 0
-        self._cache, self._use = cache, cache_use_of(connection)
-        self._keeper = Keeper(self._use, name, self._write)
-        with _refusal_for(name):
-            _check_options(options, is_bound=is_bound)
+        self._use = cache_use_of(self._connection)
+        self._keeper = Keeper(self._use, self._name, self._write)
+        with _refusal_for(self._name):
+            _check_options(view._options(), is_bound=view.bound if bound is None else bound)
 
     def _read_function(self) -> None:
         """Compute the function's digest. None of the user's code may run until it is fixed."""
@@ -299,6 +307,10 @@ def _check_options(options: TaskOptions | None, *, is_bound: bool) -> None:
         raise CannotCache(
             "a bound call gets the namespace of an engine, whose values only that engine has."
             " Pass them as arguments"
+        )
+    if options is not None and options.keep:
+        raise CannotCache(
+            "`keep` leaves results on the hosts of the engines, and the cache needs them here"
         )
     if options is not None and (options.after or options.follow):
         raise CannotCache(

@@ -22,6 +22,7 @@ from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.outcomes import is_told_by_its_text
 from parallelz.client.results.tables import cut
 from parallelz.client.suggestions import OF_VIEWS, explaining
+from parallelz.client.views.caching import CacheChoice, CachedCalls, refuse_cache
 from parallelz.client.views.imports import recorded_imports
 from parallelz.client.views.keywords import refuse
 from parallelz.client.views.partition import (
@@ -36,10 +37,9 @@ from parallelz.client.views.unsendable import items_named
 from parallelz.client.views.view import Owner, View, builtin_task
 from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.errors import ParallelzError
+from parallelz.errors import CannotCache, ParallelzError
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import TaskOptions
-from parallelz.serialize.by_value.assigned_names import assigned_by_cell
 from parallelz.serialize.functions.definitions import Definition, named_definition
 from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, PLAIN, Call
 from parallelz.serialize.reducers.dill_fallback import use_cloudpickle, use_dill
@@ -93,9 +93,16 @@ class DirectView(View):
     ) -> AsyncResult:
         call: Call = (BOUND if bound else PLAIN, args, kwargs)
         if function is builtin_task("execute"):
-            self._connection.engine_names.note_assigned(assigned_by_cell(str(args[0])))
+            self._connection.engine_names.note_cell(str(args[0]))
         else:
             self._connection.engine_names.note_call(function, call)
+        if self._cache is not None and not isinstance(function, Definition | Fixed):
+            if not isinstance(self._targets, int):
+                raise CannotCache(
+                    "a call on several engines is not cached, because each has its own result."
+                    " Use map, a load-balanced view, or one engine, as in rc[0]"
+                )
+            return CachedCalls(self, function, bound=bound).apply(args, kwargs)
         engine_ids = self._engine_ids()
         if self._streams is not None and (streams := self._streams_for(function)):
             first = next(streams.calls)  # as in a balanced view; other engines get others
@@ -184,6 +191,7 @@ class DirectView(View):
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
         seed: Seed | None = None,
+        cache: CacheChoice | None = None,
         keep: bool | None = None,
         **others: Never,
     ) -> AsyncMapResult:
@@ -192,6 +200,11 @@ class DirectView(View):
         if chunksize is not None:
             warnings.warn("`chunksize` is ignored unless load balancing", stacklevel=2)
         cols = columns(sequences)
+        view = self.marked(label, tags, seed=seed, keep=keep, cache=cache)
+        if view._cache is not None:
+            return CachedCalls(view, f, bound=bound).map(
+                cols, ordered=ordered, return_exceptions=return_exceptions, fail_fast=fail_fast
+            )
         engine_ids = self._engine_ids()
         length = len(cols[0])
         parts = slices(length, min(len(engine_ids), length)) if length else []
@@ -201,7 +214,6 @@ class DirectView(View):
             (kind, tuple(cut(col, part) for col in cols), kwargs) for part in parts
         ]
         self._connection.engine_names.note_call(f, (PLAIN, (), {}))
-        view = self.marked(label, tags, seed=seed, keep=keep)
         indices = map(view._stream_indices().__getitem__, parts)
         with items_named(3, lambda call, place: parts[call].start + place):
             submission = view._submit_parts(f, calls, engine_ids, indices)
@@ -223,6 +235,7 @@ class DirectView(View):
         chunksize: SupportsIndex | None = None,
     ) -> AsyncJoinedResult:
         """Call `f` on one part of the sequences per engine, and join the results."""
+        refuse_cache(self._cache, "a parallel function")
         if chunksize is not None:
             warnings.warn("`chunksize` is ignored unless load balancing", stacklevel=3)
         engine_ids = self._engine_ids()

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import AbstractContextManager, ContextDecorator
 from typing import Any, Generic, Self, TypeVar, overload
 
 from msgspec import structs
@@ -150,25 +149,3 @@ def _fields(chosen: Iterable[tuple[TaskOption[Any], Any]]) -> dict[str, Any]:
         if sent is not None:
             fields[option.field] = sent
     return fields
-
-
-class TemporaryFlags(ContextDecorator, AbstractContextManager[None]):
-    """Other options of a view for a ``with`` block, which may surround every single call.
-
-    `change` sets flags and returns the earlier state, which `restore` takes.
-    """
-
-    def __init__(
-        self,
-        flags: Mapping[str, object],
-        change: Callable[[Mapping[str, object]], Mapping[str, object]],
-        restore: Callable[[Mapping[str, object]], None],
-    ) -> None:
-        self._flags, self._change, self._restore = flags, change, restore
-        self._before: list[Mapping[str, object]] = []
-
-    def __enter__(self) -> None:
-        self._before.append(self._change(self._flags))
-
-    def __exit__(self, *_: object) -> None:
-        self._restore(self._before.pop())

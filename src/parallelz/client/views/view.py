@@ -23,7 +23,9 @@ from parallelz.client.results.registry import ResultRegistry
 from parallelz.client.results.task_group import CANCEL_GRACE_S
 from parallelz.client.showing import view_html
 from parallelz.client.tasks import Awaited, Jobs
+from parallelz.client.views.caching import CacheChoice, CachedCalls, cache_of, refuse_cache
 from parallelz.client.views.executor import ViewExecutor
+from parallelz.client.views.flags import TemporaryFlags, change_flags, flags_of
 from parallelz.client.views.imap import (
     LazyMapIterator,
     MaxOutstanding,
@@ -51,11 +53,9 @@ from parallelz.client.views.seeds import Seed, Streams, streams_of
 from parallelz.client.views.task_option import (
     Changing,
     TaskOption,
-    TemporaryFlags,
     changing_among,
     changing_options_of,
     lasting_options,
-    options_of,
     with_changing,
 )
 from parallelz.client.wire.connection import Connection
@@ -67,6 +67,7 @@ from parallelz.protocol.messages import TaskOptions
 from parallelz.serialize.functions.definitions import Definition, named_definition
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.imported_names import imports_in
+from parallelz.store.result_cache import Cache
 from parallelz.store.tags import TagValue
 from parallelz.system.text_files import read_text
 
@@ -120,6 +121,7 @@ class View(ABC):
     _lasting: list[TaskOptions | None]  # prepared options; empty: they must be prepared again
     _changing: Changing = ()
     _streams: Streams | None = None
+    _cache: Cache | None = None
 
     def __init__(self, client: Owner, targets: int | str | Sequence[int] | None) -> None:
         self._client = client
@@ -144,6 +146,8 @@ class View(ABC):
             options["block"] = True
         if self.seed is not None:
             options["seed"] = self.seed
+        if self._cache is not None:
+            options["cache"] = str(self._cache.directory)
         return view_html(kind.__name__, self._connection, self._targets, options)
 
     def __len__(self) -> int:
@@ -230,6 +234,18 @@ class View(ABC):
     def seed(self, value: Seed | None) -> None:
         self._streams = streams_of(value)
 
+    @property
+    def cache(self) -> CacheChoice:
+        """Keeps the results of maps and calls on disk, and computes only the missing ones.
+
+        Set it to True, a directory or a `Cache`; it then is that `Cache`. False: no cache.
+        """
+        return self._cache or False
+
+    @cache.setter
+    def cache(self, value: CacheChoice | None) -> None:
+        self._cache = cache_of(value)
+
     def _is_blocking(self, block: bool | None) -> bool:  # noqa: FBT001
         return self.block if block is None else block
 
@@ -245,44 +261,12 @@ class View(ABC):
         TypeError, ValueError
             If a value is invalid.
         """
-        self._change(flags)
+        change_flags(self, flags)
         return self
-
-    def _change(self, flags: Mapping[str, object]) -> Mapping[str, object]:
-        """Set options; return what `_restore` needs."""
-        kind, now = type(self), vars(self)
-        before = now.copy()
-        if flags.keys() <= changing_options_of(kind).keys():  # graphs do that for each task
-            now.update(flags)
-            now["_changing"] = changing_among(kind, now)
-            return before
-        names = flags_of(kind)
-        for name, value in flags.items():
-            if name not in names:
-                if name in ("targets", "balanced"):
-                    setattr(self, name, value)  # raises an error with advice
-                raise KeyError(f"Invalid name: {name!r}; flags are {', '.join(names)}")
-        try:
-            for name, value in flags.items():
-                setattr(self, name, value)
-        except (TypeError, ValueError):
-            self._restore(before)
-            raise
-        return before
-
-    def _restore(self, before: Mapping[str, object]) -> None:
-        """Restore earlier values of options."""
-        now = vars(self)
-        for _ in range(len(before), len(now)):
-            now.popitem()  # the newest attribute, which had its default
-        lasting = now["_lasting"]
-        now.update(before)
-        if lasting is not before["_lasting"]:
-            now["_lasting"] = []
 
     def temp_flags(self, **flags: object) -> AbstractContextManager[None]:
         """Set options for a ``with`` block. This affects all threads."""
-        return TemporaryFlags(flags, self._change, self._restore)
+        return TemporaryFlags(self, flags)
 
     def with_flags(self, **flags: object) -> Self:
         """Return a copy of the view with other options. The history of both is shared.
@@ -463,6 +447,7 @@ class View(ABC):
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
         seed: Seed | None = None,
+        cache: CacheChoice | None = None,
         keep: bool | None = None,
         **others: Never,
     ) -> AsyncMapResult:
@@ -494,6 +479,7 @@ class View(ABC):
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
         seed: Seed | None = None,
+        cache: CacheChoice | None = None,
         keep: bool | None = None,
     ) -> Value:
         """Call `f` on each item of a sequence, or on corresponding items of several.
@@ -525,6 +511,9 @@ class View(ABC):
         seed
             Give each item its own reproducible random numbers; see `parallelz.rng`. None: as in
             the view.
+        cache
+            True, a directory or a `Cache`: keep each result on disk, and compute only the
+            missing ones. `chunksize` then has no effect. None: as in the view.
 
         Returns
         -------
@@ -536,6 +525,8 @@ class View(ABC):
         RemoteError
             If one item has failed. It is also an instance of the original class, and a note
             names the item.
+        CannotCache
+            With `cache`, if a change of what `f` depends on would not be noticed.
         CompositeError
             If several items have failed. It contains their errors.
         """
@@ -547,6 +538,7 @@ class View(ABC):
             "label": label,
             "tags": tags,
             "seed": seed,
+            "cache": cache,
         }
         is_blocking = self._is_blocking(block)
         if max_outstanding is None:
@@ -573,6 +565,7 @@ class View(ABC):
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
         seed: Seed | None = None,
+        cache: CacheChoice | None = None,
         **others: Never,
     ) -> list[Value]:
         """Call `f` on each item and return the list of results; see `map`."""
@@ -590,6 +583,7 @@ class View(ABC):
             label=label,
             tags=tags,
             seed=seed,
+            cache=cache,
         )
         assert isinstance(result, list)
         return result
@@ -607,6 +601,7 @@ class View(ABC):
         label: str | None = None,
         tags: Mapping[str, TagValue] | None = None,
         seed: Seed | None = None,
+        cache: CacheChoice | None = None,
         **others: Never,
     ) -> LazyMapIterator:
         """Call `f` on each item, and return an iterator over the results.
@@ -628,7 +623,7 @@ class View(ABC):
             How many tasks may be unfinished or have unread results. ``"auto"``: a few per
             engine, and up to 64 while the items of a list, tuple, range or array take less than
             a millisecond and have small results. 0: submit all tasks at once.
-        label, tags, seed
+        label, tags, seed, cache
             See `map`.
         """
         refuse("imap", others)
@@ -636,7 +631,11 @@ class View(ABC):
             raise ValueError("imap needs at least one sequence")
         check_iterable(sequences)
         is_bound = self.bound if bound is None else bound
-        view = self.marked(label, tags, seed=seed)
+        view = self.marked(label, tags, seed=seed, cache=cache)
+        limit = limit_of(max_outstanding, self.__len__)
+        if view._cache is not None:
+            how = {"ordered": ordered, "return_exceptions": return_exceptions}
+            return CachedCalls(view, f, bound=bound).imap(sequences, limit, **how)
         submit = submitter_of(self._connection, f, view._submitter())
         call_of = functools.partial(
             call_for,
@@ -648,7 +647,7 @@ class View(ABC):
             self._connection,
             lambda *chunks: submit(*map(call_of, chunks)),
             chunks_of(rows_of(sequences, view._streams), chunksize),
-            limit_of(max_outstanding, self.__len__),
+            limit,
             functools.partial(tasks.abort, self._connection),
             ordered=ordered,
             return_exceptions=return_exceptions,
@@ -709,6 +708,7 @@ class View(ABC):
             If there is neither an item nor an `initial`.
         """
         refuse("reduce", others)
+        refuse_cache(self._cache, "reduce")
         definition = named_definition("functools", "reduce")
         results: Value = as_results(self._connection, [sequence])
         reduction = (f, results[0] if results else sequence, initial, max(1, len(self)))
@@ -753,6 +753,7 @@ class View(ABC):
 
         Each call is one task on one engine. The engines of a DirectView take turns.
         """
+        refuse_cache(self._cache, "an executor")
         abort = functools.partial(tasks.abort, self._connection)
         submit, several = self._submitter(), self._is_balanced()
         return ViewExecutor(
@@ -879,9 +880,3 @@ class View(ABC):
         if targets is not None:
             return targets
         return "all" if self._targets is None else self._targets
-
-
-@functools.cache
-def flags_of(kind: type[View]) -> tuple[str, ...]:
-    """Return the names of all options of a class of views."""
-    return ("block", "bound", "track", "seed", *options_of(kind))

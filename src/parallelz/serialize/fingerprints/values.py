@@ -257,7 +257,7 @@ def _order_of(value: Any, depth: int = _ORDER_DEPTH) -> str:  # noqa: ANN401 - a
     if issubclass(kind, FunctionType | type):
         return str(value.__qualname__)
     if not depth:
-        return kind.__name__
+        return str(kind.__name__)
     if issubclass(kind, frozenset | set):
         return str(sorted(_order_of(each, depth - 1) for each in value))
     if issubclass(kind, tuple):
