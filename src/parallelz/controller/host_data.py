@@ -7,7 +7,7 @@ Read `core.locations` first. `transfers` moves the bytes, `staging` lets tasks w
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 
 from parallelz.controller.hand_over import HandOver
@@ -22,11 +22,12 @@ from parallelz.controller.work import Work
 from parallelz.core.events import Event, PlaceBatch
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import SessionId, TaskId, number_of, session_of
-from parallelz.protocol.answers import HostLoad
+from parallelz.protocol.answers import DataLog, HostLoad, PastTransfer
 from parallelz.protocol.held import RERUN_MARK
-from parallelz.protocol.transfers import DepotLeaving, DepotMeasured, KeepResults
+from parallelz.protocol.transfers import DepotLeaving, DepotMeasured, FetchEnded, KeepResults
 
 TIMERS_PERIOD_S = 0.2
+LOG_LENGTH_MAX = 10_000
 _UNMEASURED = DepotMeasured(0, 0)
 
 
@@ -53,6 +54,10 @@ class HostData:
         self._scheduler = scheduler
         self._sessions = sessions
         self._timers_s = 0.0
+        self._unix_time_s = recording.unix_time_s
+        self._past: deque[PastTransfer] = deque(maxlen=LOG_LENGTH_MAX)
+        self._held: deque[tuple[float, str, int]] = deque(maxlen=LOG_LENGTH_MAX)
+        self._held_bytes: Counter[str] = Counter()  # by host, as last logged
         self.locations = scheduler.board.locations
         self.transfers = transfers = Transfers(self.locations, sessions, limits)
         self.inputs = Inputs(sessions, recording, transfers, later.append)
@@ -69,13 +74,17 @@ class HostData:
 
     def handle(self, session: Session, message: TransferMessage) -> None:
         """Handle a message of a depot or a client."""
+        if isinstance(message, FetchEnded) and message.seconds:
+            self._log_transfer(session, message)
         self.transfers.handle(session, message)
         if isinstance(message, DepotLeaving):
             self.hand_over.advance()
 
     def advance(self) -> None:
         """Perform what has been decided about values, and send the tasks that can start."""
-        self.transfers.perform()
+        if self.locations.actions:
+            self.transfers.perform()
+            self._log_held()
         self.staging.advance()
         if self.hand_over.is_active:
             self.hand_over.advance()
@@ -140,3 +149,28 @@ class HostData:
             )
             for site, _ in self.transfers.depots()
         ]
+
+    # -- for timelines -----------------------------------------------------------------------
+
+    def log(self) -> DataLog:
+        """Return the latest transfers, and how much each host held."""
+        return DataLog(list(self._past), list(self._held))
+
+    def _log_transfer(self, depot: Session, ended: FetchEnded) -> None:
+        value = self.locations.values.get(ended.key)
+        transfer = None if value is None else value.arriving.get(depot.depot)
+        if value is not None and transfer is not None and transfer.source is not None:
+            hosts, now_s = (transfer.source.host, transfer.target.host), self._unix_time_s()
+            times_s = (now_s - ended.seconds, now_s)
+            past = PastTransfer(
+                value.task_id, value.nbytes, *hosts, *times_s, transfer.is_direct
+            )
+            self._past.append(past)
+
+    def _log_held(self) -> None:
+        before, self._held_bytes = self._held_bytes, Counter()
+        for site, _ in self.transfers.depots():
+            self._held_bytes[site.host] += site.held_bytes
+        for host in before | self._held_bytes:
+            if before[host] != self._held_bytes[host]:
+                self._held.append((self._unix_time_s(), host, self._held_bytes[host]))

@@ -248,6 +248,8 @@ class Requests:
                     "recorder": self._recording.dump(),
                     **dump(self._scheduler, now_s),
                 }
+            case "data":
+                return self._tasks.data.log()
             case "stuck":
                 return why_stuck(self._scheduler, session.id, now_s)
             case "overview":

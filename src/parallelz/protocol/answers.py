@@ -128,6 +128,25 @@ class HostLoad(msgspec.Struct, frozen=True):
     relayed_bytes: int  # received from other hosts through the controller
 
 
+class PastTransfer(msgspec.Struct, frozen=True, array_like=True):
+    """A value that a depot has fetched. Times are Unix times by the controller's clock."""
+
+    task_id: str  # whose result it is; "": it is an argument
+    nbytes: int
+    source: str  # a host
+    target: str
+    began_s: float
+    ended_s: float
+    is_direct: bool
+
+
+class DataLog(msgspec.Struct, frozen=True):
+    """The latest transfers between hosts, and how much the hosts held."""
+
+    transfers: list[PastTransfer] = []
+    held: list[tuple[float, str, int]] = []  # time, host and bytes, after each change
+
+
 class Overview(msgspec.Struct, frozen=True):
     """How busy the cluster is now."""
 

@@ -599,11 +599,14 @@ class AskState(Message, frozen=True):
     sentence per task, for "running" whether each runs now, for "durations" how long each should
     run in seconds or None, for "dump" one dictionary with everything, for "stuck" a sentence
     that says why no task of this client can run on the present engines ("": one may), and for
-    "overview" one `answers.Overview`, whose cost does not grow with the number of tasks.
+    "overview" one `answers.Overview`, whose cost does not grow with the number of tasks. For
+    "data" it is an `answers.DataLog`.
     """
 
     request_id: int
-    question: Literal["story", "why", "running", "durations", "dump", "stuck", "overview"]
+    question: Literal[
+        "story", "why", "running", "durations", "dump", "stuck", "overview", "data"
+    ]
     task_ids: list[TaskId] = []
 
 

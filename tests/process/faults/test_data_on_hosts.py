@@ -110,7 +110,7 @@ def spilled(host: Host) -> list[Path]:
 
 
 def until(is_so: Callable[[], object]) -> None:
-    give_up_s = time.monotonic() + 12
+    give_up_s = time.monotonic() + WAIT_S
     while not is_so():
         assert time.monotonic() < give_up_s
         time.sleep(0.02)
@@ -144,6 +144,10 @@ tell(on("c").apply_async(total, made("a", 2), made("b", 3)).get(60)); input()
 one = on("a", keep=True).apply_async(make, 4)
 many = [on("b").apply_async(total, one) for _ in range(6)]
 tell([each.get(60) for each in many]); input()
+from parallelz.client.performance.metrics import metrics_text
+from parallelz.client.overview_poller import OverviewPoller
+tell(metrics_text(OverviewPoller(rc.connection).poll(60), {}).splitlines())
+rc.timeline("trace.json")
 del one
 tell(0); input()
 """)
@@ -161,7 +165,14 @@ tell(0); input()
     assert 8 * MB < moved(cluster.b) - b < 10 * MB  # once for both engines
     assert moved(cluster.head) - head < MB
     script.go_on()
+    assert (
+        'parallelz_transferred_bytes_total{host="c",direction="received"} 16000000'
+        in script.hear()
+    )
     script.hear()
+    events = json.loads((cluster.head.directory / "trace.json").read_text())["traceEvents"]
+    assert sorted(each["args"]["from"] for each in events if each["ph"] == "b") == [*"aab"]
+    assert any(each["name"] == "held" and each["args"]["bytes"] >= 8 * MB for each in events)
     nothing_is_held(cluster.workers)
 
 

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Literal, NamedTuple, get_args
 
-from parallelz.protocol.answers import Overview
+from parallelz.protocol.answers import HostLoad, Overview
 from parallelz.protocol.messages import Status
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -56,6 +56,17 @@ MEMORY = Metric(
     "Resident memory by role: of all engines, and of the controller and the recorder if they"
     " are on the host where the metrics are read.",
 )
+HELD = Metric(
+    "parallelz_held_bytes",
+    "gauge",
+    "Large values that other hosts hold, in memory and on disk.",
+)
+TRANSFERRED = Metric(
+    "parallelz_transferred_bytes_total",
+    "counter",
+    "Large values that other hosts have received and sent. Relayed is the part of the received"
+    " ones that came from another host through the controller.",
+)
 UNRECORDED = Metric(
     "parallelz_unrecorded_bytes", "gauge", "Records that the history does not have yet."
 )
@@ -70,6 +81,8 @@ METRICS = (
     RAN,
     RECEIVED,
     MEMORY,
+    HELD,
+    TRANSFERRED,
     UNRECORDED,
     TROUBLE,
 )
@@ -121,8 +134,22 @@ def _samples(
     yield RAN, [("_sum", {}, totals.ran_s), ("_count", {}, totals.ran_count)]
     yield RECEIVED, [("", {}, totals.received_bytes)]
     yield MEMORY, _by("role", memory_bytes)
+    yield from _host_samples(overview.hosts)
     yield UNRECORDED, [("", {}, totals.unrecorded_bytes)]
     yield TROUBLE, [("", {}, int(bool(overview.trouble)))]
+
+
+def _host_samples(loads: Iterable[HostLoad]) -> Iterator[tuple[Metric, list[Sample]]]:
+    held: Counter[tuple[str, str]] = Counter()  # a host may have several depots
+    moved: Counter[tuple[str, str]] = Counter()
+    for load in loads:
+        held[load.host, "memory"] += max(load.held_bytes - load.spilled_bytes, 0)
+        held[load.host, "disk"] += load.spilled_bytes
+        moved[load.host, "received"] += load.received_bytes
+        moved[load.host, "sent"] += load.sent_bytes
+        moved[load.host, "relayed"] += load.relayed_bytes
+    for metric, label, counts in ((HELD, "where", held), (TRANSFERRED, "direction", moved)):
+        yield metric, [("", {"host": h, label: name}, n) for (h, name), n in counts.items()]
 
 
 def _by(label: str, values: Mapping[str, float]) -> list[Sample]:

@@ -16,7 +16,9 @@ from parallelz.client.tasks import Jobs, ids_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.history_queries import Record, find_records, records_of
 from parallelz.ids import TaskId
+from parallelz.protocol.answers import DataLog, content_of
 from parallelz.protocol.failure_groups import cause_in, group_failures
+from parallelz.protocol.messages import AskState
 from parallelz.protocol.states import is_failure, state_of
 from parallelz.store.recorded_run import EngineChange
 
@@ -88,6 +90,7 @@ class PastRun(NamedTuple):
     start_s: float  # when the first task was submitted; 0 if none has run
     end_s: float  # when the last result arrived
     is_truncated: bool = False  # earlier tasks were left out, because there were too many
+    data: DataLog | None = None  # only a running controller has it
 
 
 def read_run(connection: Connection, chosen: Chosen) -> PastRun:
@@ -112,7 +115,11 @@ def read_run(connection: Connection, chosen: Chosen) -> PastRun:
         records = find_records(connection, plain_query(chosen), KEYS)
     else:
         records = [*records_of(connection, ids_of(connection, chosen), KEYS).values()]
-    return run_of(records, RemoteHistory(connection).engine_changes())
+    run = run_of(records, RemoteHistory(connection).engine_changes())
+    if all(engine.host == connection.info.host for engine in run.engines):
+        return run
+    answer = connection.answer_to(lambda number: AskState(number, "data"))
+    return run._replace(data=msgspec.msgpack.decode(content_of(*answer), type=DataLog))
 
 
 def run_of(records: Iterable[Record], changes: Iterable[EngineChange] = ()) -> PastRun:

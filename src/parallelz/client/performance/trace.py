@@ -15,6 +15,7 @@ from typing import cast
 from parallelz.client.performance.files import file_for
 from parallelz.client.performance.past_run import PastRun, PastTask, as_json
 from parallelz.ids import TaskId
+from parallelz.protocol.answers import DataLog
 
 Event = dict[str, object]
 
@@ -48,6 +49,8 @@ def trace_events(run: PastRun) -> Iterator[Event]:
         order = _name("thread_sort_index", "", hosts[engine.host], number)
         yield order | {"args": {"sort_index": number}}
     yield from _counts(run)
+    if run.data is not None:
+        yield from _data(run, run.data, hosts)
     placed = {task.id: task for task in run.tasks}
 
     def place(task: PastTask, at_s: float) -> Event:
@@ -132,6 +135,21 @@ def _counts(run: PastRun) -> Iterator[Event]:
             "ts": _microseconds(number * span_s / points),
             "args": {"running": runs, "waiting": waits},
         }
+
+
+def _data(run: PastRun, log: DataLog, hosts: dict[str, int]) -> Iterator[Event]:
+    """Yield how many bytes each host held during the run, and the transfers to it."""
+    for at_s, host, nbytes in log.held:
+        if host in hosts and at_s <= run.end_s:
+            when = {"pid": hosts[host], "ts": _microseconds(max(at_s - run.start_s, 0.0))}
+            yield {"ph": "C", "name": "held", "args": {"bytes": nbytes}, **when}
+    for number, past in enumerate(log.transfers):
+        if past.target in hosts and run.start_s <= past.ended_s <= run.end_s:
+            facts = {"bytes": past.nbytes, "from": past.source, "direct": past.is_direct}
+            event: Event = {"name": "transfer", "cat": "transfer", "id": number}
+            event |= {"pid": hosts[past.target], "args": facts | {"result of": past.task_id}}
+            yield event | {"ph": "b", "ts": _microseconds(max(past.began_s - run.start_s, 0.0))}
+            yield event | {"ph": "e", "ts": _microseconds(past.ended_s - run.start_s)}
 
 
 def _microseconds(seconds: float) -> float:

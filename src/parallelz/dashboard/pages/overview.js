@@ -73,6 +73,25 @@ const ENGINES = [
   },
 ];
 
+const bytes = (title, field, hint) => ({
+  title,
+  text: (host) => (host[field] ? size(host[field]) : ""),
+  value: (host) => host[field],
+  hint: () => hint,
+  isNumber: true,
+});
+
+const HOSTS = [
+  { title: "Host", text: (host) => host.host, value: (host) => host.host },
+  { title: "Values", text: (host) => count(host.value_count), value: (host) => host.value_count, isNumber: true },
+  bytes("Held", "held_bytes", "large results and arguments on this host"),
+  bytes("On disk", "spilled_bytes", "the part that did not fit into memory"),
+  bytes("Arriving", "arriving_bytes", "values that it is fetching now"),
+  bytes("Received", "received_bytes", "since the controller started"),
+  bytes("Sent", "sent_bytes", "since the controller started"),
+  bytes("Relayed", "relayed_bytes", "received through the controller, because it cannot reach the source"),
+];
+
 export class Page {
   constructor(main) {
     this.figures = h("dl", { class: "figures" });
@@ -95,8 +114,10 @@ export class Page {
       this.flames,
       this.engines.element,
     );
-    this.panels.hidden = this.all.hidden = true;
-    main.append(h("section", { class: "head" }, this.figures, this.remarks), this.panels, this.all);
+    this.hosts = new Table("Data on hosts", HOSTS, (host) => host.index, { sort: "Host" });
+    this.data = h("section", { class: "hosts" }, h("h2", {}, "Data on hosts"), this.hosts.element);
+    this.panels.hidden = this.all.hidden = this.data.hidden = true;
+    main.append(h("section", { class: "head" }, this.figures, this.remarks), this.panels, this.all, this.data);
     this.failedCount = 0;
     this.failuresDue = 0;
   }
@@ -110,6 +131,7 @@ export class Page {
     showState(seen);
     const isThere = Boolean(seen.engines);
     for (const part of [this.figures, this.panels, this.all]) part.hidden = !isThere;
+    this.data.hidden = !seen.hosts?.some((host) => host.held_bytes || host.arriving_bytes || host.sent_bytes || host.received_bytes);
     if (!isThere) {
       this.tell([h("li", {}, `${capital(seen.absence || "waiting for the controller")}. `, past())]);
       return;
@@ -121,6 +143,7 @@ export class Page {
     this.progress.update(seen);
     this.showWaiting(seen);
     this.engines.update(engines);
+    this.hosts.update(seen.hosts.map((host, index) => ({ ...host, index })));
     await this.recent.update(seen);
     // The history takes seconds to read after a large map, and the figures above must not wait for it.
     this.reading ??= this.readHistory(seen);

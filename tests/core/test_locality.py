@@ -1,0 +1,89 @@
+"""Tasks go to their data, and values go from host to host."""
+
+from __future__ import annotations
+
+import pytest
+
+from parallelz.core.events import EngineArrived, EngineLost, PlaceBatch, Tick, ValueProvided
+from parallelz.core.locations import CONTROLLER, Fetch, Locations
+from parallelz.core.scheduler import Scheduler
+from parallelz.protocol.messages import EngineInfo, PeerInfo, SubmitTask, TaskOptions
+from parallelz.protocol.transfers import FetchEnded
+
+MB = 1_000_000
+
+
+def depots(locations: Locations, names: str) -> list:
+    sites = [locations.site(name, "depot", name) for name in names]
+    for site in sites:
+        locations.open(site, site.id)
+    return sites
+
+
+class TwoHosts:
+    """Engine 0 is on host a; engine 1 on host b, which has a value that takes 1 s to move."""
+
+    def __init__(self) -> None:
+        self.scheduler, self.count = Scheduler(), 0
+        self.locations = locations = self.scheduler.board.locations
+        for number, site in enumerate(depots(locations, "ab")):
+            info = EngineInfo(number, site.id, PeerInfo(site.id, site.id, 1))
+            self.handle(EngineArrived(info, site.id))
+        locations.results["old-0"] = locations.hold("key", 100 * MB, "old-0", site)
+
+    def handle(self, event: object, now_s: float = 0.0) -> list[int]:
+        actions = self.scheduler.handle(event, "client", now_s)
+        return [action.engine_id for action in actions if isinstance(action, PlaceBatch)]
+
+    def submit(self) -> list[int]:
+        options = TaskOptions(inputs=["old-0"])
+        self.handle(SubmitTask(f"client-{self.count}", b"f", 0.0, options=options))
+        self.count += 1
+        return self.handle(ValueProvided("old-0", is_held=True))
+
+
+def test_task_waits_for_its_data_as_long_as_a_transfer_would_take() -> None:
+    hosts = TwoHosts()
+    assert hosts.submit() == [1]
+    assert hosts.submit() == []
+    assert hosts.scheduler.next_deadline_s() < 0.1
+    assert hosts.handle(Tick(), 0.9) == []
+    assert hosts.handle(Tick(), 1.1) == [0]
+
+
+@pytest.mark.parametrize(("duration_s", "waiting_count"), [(5.0, 0), (0.3, 3)])
+def test_task_moves_at_once_if_the_backlog_is_known_to_take_longer(
+    duration_s: float, waiting_count: int
+) -> None:
+    hosts = TwoHosts()
+    hosts.scheduler.roster.learn(b"f", duration_s)
+    placed = [hosts.submit() for _ in range(waiting_count + 2)]
+    assert placed == [[1], *[[]] * waiting_count, [0]]
+
+
+def test_measured_speed_decides() -> None:
+    hosts = TwoHosts()
+    locations, (site,) = hosts.locations, depots(hosts.locations, "c")
+    locations.want(locations.values["key"], site)
+    locations.fetch_ended(site, FetchEnded("key", locations.actions[-1].order.number, 30.0))
+    hosts.submit(), hosts.submit()
+    assert hosts.handle(Tick(), 5.0) == []
+
+
+def test_task_does_not_wait_for_a_host_without_engines() -> None:
+    hosts = TwoHosts()
+    hosts.submit(), hosts.submit()
+    assert hosts.handle(EngineLost("b", "killed", 1)) == [0]
+
+
+def test_value_for_many_hosts_leaves_its_origin_once_and_survives_a_break() -> None:
+    locations = Locations()
+    sites = depots(locations, "abcd")
+    value = locations.hold("key", MB, "push", locations.controller)
+    for site in sites:
+        locations.want(value, site)
+    assert [each.source.id for each in value.arriving.values()] == [CONTROLLER, *"abc"]
+    locations.close(sites[1], "was lost")
+    urls = {a.site.id: a.order.url for a in locations.actions if isinstance(a, Fetch)}
+    assert [urls[name] for name in "acd"] == ["", "a", "c"]
+    locations.validate()
