@@ -257,7 +257,7 @@ class Engine:
         except BaseException as error:
             # For example, from a signal handler that a task has left behind.
             what = f"{type(error).__name__} was raised between two tasks: {text_of(error)}"
-            self._stop(what, EXIT_BROKEN)
+            self.stop(what, EXIT_BROKEN)
             raise
         finally:
             self._main_is_done.set()
@@ -545,15 +545,16 @@ class Engine:
         is_asked = self._started is None or self._started.phase is Phase.LEAVING
         if is_asked or self._runner.running is None:
             name = signal.Signals(number).name
-            self._stop(f"stopped by {name}, as when its cluster or batch job ends")
+            self.stop(f"stopped by {name}, as when its cluster or batch job ends")
 
     def _leave_for(self, reason: str) -> None:
         """Stop because the controller says so; the supervisor then starts no replacement."""
         if self._started is not None:
             self._started.enter(Phase.LEAVING)
-        self._stop(reason)
+        self.stop(reason)
 
-    def _stop(self, reason: str, exit_code: int = 0) -> None:
+    def stop(self, reason: str, exit_code: int = 0) -> None:
+        """See `Lender`."""
         self._stop_reason = self._stop_reason or reason
         self._exit_code = exit_code or self._exit_code
         self._main_waker.wake()
@@ -566,7 +567,7 @@ class Engine:
             self._serve_control()
         except BaseException:  # a bug; nobody could stop this engine or its tasks any more
             logger.exception("! the I/O thread has failed")
-            self._stop("its I/O thread has failed", EXIT_BROKEN)
+            self.stop("its I/O thread has failed", EXIT_BROKEN)
             self._control.close()
 
     def _serve_control(self) -> None:
@@ -586,7 +587,7 @@ class Engine:
                 self._control.put(Leaving(ORPHANED))
                 poller = PeerPoller(self._control, self._io_waker)
             if time.monotonic() >= self._orphaned_s + ORPHAN_GRACE_S:
-                self._stop(ORPHANED)
+                self.stop(ORPHANED)
             for message, _ in self._control.receive():
                 self._obey(message)
             self._check_interrupt()
@@ -639,7 +640,7 @@ class Engine:
             case Goodbye():
                 logger.info("= the controller said goodbye: %s", message.reason)
             case Refused():
-                self._stop(f"refused: {message.reason}", EXIT_REFUSED)
+                self.stop(f"refused: {message.reason}", EXIT_REFUSED)
             case Welcome():
                 logger.info("= engine %d", message.engine_id)
             case _:

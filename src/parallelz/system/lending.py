@@ -23,6 +23,9 @@ class Lender(Protocol):
     def run_meanwhile(self, timeout_s: float) -> bool:
         """Run a task if one arrives in time; return whether one has run."""
 
+    def stop(self, reason: str) -> None:
+        """Exit after the running task; the supervisor then starts a replacement."""
+
 
 lenders: list[Lender] = []
 """Contains the engine if this process is one, and is empty otherwise."""

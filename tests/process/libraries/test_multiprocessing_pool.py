@@ -236,10 +236,10 @@ def test_workers_are_replaced_and_nothing_is_left(temporary):
 
     with Pool(1, initialize, ["set"], maxtasksperchild=2) as pool:
         found = pool.map(identify, range(4), 1)
-        with pytest.raises(EngineError):
-            pool.apply(os._exit, [1])
         large = pool.apply_async(np.ones, [1_000_000])
         large.wait()
+        with pytest.raises(EngineError):
+            pool.apply(os._exit, [1])
     assert [len(list(same)) for _, same in itertools.groupby(found)] == [2, 2]
     assert {value for _, value in found} == {"set"}
     assert large.get().sum() == 1_000_000

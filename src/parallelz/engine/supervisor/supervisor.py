@@ -401,7 +401,8 @@ class Supervisor:
             self._replace(link, child.slot)
         elif self._has_successor(child, code):
             count = child.started.count
-            pause_s = child.pause_s if count <= 1 else 0.0  # otherwise it had done useful work
+            has_worked = count > 1 or (count == 1 and code == 0)  # or retired after one task
+            pause_s = 0.0 if has_worked else child.pause_s
             self._plan_successor(
                 child.slot, pause_s, BUSY_PAUSE_MAX_S if count else PAUSE_MAX_S
             )

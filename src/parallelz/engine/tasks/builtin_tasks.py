@@ -35,7 +35,7 @@ def retire_after(count: int) -> None:
 
     def count_task() -> None:
         if next(numbers) >= count:
-            lenders[0]._stop(RETIRED)  # type: ignore[attr-defined]
+            lenders[0].stop(RETIRED)
 
     main_module().after_task.append(count_task)
 
