@@ -210,10 +210,11 @@ class Host:
         self.world, self.name, self.files = world, name, {}
         self.is_full = partial(world.chance, "full")
         world.hosts[name] = self
-        self.depot = Depot(self)
+        self.depot, self.past_depots = Depot(self), []
         self.engines = [Engine(world, self) for _ in range(world.random.randint(1, 2))]
 
     def restart_depot(self):
+        self.past_depots.append(self.depot)
         self.depot.is_alive = False
         self.world.lines.pop(self.depot.session.id, None)
         self.depot = Depot(self)
@@ -227,7 +228,7 @@ class Host:
         world = self.world
         world.has_lost_host |= not is_planned
         self.files.clear()
-        for peer in (self.depot, *self.engines):
+        for peer in (*self.past_depots, self.depot, *self.engines):
             peer.is_alive = False
             world.lines.pop(peer.session.id, None)
             world.send(("gone", peer), partial(world.part, peer))

@@ -18,7 +18,7 @@ from parallelz.controller.sessions import Sessions
 from parallelz.controller.transfers import Transfers
 from parallelz.controller.work import KeptResult, Work
 from parallelz.core.events import ClientForgotten, EndBatch
-from parallelz.core.locations import Site, Value
+from parallelz.core.locations import FREED, Site, Value
 from parallelz.ids import SessionId, TaskId, session_of, task_id_of
 from parallelz.protocol.buffers import Buffer, size_of
 from parallelz.protocol.held import RERUN_MARK, first_marker, owner_of
@@ -122,7 +122,7 @@ class Lineage:
             return recipe is not None
         value = self._value_of(recipe.result)
         if first_marker(recipe.result.buffers) is None or (value and not value.loss):
-            self._announce(task_id, recipe.result, [session_of(task_id)])
+            self._announce(task_id, recipe.result)
             return True
         if recipe.retries <= 0:
             return False
@@ -151,8 +151,6 @@ class Lineage:
         recipe.is_running = False
         recipe.retries -= max(action.run_count - 1, 0)
         self._inputs.later((ClientForgotten(action.session_id), action.session_id))
-        lost = self._value_of(recipe.result)
-        clients = [] if lost is None else self._transfers.owners.holding(lost)
         if action.status == "ok" and said is not None:
             recipe.result = KeptResult(said.data, buffers)
             if (marker := first_marker(buffers)) is not None:
@@ -160,22 +158,24 @@ class Lineage:
                 value = owners.presume(key, nbytes)
                 owners.hold(owner_of(key), key, nbytes, self._depot_of(action))
                 value.task_id, value.lineage = task_id, recipe
-            self._announce(task_id, recipe.result, clients)
+            self._announce(task_id, recipe.result)
             return
         recipe.retries = 0
-        if lost is not None and lost.loss:
-            error = action.error or (said and said.error)
-            cause = f"{error.ename}: {error.evalue}" if error else action.status
-            lost.loss += f", and running it again failed ({cause})"
-        for client in filter(None, map(self._sessions.by_id.get, clients)):
-            if lost is not None and lost.loss:
-                client.control.put(ResultLost(task_id, lost.loss))
-            else:  # its host has returned meanwhile
-                self._announce(task_id, recipe.result, [client.id])
+        lost = self._value_of(recipe.result)
+        if lost is not None and not lost.loss:  # its host has returned meanwhile
+            self._announce(task_id, recipe.result)
+            return
+        error = action.error or (said and said.error)
+        cause = f"{error.ename}: {error.evalue}" if error else action.status
+        loss = f"{FREED if lost is None else lost.loss}, and running it again failed ({cause})"
+        if lost is not None:
+            lost.loss = loss
+        for client in self._sessions.of_role("client"):
+            client.control.put(ResultLost(task_id, loss))
         self._inputs.answer(task_id)
 
-    def _announce(self, task_id: TaskId, result: KeptResult, clients: list[SessionId]) -> None:
-        for client in filter(None, map(self._sessions.by_id.get, clients)):
+    def _announce(self, task_id: TaskId, result: KeptResult) -> None:
+        for client in self._sessions.of_role("client"):  # any of them may wait for a copy
             message = ResultReplaced(task_id, result.data, len(result.buffers))
             client.control.put(message, result.buffers)
         self._inputs.replace(task_id, result)

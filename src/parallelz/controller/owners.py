@@ -70,10 +70,6 @@ class Owners:
         if not presumed:
             self._presumed.pop(client, None)
 
-    def holding(self, value: Value) -> list[SessionId]:
-        """Return the clients that hold a value."""
-        return [client for client, held in self._held.items() if value.key in held]
-
     def part(self, client: SessionId) -> None:
         """Note that a client has ended, so that nothing is held for it any more."""
         self._until_s[client] = 0.0

@@ -41,6 +41,8 @@ from parallelz.settings import PAYLOAD_BYTES_MAX
 
 logger = logging.getLogger(__name__)
 
+RETRY_PERIOD_S = 300.0  # after which depots try again to reach each other
+
 TransferMessage = (
     FromReader | DepotOpened | DepotMeasured | DepotLeaving | CopyResult | ReleaseResults
 )
@@ -72,7 +74,7 @@ class Transfers:
         self._away_s: dict[str, float] = {}  # since when, by site
         self._shared: dict[int, tuple[Value, list[bytes]]] = {}  # by the id of the buffers
         self._downloads: dict[str, tuple[Download, memoryview]] = {}
-        self._recovered_s = 0.0
+        self._now_s = self._recovered_s = self._retry_s = 0.0
 
     def share(
         self, buffers: Sequence[Buffer], holder: Hashable
@@ -149,6 +151,7 @@ class Transfers:
 
     def _note_unreachable(self, site: Site, ended: FetchEnded) -> None:
         if ended.obstacle == "unreachable":
+            self._retry_s = self._retry_s or self._now_s + RETRY_PERIOD_S
             text = "= %s gets data through the controller, because %s"
             logger.info(text, site.host, ended.cause)
         elif ended.obstacle == "full":
@@ -281,6 +284,11 @@ class Transfers:
     def check_timers(self, now_s: float, *, is_restoring: bool) -> None:
         """Notice sites that are away or back, and give up those that stay away."""
         locations, grace_s = self.locations, self._limits.away_grace_s
+        self._now_s = now_s
+        if 0.0 < self._retry_s <= now_s:
+            self._retry_s = 0.0
+            for site in locations.sites.values():
+                site.unreachable.clear()
         if is_restoring:
             self._recovered_s = now_s + grace_s
         elif locations.is_recovering and now_s >= self._recovered_s:

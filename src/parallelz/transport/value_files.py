@@ -8,6 +8,9 @@ the local disk if the values in memory have reached their limit::
 `disk` is a link into the temporary directory. The files do not depend on any process, so the
 successors of a killed supervisor and depot find them. A file is written under another name and
 renamed when it is complete. Its writer locks it meanwhile, so others can tell if it was killed.
+
+Writing into used memory is three times as fast as into new memory. So a deleted value is kept
+for a moment as a *spare*, which the next writer takes unless a reader still has a lock on it.
 """
 
 from __future__ import annotations
@@ -44,6 +47,7 @@ from parallelz.transport.shared_memory import (
     lock,
     make_directory,
     open_directory,
+    unlock,
 )
 
 PREFIX = "parallelz_depot"
@@ -52,6 +56,7 @@ MEMORY_FREE_MIN = 0.25  # share of the file system that is left to others
 DISK_FREE_MIN = 0.05
 DISK_FREE_ENOUGH_BYTES = 1024**3
 SLOTS_COUNT_MAX = 4096
+SPARES = tuple(f"{PARTIAL}spare{number}" for number in range(8))
 
 _USED = struct.Struct("<qqq")  # limit of memory; bytes in memory; bytes on disk
 _TIERS = ("memory", "disk")
@@ -60,12 +65,20 @@ _TIERS = ("memory", "disk")
 class PartialFile:
     """A value that is being written."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, spare: Path | None = None) -> None:
+        """Create the file, or take over a spare; raise OSError if that is in use."""
         self._path = path
         self.temporary = path.with_name(PARTIAL + path.name)
-        flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
-        self.fd = os.open(self.temporary, flags, 0o600)
-        lock(self.fd, wait=True)
+        flags = os.O_RDWR | os.O_CLOEXEC | (0 if spare else os.O_CREAT | os.O_EXCL)
+        self.fd = os.open(spare or self.temporary, flags, 0o600)
+        try:
+            if not lock(self.fd):
+                raise OSError(errno.EBUSY, "it is still being read")
+            if spare is not None:
+                spare.rename(self.temporary)
+        except OSError:
+            os.close(self.fd)
+            raise
 
     def write(self, offset: int, data: bytes | memoryview) -> None:
         """Write bytes; raise OSError if there is no room after all."""
@@ -77,6 +90,7 @@ class PartialFile:
     def complete(self) -> None:
         """Let readers find the file, and close it."""
         self.temporary.rename(self._path)
+        unlock(self.fd)  # a forked process may have the descriptor, too
         os.close(self.fd)
 
 
@@ -153,6 +167,8 @@ class ValueFiles:
     def create(self, key: str, nbytes: int) -> PartialFile:
         """Begin a value in memory, or else on disk; raise OSError if neither has room."""
         with self._accounting() as used:
+            if (reused := self._reuse(key, nbytes, used)) is not None:
+                return reused
             memory = shutil.disk_usage(self.directory)
             room = min(used[0] - used[1], memory.free - MEMORY_FREE_MIN * memory.total)
             tier = int(nbytes > room)
@@ -167,6 +183,18 @@ class ValueFiles:
                 raise
             used[1 + tier] += nbytes
             return partial
+
+    def _reuse(self, key: str, nbytes: int, used: list[int]) -> PartialFile | None:
+        memory = self.directory / "memory"
+        for name in SPARES:
+            with contextlib.suppress(OSError):  # there is none, or it is being read
+                surplus = (memory / name).stat().st_size - nbytes
+                if 0 <= surplus <= nbytes:
+                    partial = PartialFile(memory / key, memory / name)
+                    os.ftruncate(partial.fd, nbytes)
+                    used[1] -= surplus
+                    return partial
+        return None
 
     def _check_disk(self, nbytes: int, memory_bytes: int) -> None:
         path = (self.directory / "disk").readlink()
@@ -203,6 +231,12 @@ class ValueFiles:
 
     def remove(self, key: str) -> None:
         """Delete a value, if it is here. Processes that have opened it can go on reading."""
+        memory = self.directory / "memory"
+        with self._accounting() as (bytes_max, memory_bytes, _):
+            free = [memory / name for name in SPARES if not (memory / name).exists()]
+            if free and memory_bytes <= bytes_max / 2:  # so that spares cause no spilling
+                with contextlib.suppress(FileNotFoundError):
+                    (memory / key).rename(free[0])
         for tier in _TIERS:
             with contextlib.suppress(FileNotFoundError):
                 self._unlink(self.directory / tier / key)
@@ -214,7 +248,7 @@ class ValueFiles:
             path.unlink()
 
     def scan(self) -> dict[str, int]:
-        """Return the sizes of all complete values; delete what killed writers have left."""
+        """Return the sizes of all complete values; delete spares and abandoned files."""
         sizes: dict[str, int] = {}
         with self._accounting() as used:
             for index, tier in enumerate(_TIERS, 1):
@@ -234,10 +268,19 @@ class ValueFiles:
         """Return a descriptor for reading a complete value; raise OSError if there is none."""
         if not is_key(key) or key.startswith(PARTIAL):
             raise FileNotFoundError(errno.ENOENT, "this is not the key of a value")
+        path = self.directory / "memory" / key
         try:
-            return os.open(self.directory / "memory" / key, os.O_RDONLY | os.O_CLOEXEC)
+            fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:
             return os.open(self.directory / "disk" / key, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            lock(fd, shared=True, wait=True)  # it lasts as long as any mapping of the file
+            if not os.path.samestat(os.fstat(fd), path.stat()):
+                raise FileNotFoundError(errno.ENOENT, "the value has just been deleted")
+        except OSError:
+            os.close(fd)
+            raise
+        return fd
 
     def open_values(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
         """Return the buffers of an envelope, with the data in place of each marker."""
@@ -277,7 +320,7 @@ def _measure(path: Path, sizes: dict[str, int]) -> int:
             nbytes = os.fstat(file.fileno()).st_size
             if not path.name.startswith(PARTIAL):
                 sizes[path.name] = nbytes
-            elif lock(file.fileno()):
+            elif path.name in SPARES or lock(file.fileno()):
                 path.unlink()
                 return 0
     except FileNotFoundError:  # its writer has just renamed it

@@ -184,6 +184,11 @@ kept.wait(60)
 tell([repr(kept), lv.map_sync(total, kept), total(lv.reduce(np.add, kept.split() * 2))])
 input()
 tell([total(array) for array in kept.get(60)])
+other = parallelz.Client("client.json")
+assert total(other.get_result(kept.msg_ids[1]).get(60)) == 2
+assert total(on("c", keep=True).executor.submit(make, 3).result(60)) == 3
+assert [total(each) for each in on("c", keep=True).imap(make, [4, 5])] == [4, 5]
+assert rc[:].with_flags(keep=True).apply_sync(make, 6)[2][0] == 6
 held = on("b").apply_async(make, 5)
 on("b").apply_async(total, held).get(60)
 while " on b" in repr(held):

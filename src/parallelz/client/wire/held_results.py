@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import os
 import time
 import weakref
 from collections import deque
@@ -77,6 +78,7 @@ class HeldResults:
         self._background: deque[tuple[float, weakref.ref[HeldResult]]] = deque()
         self._dropped: deque[str] = deque()
         self._controller_id = ""
+        self._pid = os.getpid()
 
     def __bool__(self) -> bool:
         """Return whether there are any."""
@@ -149,6 +151,8 @@ class HeldResults:
 
         if not missing:
             return True
+        if os.getpid() != self._pid:
+            raise ClusterError("this result is on another host: get it before you fork")
         self.pump.nudge()
         return self.pump.wait(are_settled, timeout_s)
 

@@ -40,6 +40,7 @@ logger = logging.getLogger(__name__)
 
 PERIOD_S = 0.25  # of signs of life, and of reports
 SCAN_PERIOD_S = 5.0
+SPARE_S = 1.0  # how long the memory of a deleted value may wait to be used again
 MISSING_S = 1.0  # a reader may ask before the controller has told this depot to fetch the value
 STALLED_S = 600.0  # a question about a download that does not advance is forgotten
 CONTROLLER_WAIT_S = 60.0  # how long a depot that is leaving waits for an absent controller
@@ -90,10 +91,10 @@ class Depot:
 
     def leave(self, *, has_engines_ended: bool) -> None:
         """Hand the values over, and end; may be called from a signal handler."""
-        self._is_leaving = True
-        self._has_engines_ended = self._has_engines_ended or has_engines_ended
-        self._due_s = 0.0
-        self._waker.wake()
+        if not self._has_engines_ended:
+            self._is_leaving, self._has_engines_ended = True, has_engines_ended
+            self._due_s = 0.0
+            self._waker.wake()
 
     def run(self) -> None:
         """Serve until the values are safe or no longer needed."""
@@ -159,6 +160,7 @@ class Depot:
                 for key in filter(is_key, message.keys):
                     self._downloads.cancel(key)
                     self._files.remove(key)
+                self._scan_s = min(self._scan_s, now_s + SPARE_S)
             case Welcome():
                 self._introduce(message.controller_id)
             case StopEngine() | Refused():

@@ -1,0 +1,73 @@
+"""The files of a depot: memory first, then disk, and reuse only after the last reader."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from parallelz.errors import SerializationError
+from parallelz.protocol.buffers import view_of
+from parallelz.protocol.held import ValueBytes, markers_for
+from parallelz.transport.value_files import ValueFiles
+
+KB = 1000
+
+
+@pytest.fixture
+def files(tmp_path: Path) -> Iterator[ValueFiles]:
+    files, fd = ValueFiles.claim(tmp_path, "cluster", tmp_path, 500 * KB)
+    yield files
+    os.close(fd)
+
+
+def inode(files: ValueFiles, key: str) -> int:
+    return (files.directory / "memory" / key).stat().st_ino
+
+
+def test_buffers_come_back_from_memory_and_from_disk(files: ValueFiles, tmp_path: Path) -> None:
+    buffers = [b"a" * (200 * KB + 1), b"b" * 100 * KB]
+    markers = [*files.store("c-0.x", buffers), b"real", *files.store("c-1.x", buffers)]
+    opened = [bytes(view_of(each)) for each in files.open_values(markers)]
+    assert opened == [*buffers, b"real", *buffers]
+    assert files.usage()[0] == files.scan()["c-1.x"]
+    files.remove("c-1.x")
+    assert files.usage()[0] == 0
+    with pytest.raises(SerializationError):
+        view_of(files.open_values(markers[-1:])[0])
+    files.destroy()
+    assert not list(tmp_path.iterdir())
+
+
+def test_memory_is_reused_only_after_its_last_reader(files: ValueFiles) -> None:
+    view = view_of(files.open_values(files.store("c-0.x", [b"a" * 100 * KB]))[0])
+    first = inode(files, "c-0.x")
+    files.remove("c-0.x")
+    files.store("c-1.x", [b"b" * 100 * KB])
+    assert view == b"a" * 100 * KB
+    del view
+    (shorter,) = files.open_values(files.store("c-2.x", [b"c" * 90 * KB]))
+    assert (inode(files, "c-2.x"), view_of(shorter)) == (first, b"c" * 90 * KB)
+    assert files.scan() == {"c-1.x": 100 * KB, "c-2.x": 90 * KB}
+
+
+def test_successor_finds_the_values_but_not_what_a_killed_writer_left(tmp_path: Path) -> None:
+    files, fd = ValueFiles.claim(tmp_path, "cluster", tmp_path, 500 * KB)
+    files.store("c-0.x", [b"a" * KB])
+    os.close(files.create("c-1.x", KB).fd)
+    beside, other_fd = ValueFiles.claim(tmp_path, "cluster", tmp_path, 500 * KB)
+    os.close(fd)
+    successor, fd = ValueFiles.claim(tmp_path, "cluster", tmp_path, 500 * KB)
+    os.close(fd), os.close(other_fd)
+    assert successor.id == files.id != beside.id
+    assert os.listdir(successor.directory / "memory") == ["c-0.x"]
+
+
+def test_pieces_of_buffers_in_a_process_equal_those_of_their_file(files: ValueFiles) -> None:
+    buffers = [b"a" * 70, b"b" * 64, b"c" * 5]
+    files.store("c-0.x", buffers)
+    whole, value = (files.directory / "memory" / "c-0.x").read_bytes(), ValueBytes(buffers)
+    assert all(value.read(at, 9) == whole[at : at + 9] for at in range(len(whole) - 8))
+    assert [value.buffer(each) for each in markers_for("c-0.x", buffers)] == buffers
