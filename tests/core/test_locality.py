@@ -7,7 +7,13 @@ import pytest
 from parallelz.core.events import EngineArrived, EngineLost, PlaceBatch, Tick, ValueProvided
 from parallelz.core.locations import CONTROLLER, Fetch, Locations
 from parallelz.core.scheduler import Scheduler
-from parallelz.protocol.messages import EngineInfo, PeerInfo, SubmitTask, TaskOptions
+from parallelz.protocol.messages import (
+    EngineInfo,
+    PeerInfo,
+    SubmitTask,
+    TaskFinished,
+    TaskOptions,
+)
 from parallelz.protocol.transfers import FetchEnded
 
 MB = 1_000_000
@@ -31,8 +37,8 @@ class TwoHosts:
             self.handle(EngineArrived(info, site.id))
         locations.results["old-0"] = locations.hold("key", 100 * MB, "old-0", site)
 
-    def handle(self, event: object, now_s: float = 0.0) -> list[int]:
-        actions = self.scheduler.handle(event, "client", now_s)
+    def handle(self, event: object, now_s: float = 0.0, source: str = "client") -> list[int]:
+        actions = self.scheduler.handle(event, source, now_s)
         return [action.engine_id for action in actions if isinstance(action, PlaceBatch)]
 
     def submit(self) -> list[int]:
@@ -59,6 +65,24 @@ def test_task_moves_at_once_if_the_backlog_is_known_to_take_longer(
     hosts.scheduler.roster.learn(b"f", duration_s)
     placed = [hosts.submit() for _ in range(waiting_count + 2)]
     assert placed == [[1], *[[]] * waiting_count, [0]]
+
+
+@pytest.mark.parametrize(("result_bytes", "engine_id"), [(0, 0), (100 * MB, 1)])
+def test_tasks_whose_large_results_are_combined_run_on_one_host(
+    result_bytes: int, engine_id: int
+) -> None:
+    hosts = TwoHosts()
+    if result_bytes:
+        hosts.scheduler.board.locality.note_result(b"f", result_bytes)
+    for number in range(4):
+        hosts.handle(SubmitTask(f"client-{number}", b"f", 0.0))
+    options = TaskOptions(inputs=["client-2", "client-3"])
+    hosts.handle(SubmitTask("client-4", b"g", 0.0, options=options))
+    placed = [
+        hosts.handle(TaskFinished(f"client-{number}", "ok", 0.0, 0.1), source=source)
+        for number, source in [(1, "b"), (0, "a"), (2, "b")]
+    ]
+    assert [each for engine_ids in placed for each in engine_ids] == [1, engine_id]
 
 
 def test_measured_speed_decides() -> None:

@@ -61,7 +61,9 @@ class HostData:
         self.locations = scheduler.board.locations
         self.transfers = transfers = Transfers(self.locations, sessions, limits)
         self.inputs = Inputs(sessions, recording, transfers, later.append)
-        self.lineage = Lineage(sessions, transfers, self.inputs, submit)
+        self.lineage = Lineage(
+            sessions, transfers, self.inputs, scheduler.board.locality, submit
+        )
         self.staging = Staging(
             transfers, sessions, lambda lost: later.append((lost, SessionId("")))
         )

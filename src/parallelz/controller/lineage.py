@@ -18,6 +18,7 @@ from parallelz.controller.sessions import Sessions
 from parallelz.controller.transfers import Transfers
 from parallelz.controller.work import KeptResult, Work
 from parallelz.core.events import ClientForgotten, EndBatch
+from parallelz.core.locality import Locality
 from parallelz.core.locations import FREED, Site, Value
 from parallelz.ids import SessionId, TaskId, session_of, task_id_of
 from parallelz.protocol.buffers import Buffer, size_of
@@ -59,12 +60,14 @@ class Lineage:
         sessions: Sessions,
         transfers: Transfers,
         inputs: Inputs,
+        locality: Locality,
         submit: Callable[[TaskId, Work], None],
     ) -> None:
         self._sessions = sessions
         self._transfers = transfers
         self._locations = transfers.locations
         self._inputs = inputs
+        self._locality = locality
         self._submit = submit
         self.reruns: dict[TaskId, tuple[TaskId, _Recipe]] = {}
         self._recipes: weakref.WeakValueDictionary[TaskId, _Recipe] = (
@@ -83,6 +86,7 @@ class Lineage:
         owners, site = self._transfers.owners, self._depot_of(action)
         value = owners.hold(action.session_id, marker.key, marker.value_bytes, site)
         value.task_id = task_id
+        self._locality.note_result(work.digest, value.nbytes)
         retries = 0 if work.options is None else work.options.retries + 1 - action.run_count
         if retries > 0 and all(each in self._inputs.values for each in work.inputs):
             item = work.items[action.number - action.origin]

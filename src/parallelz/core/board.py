@@ -20,7 +20,7 @@ from parallelz.core.dependencies import News, Wait, Waits
 from parallelz.core.ended import Blame, EndedTasksByClient
 from parallelz.core.events import Action, EndBatch, PlaceBatch, RecallTasks, ReleaseEngine
 from parallelz.core.live_tasks import LiveTasks
-from parallelz.core.locality import Locality
+from parallelz.core.locality import SIBLINGS_COUNT_MAX, Locality
 from parallelz.core.locations import Locations
 from parallelz.core.roster import Engine, Lane, Roster, needs_of
 from parallelz.core.task import (
@@ -107,6 +107,7 @@ class Board:
         self.locality = Locality(roster, self.locations)
         # They get homes in `_steal`, because only then is it known where their last input is.
         self._homeless: list[Batch] = []
+        self._attracting: list[Batch] = []  # placed tasks that may have ready siblings
         self.waits = Waits()  # for tasks to end
         self.fetches = Waits()  # for values that a client holds
         self.ended = EndedTasksByClient()
@@ -247,7 +248,7 @@ class Board:
             for engine in engines.values():
                 if self.roster.engines.get(engine.id) is engine:  # else it was lost meanwhile
                     self._fill_direct(engine)
-        if self._homeless or self.locality.due_s is not None:
+        if self._homeless or self._attracting or self.locality.due_s is not None:
             self._steal()  # first, or other tasks would always take the idle engines
         awake = self.roster.awake
         while awake:
@@ -268,6 +269,8 @@ class Board:
     def _steal(self) -> None:
         homeless, self._homeless = self._homeless, []
         self.rehome(task for task in homeless if task.state is READY)
+        while self._attracting:
+            self._attract_siblings(self._attracting.pop())
         for task, engine in self.locality.thefts(self.now_s):
             self.place_out_of_turn(task, engine)
 
@@ -276,11 +279,27 @@ class Board:
         for task in tasks:
             before = self.roster.lane_of(task)
             self.locality.choose_home(task, self.now_s)
-            lane = self.roster.lane_of(task)
-            if lane is not before:
-                before.queue.remove(task)
-                lane.queue.push(task)
-                self.roster.awake[lane.number] = lane
+            self._requeue(task, before)
+
+    def _attract_siblings(self, task: Batch) -> None:
+        engine = None if task.engine_id is None else self.roster.engines[task.engine_id]
+        for wait in self.waits.by_task.get(task.id, ()):
+            inputs = () if wait.task.options is None else wait.task.options.inputs
+            if engine is None or len(inputs) > SIBLINGS_COUNT_MAX or task.id not in inputs:
+                continue
+            for task_id in inputs:
+                batch = self.tasks.find(task_id)
+                if batch is not None and self.locality.attracts(engine, batch):
+                    sibling = self.tasks.alone(batch, task_id)
+                    before, sibling.home = self.roster.lane_of(sibling), engine.site
+                    self._requeue(sibling, before)
+
+    def _requeue(self, task: Batch, before: Lane) -> None:
+        lane = self.roster.lane_of(task)
+        if lane is not before:
+            before.queue.remove(task)
+            lane.queue.push(task)
+            self.roster.awake[lane.number] = lane
 
     def _fill_next_lane(self) -> None:
         """Place the batch that comes first among the first ones of all lanes."""
@@ -321,6 +340,8 @@ class Board:
         if lane.needs.engine_ids is not None:
             engine.may_be_needed = True
         self.place(batch, engine)
+        if batch.digest in self.locality.result_bytes and batch.id in self.waits.by_task:
+            self._attracting.append(batch)
 
     def place(self, batch: Batch, engine: Engine) -> None:
         """Place a ready batch, which has left its queue, on an engine."""

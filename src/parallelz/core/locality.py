@@ -5,6 +5,9 @@ a lane that only the engines of that site belong to. An idle engine elsewhere *s
 task of such a lane if the lane's backlog would take longer than the additional transfers. If
 nobody knows how long a running task takes, it is expected to run as long again as it has run.
 So a task never waits much longer for its home than the transfer would have taken.
+
+Tasks whose large results will be combined are *siblings*. When one is placed, its site becomes
+the home of the others, because their results would otherwise have to follow.
 """
 
 from __future__ import annotations
@@ -15,8 +18,12 @@ from collections.abc import Iterator, Sequence
 from parallelz.core.batch import Batch
 from parallelz.core.locations import Locations, Value, missing_bytes
 from parallelz.core.roster import Engine, Lane, Roster
+from parallelz.core.task import READY
+from parallelz.ids import Digest
 
 PERIOD_S = 0.05  # how often to reconsider while tasks wait for their homes
+SIBLINGS_COUNT_MAX = 4  # more would make one host do the work of many
+FUNCTIONS_COUNT_MAX = 1024
 
 
 class Locality:
@@ -26,12 +33,27 @@ class Locality:
     ----------
     due_s
         When to look for tasks to steal, even if nothing happens. None: no task has a home.
+    result_bytes
+        The size of the latest result that stayed on its host, by function.
     """
 
     def __init__(self, roster: Roster, locations: Locations) -> None:
         self._roster = roster
         self._locations = locations
         self.due_s: float | None = None
+        self.result_bytes: dict[Digest, int] = {}
+
+    def note_result(self, digest: Digest, nbytes: int) -> None:
+        """Remember how large the results of a function are."""
+        self.result_bytes[digest] = nbytes
+        if len(self.result_bytes) > FUNCTIONS_COUNT_MAX:
+            del self.result_bytes[next(iter(self.result_bytes))]
+
+    def attracts(self, engine: Engine, sibling: Batch) -> bool:
+        """Return whether an engine's site should be the home of a sibling of its task."""
+        is_free = sibling.state is READY and not (sibling.is_direct or sibling.home)
+        is_large = sibling.digest in self.result_bytes and not self._inputs_of(sibling)
+        return is_free and is_large and engine.id in self._roster.lane_of(sibling).engines
 
     def choose_home(self, task: Batch, now_s: float) -> None:
         """Set the home of a ready task; "" if any engine will do."""
@@ -70,6 +92,8 @@ class Locality:
         engines = [*(e for e in self._near(values, wide) if not e.rank), wide.engines[idle.id]]
         thief = min(engines, key=lambda engine: missing_bytes(values, engine.site))
         more_bytes = missing_bytes(values, thief.site) - missing_bytes(values, task.home)
+        if not values:  # a sibling
+            more_bytes = self.result_bytes.get(task.digest, 0)
         is_worth = more_bytes / self._locations.bytes_per_s <= self._backlog_s(
             task, lane, now_s
         )

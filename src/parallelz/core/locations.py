@@ -327,7 +327,9 @@ class Locations:
         transfer.is_direct = target.reaches(source)
         transfer.number = self._order_count = self._order_count + 1
         url = source.url if transfer.is_direct else ""
-        order = FetchValue(value.key, value.nbytes, url, transfer.number)
+        order = FetchValue(
+            value.key, value.nbytes, url, transfer.number, source.reader_count > 1
+        )
         self.actions.append(Fetch(target, order))
 
     # -- hosts that leave --------------------------------------------------------------------

@@ -15,6 +15,7 @@ from parallelz.protocol.messages import Message
 
 PIECE_BYTES = 240 * 1024  # with its envelope, it fits into one frame on the network
 WINDOW_COUNT = 16  # pieces that a reader has asked for and not received
+NARROW_WINDOW_COUNT = 2  # for a transfer that should leave most of a shared link to others
 
 Obstacle = Literal["unreachable", "missing", "full"]
 
@@ -62,6 +63,7 @@ class FetchValue(Message, frozen=True):
     nbytes: int
     url: str  # "": through the controller
     number: int  # of this order; the source has an earlier one, if it is still fetching itself
+    is_second: bool = False  # the source has another reader, who should finish first
 
 
 class FetchEnded(Message, frozen=True):

@@ -15,12 +15,14 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import msgspec
 import pytest
 from helpers_browser import TIMEOUT_S, Page, obstacle, opened_page
 from helpers_history import write_history
 from helpers_idle_engines import idle_engines
 
 from parallelz import Client, Cluster
+from parallelz.protocol.answers import HostLoad
 
 pytestmark = pytest.mark.service
 
@@ -214,6 +216,25 @@ def test_progress_does_not_wait_for_the_history(page: Page, live: tuple[Client, 
     page.wait_for("window.isHeld")
     rc.load_balanced_view().map_sync(hex, range(17))
     page.wait_for_text("17 of 17 done")
+
+
+def test_data_on_other_hosts_is_listed(page: Page, live: tuple[Client, str]) -> None:
+    page.go(live[1])
+    page.wait_for_text("Engines busy")
+    assert page.run("document.querySelector('.hosts').hidden")
+    load = msgspec.json.encode(
+        HostLoad("n7", 3, 120_000_000, 0, 0, 0, 40_000_000, 0, 0)
+    ).decode()
+    page.run(
+        "{ const real = window.fetch; window.fetch = async (...args) => {"
+        " const answer = await real(...args);"
+        " if (!String(args[0]).includes('overview')) return answer;"
+        f" return Response.json({{ ...(await answer.json()), hosts: [{load}] }}); }}; 0 }}"
+    )
+    page.wait_for_text("Data on hosts")
+    page.wait_for(
+        "/n7.*3.*120 MB.*40/.test(document.querySelector('.hosts tbody').textContent)"
+    )
 
 
 def test_a_thousand_engines(page: Page, tmp_path: Path) -> None:

@@ -26,6 +26,7 @@ from parallelz.protocol.buffers import Buffer, new_block
 from parallelz.protocol.held import first_marker, task_of
 from parallelz.protocol.messages import TaskEnded
 from parallelz.protocol.transfers import (
+    NARROW_WINDOW_COUNT,
     WINDOW_COUNT,
     CheckResults,
     CopyResult,
@@ -44,7 +45,6 @@ from parallelz.protocol.transfers import (
 
 DELAY_S = 0.25  # most results that other tasks need are dropped sooner
 URGENT_COUNT_MAX = 4  # copies at a time for which the program waits
-BACKGROUND_WINDOW_COUNT = 2  # so that transfers between hosts get most of a link
 
 HeldMessage = ToReader | CheckResults | ResultLost | ResultReplaced
 
@@ -245,7 +245,7 @@ class HeldResults:
 
     def _ask(self, download: Download, held: HeldResult | None) -> None:
         if held is not None:
-            count = WINDOW_COUNT if held.is_urgent else BACKGROUND_WINDOW_COUNT
+            count = WINDOW_COUNT if held.is_urgent else NARROW_WINDOW_COUNT
             for question in download.questions(count):
                 self.pump.put_control(question)
 

@@ -10,7 +10,15 @@ from collections.abc import Callable
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.held import is_key
 from parallelz.protocol.messages import Message
-from parallelz.protocol.transfers import Download, FetchEnded, FetchValue, Obstacle, Piece
+from parallelz.protocol.transfers import (
+    NARROW_WINDOW_COUNT,
+    WINDOW_COUNT,
+    Download,
+    FetchEnded,
+    FetchValue,
+    Obstacle,
+    Piece,
+)
 from parallelz.transport.depot_sockets import Source
 from parallelz.transport.value_files import PartialFile, ValueFiles
 
@@ -126,7 +134,8 @@ class Downloads:
             url = download.order.url
             if url and url not in self.sources:
                 self.sources[url] = Source(self._info, url)
-            for question in download.questions():
+            count = NARROW_WINDOW_COUNT if download.order.is_second else WINDOW_COUNT
+            for question in download.questions(count):
                 (self.sources[url].send if url else self._to_controller)(question)
 
     def _begin(self, download: Fetching, now_s: float) -> None:
