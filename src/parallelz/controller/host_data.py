@@ -84,11 +84,12 @@ class HostData:
 
     def advance(self) -> None:
         """Perform what has been decided about values, and send the tasks that can start."""
+        changed: list[str] = []
         if self.locations.actions:
-            self.transfers.perform()
+            changed = self.transfers.perform()
             self._log_held()
-        self.staging.advance()
-        if self.hand_over.is_active:
+        self.staging.advance(changed)
+        if self.hand_over.is_active and not self.locations.has_transfers:
             self.hand_over.advance()
 
     def expect_depot(self, engine: Session) -> None:

@@ -29,7 +29,8 @@ class _Staged:
     def __init__(self, message: Message) -> None:
         self.message = message
         self.buffers: Sequence[Buffer] = ()
-        self.keys: list[str] = []
+        self.keys: dict[str, None] = {}
+        self.missing: set[str] | None = None  # keys that it waits for; None: check them all
         self.held: list[Value] = []
         self.envelope_count = 0  # of the link, once it has been sent
 
@@ -69,7 +70,7 @@ class Stage:
         staged, self._next = self._next, _Staged(Message())
         staged.message, staged.buffers = message, buffers
         markers = filter(None, map(marker_in, buffers))
-        staged.keys = list(dict.fromkeys(marker.key for marker in markers))
+        staged.keys = dict.fromkeys(marker.key for marker in markers)
         self.waiting.append(staged)
 
 
@@ -117,7 +118,7 @@ class Staging:
                 self._release(staged)
                 self.is_due = True
 
-    def advance(self) -> None:
+    def advance(self, changed: Sequence[str]) -> None:
         """Order the values that are missing, and send the messages that have all of theirs."""
         self.is_due = False
         for engine, stage in list(self.stages.items()):
@@ -126,26 +127,40 @@ class Staging:
                     self._release(staged)
                 del self.stages[engine]
             elif stage.waiting:
-                self._advance(stage)
+                self._advance(stage, changed)
             elif not stage.sent:
                 del self.stages[engine]
 
-    def _advance(self, stage: Stage) -> None:
-        is_first = True
-        for staged in list(stage.waiting):
-            values = [self._locations.values.get(key) for key in staged.keys]
-            found = [value for value in values if value is not None and not value.loss]
-            if len(found) < len(values):
-                if is_first:
-                    assert isinstance(staged.message, RunTask)  # the others hold their values
-                    self._report(InputLost(staged.message.task_id, staged.message.run))
-                    self._release(stage.waiting.popleft())
-                    self.is_due = True
+    def _advance(self, stage: Stage, changed: Sequence[str]) -> None:
+        for (
+            staged
+        ) in stage.waiting:  # a task may have thousands of inputs, so not all each time
+            keys = (
+                staged.keys
+                if staged.missing is None
+                else filter(staged.keys.__contains__, changed)
+            )
+            self._check(stage, staged, keys)
+        while stage.waiting and not (first := stage.waiting[0]).missing:
+            if not self._check(stage, first, first.keys):
+                assert isinstance(first.message, RunTask)  # the others hold their values
+                self._report(InputLost(first.message.task_id, first.message.run))
+                self._release(stage.waiting.popleft())
+                self.is_due = True
                 return
-            are_there = [self._is_there(stage, staged, value) for value in found]
-            is_first = is_first and all(are_there)
-            if is_first:
+            if not first.missing:
                 self._send(stage, stage.waiting.popleft())
+
+    def _check(self, stage: Stage, staged: _Staged, keys: Iterable[str]) -> bool:
+        """Update which of these values a message waits for; return False if one is lost."""
+        staged.missing = missing = staged.missing or set()
+        for key in keys:
+            value = self._locations.values.get(key)
+            if value is None or value.loss:
+                missing.clear()  # waiting for the others is pointless
+                return False
+            (missing.discard if self._is_there(stage, staged, value) else missing.add)(key)
+        return True
 
     def _target(self, stage: Stage, value: Value) -> Site:
         depot = stage.depot
@@ -189,7 +204,9 @@ class Staging:
             count = engine.bulk.sender.acknowledged_count
             while stage.sent and stage.sent[0].envelope_count <= count:
                 self._release(stage.sent.popleft())
-            needed.update(key for staged in stage.waiting for key in staged.keys)
+            for staged in stage.waiting:
+                staged.missing = None  # in case its depot has come or gone
+                needed.update(staged.keys)
         here = self._locations.controller
         for key, value in list(here.values.items()):
             depots = [site for site in value.copies.values() if site.kind == "depot"]

@@ -223,8 +223,9 @@ class Transfers:
 
     # -- what the core decides -------------------------------------------------------------
 
-    def perform(self) -> None:  # noqa: C901 - one arm for each action
-        """Take out the actions of the core and perform them."""
+    def perform(self) -> list[str]:  # noqa: C901 - one arm for each action
+        """Take out the actions of the core and perform them; return the keys that changed."""
+        changed: list[str] = []
         dropped: dict[Site, list[str]] = {}
         while actions := self.locations.actions:
             self.locations.actions = []
@@ -241,6 +242,7 @@ class Transfers:
                     case Drop(site, key) if site.kind == "depot":
                         dropped.setdefault(site, []).append(key)
                     case Changed(value, failed):
+                        changed.append(value.key)
                         for site in failed:
                             if site.kind == "client":
                                 self._fail_copy(site, value)
@@ -248,6 +250,7 @@ class Transfers:
                         pass  # a client drops its copies itself
         for site, keys in dropped.items():
             self._send(site, DropValues(keys))
+        return changed
 
     def _forget(self, key: str) -> None:
         self._downloads.pop(key, None)

@@ -367,9 +367,9 @@ class Locations:
         return [self.results[task_id] for task_id in task_ids if task_id in self.results]
 
     @property
-    def transfer_count(self) -> int:
-        """How many copies are on their way."""
-        return sum(len(value.arriving) for value in self._moving.values())
+    def has_transfers(self) -> bool:
+        """Whether any copy is on its way."""
+        return bool(self._moving)
 
     def validate(self) -> None:
         """Check all invariants. Takes time proportional to sites times values."""

@@ -254,6 +254,29 @@ def test_kill_in_the_middle_loses_nothing_and_repeats_nothing(
     nothing_is_held(cluster.workers)
 
 
+@pytest.mark.parametrize("victim", ["source", "reader", "host"])
+def test_transfer_that_breaks_in_the_middle_is_completed(cluster: Cluster, victim: str) -> None:
+    cluster.network.slow_down(
+        cluster.b, "tbf", "rate", "40mbit", "burst", "64kb", "latency", "50ms"
+    )
+    cluster.start()
+    script = cluster.script("""
+value = on("a", keep=True).apply_async(lambda: np.arange(N))
+value.wait(60)
+waiting = on("b").apply_async(lambda array: bool((array == np.arange(N)).all()), value)
+on("c").apply_async(len, value).get(60)
+tell(0)
+tell(waiting.get(60))
+""")
+    script.hear()
+    until(lambda: moved(cluster.b) > MB)
+    if victim == "host":
+        cluster.a.close()
+    else:
+        kill(cluster, "depot", cluster.a if victim == "source" else cluster.b)
+    assert script.hear() is True
+
+
 def test_values_of_a_killed_client_are_freed(cluster: Cluster) -> None:
     cluster.start()
     cluster.script(PIPELINE).hear()

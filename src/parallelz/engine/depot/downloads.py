@@ -123,14 +123,14 @@ class Downloads:
 
     def ask(self, now_s: float) -> None:
         """Ask for the next pieces, and give up sources that do not answer."""
-        self._check_sources(now_s)
         while self._active is None:
             ordered = (each for each in self.by_key.values() if each.order.number)
             active = heapq.nsmallest(ACTIVE_COUNT_MAX, ordered, lambda each: each.order.number)
             self._active = active
             for download in active:
                 self._begin(download, now_s)
-        for download in self._active:
+        self._check_sources(self._active, now_s)
+        for download in self._active or ():
             url = download.order.url
             if url and url not in self.sources:
                 self.sources[url] = Source(self._info, url)
@@ -146,16 +146,17 @@ class Downloads:
             except OSError as error:
                 self._refuse(download, error)
 
-    def _check_sources(self, now_s: float) -> None:
+    def _check_sources(self, active: list[Fetching], now_s: float) -> None:
         timeout_s = self._info.heartbeat.timeout_s
         for url, source in list(self.sources.items()):
-            readers = [each for each in self.by_key.values() if each.order.url == url]
-            if not any(each.is_waiting for each in readers):
+            if not any(each.order.url == url and each.is_waiting for each in active):
                 source.asked_s = now_s  # its silence so far means nothing
-                if readers or now_s < source.heard_s + IDLE_S:
-                    continue
-            elif now_s < max(source.heard_s, source.asked_s) + timeout_s or source.has_news():
+                if now_s >= source.heard_s + IDLE_S and not self.by_key:
+                    self.sources.pop(url).close()
                 continue
+            if now_s < max(source.heard_s, source.asked_s) + timeout_s or source.has_news():
+                continue
+            readers = [each for each in self.by_key.values() if each.order.url == url]
             self.sources.pop(url).close()
             for download in readers:
                 self._pause(download, "unreachable", f"{url} did not answer in {timeout_s:g} s")
