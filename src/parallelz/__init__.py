@@ -42,7 +42,7 @@ from parallelz.errors import (
     UnmetDependency,
 )
 from parallelz.public_names import HOMES
-from parallelz.system.joblib_hook import introduce_to_joblib
+from parallelz.system.joblib_hook import register_with_joblib
 
 __version__ = "0.1.0"
 version_info = (0, 1, 0)
@@ -146,5 +146,5 @@ def _joblib_backend(**kwargs: object) -> object:
     return default_backend(**kwargs)
 
 
-introduce_to_joblib(_joblib_backend)
+register_with_joblib(_joblib_backend)
 moved_modules.install()

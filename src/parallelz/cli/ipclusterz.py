@@ -231,20 +231,7 @@ def build_parser() -> common.Parser:
         help="which run of the cluster; 1 is the latest one (default: %(default)s)",
     )
 
-    command = _add(commands, "metrics", METRICS, METRICS_EPILOG)
-    command.add_argument(
-        "--port",
-        type=refusing(to_port),
-        default=8791,
-        metavar="N",
-        help="where to serve them; 0: any free port (default: %(default)s)",
-    )
-    command.add_argument(
-        "--ip",
-        default="127.0.0.1",
-        metavar="IP",
-        help="on which address (default: %(default)s)",
-    )
+    _add_metrics(commands)
 
     command = _add(commands, "engines", ENGINES, ENGINES_EPILOG)
     _add_engine_options(command)
@@ -401,6 +388,23 @@ def _add_dashboard(commands: argparse._SubParsersAction[common.Parser]) -> None:
     )
     command.add_argument(
         "--no-browser", action="store_true", help="only print the address, open no browser"
+    )
+
+
+def _add_metrics(commands: argparse._SubParsersAction[common.Parser]) -> None:
+    command = _add(commands, "metrics", METRICS, METRICS_EPILOG)
+    command.add_argument(
+        "--port",
+        type=refusing(to_port),
+        default=8791,
+        metavar="N",
+        help="where to serve them; 0: any free port (default: %(default)s)",
+    )
+    command.add_argument(
+        "--ip",
+        default="127.0.0.1",
+        metavar="IP",
+        help="on which address (default: %(default)s)",
     )
 
 

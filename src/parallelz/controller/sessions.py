@@ -11,13 +11,13 @@ controller.
 from __future__ import annotations
 
 import hmac
-from collections import OrderedDict
 from collections.abc import Iterable, Mapping, Sequence, Set
 from types import MappingProxyType
 from typing import NamedTuple
 
 from parallelz.core.locations import CONTROLLER
 from parallelz.ids import Digest, EngineId, SessionId
+from parallelz.lru import LRU
 from parallelz.protocol.buffers import size_of
 from parallelz.protocol.envelope import Buffer, Receiver, Sender
 from parallelz.protocol.known_definitions import KnownDefinitions, SentDefinitions
@@ -179,9 +179,9 @@ class Sessions:
         self.dirty: dict[Link, None] = {}  # links that may have messages to send
         self.to_ack: dict[Link, None] = {}  # links that may have envelopes to acknowledge
         self._by_fd: dict[int, Link] = {}
-        self._departed: OrderedDict[SessionId, str] = OrderedDict()
+        self._departed: LRU[SessionId, str] = LRU(PAST_COUNT_MAX)
         # How often a session was dropped.
-        self._lives: OrderedDict[SessionId, int] = OrderedDict()
+        self._lives: LRU[SessionId, int] = LRU(PAST_COUNT_MAX)
         self._next_engine_id = 0
 
     def refusal_reason(self, hello: Hello, line: Line) -> str | None:
@@ -297,12 +297,9 @@ class Sessions:
         if session.engine is not None:
             self.by_engine.pop(session.engine.engine_id, None)
         if may_return:
-            self._lives[session.id] = self._lives.pop(session.id, 0) + 1
+            self._lives.put(session.id, self._lives.get(session.id, 0) + 1)
         else:
-            self._departed[session.id] = reason
-        for past in (self._lives, self._departed):
-            if len(past) > PAST_COUNT_MAX:
-                past.popitem(last=False)
+            self._departed.put(session.id, reason)
 
     def supervisor_of(self, engine: Session) -> Session | None:
         """Return the supervisor of an engine, if there is one; it may be out of reach."""

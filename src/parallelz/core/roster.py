@@ -19,7 +19,6 @@ room, its lanes are *awake* until the room is used.
 from __future__ import annotations
 
 import math
-from collections import OrderedDict
 from collections.abc import Mapping
 from typing import NamedTuple
 
@@ -29,6 +28,7 @@ from parallelz.core.fairness import FairQueue, Shares
 from parallelz.core.placement import Draw, LeastLoad, Room
 from parallelz.errors import InitializerFailed
 from parallelz.ids import Digest, EngineId, SessionId, TaskId
+from parallelz.lru import LRU
 from parallelz.protocol.messages import EngineInfo, ErrorInfo, Offer
 from parallelz.protocol.safe_strings import clip, printable
 
@@ -238,8 +238,8 @@ class Roster:
         self.awake: dict[int, Lane] = {}  # by number: lanes with tasks and possibly with room
         self._lanes_max = EMPTY_LANES_MAX  # beyond this many, drop empty lanes
         self._prefetching: dict[EngineId, Engine] = {}  # engines with more than one placed task
-        self._durations: OrderedDict[Digest, float] = OrderedDict()
-        self._gone: OrderedDict[EngineId, str] = OrderedDict()
+        self._durations: LRU[Digest, float] = LRU(DURATIONS_COUNT_MAX)
+        self._gone: LRU[EngineId, str] = LRU(GONE_COUNT_MAX)
         self.last_loss = ""  # which engine was lost last, and why
 
     # -- coming and going ------------------------------------------------------------------
@@ -271,9 +271,8 @@ class Roster:
 
     def note_gone(self, engine_id: EngineId, why: str) -> None:
         """Remember why an engine is gone."""
-        self._gone[engine_id] = self.last_loss = why
-        if len(self._gone) > GONE_COUNT_MAX:
-            self._gone.popitem(last=False)
+        self.last_loss = why
+        self._gone.put(engine_id, why)
 
     def why_gone(self, engine_id: EngineId) -> str:
         """Return why an engine is gone, worded for messages."""
@@ -436,9 +435,7 @@ class Roster:
         self.ran_count += count
         before_s = self._durations.get(digest)
         if before_s is None:
-            self._durations[digest] = duration_s
-            if len(self._durations) > DURATIONS_COUNT_MAX:
-                self._durations.popitem(last=False)
+            self._durations.put(digest, duration_s)
             # Tasks with this function may be prefetched from now on.
             for lane in self.lanes.values():
                 if lane.queue.count:

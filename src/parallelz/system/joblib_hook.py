@@ -14,7 +14,7 @@ from parallelz.system.after_import import call_after_import
 JOBLIB_NAME = "parallelz"
 
 
-def introduce_to_joblib(make_backend: Callable[..., object]) -> None:
+def register_with_joblib(make_backend: Callable[..., object]) -> None:
     """Make joblib create its backend "parallelz" with this function."""
 
     def introduce() -> None:

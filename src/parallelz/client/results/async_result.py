@@ -318,7 +318,7 @@ class AsyncResult(Future[Any]):
             raise RuntimeError("Cannot check successful() if not done.")
         for submission in self._submissions():
             if submission.has_failed:
-                submission.see_failures()
+                submission.mark_failures_seen()
         return not self._count_failures()
 
     def _count_failures(self) -> int:

@@ -214,7 +214,7 @@ def debug_first(connection: Connection, places: Sequence[Place]) -> None:
 
 def _debug_place(connection: Connection, place: Place) -> None:
     submission, index = place
-    submission.see_failures()
+    submission.mark_failures_seen()
     answer = submission.answers[index]
     assert answer is not None
     if answer.status != "error":

@@ -134,7 +134,7 @@ def outcome_of(ledger: Ledger, submission: Submission, index: int, method: str =
         return value_of(ledger, submission, index, method)
     except Exception as error:  # noqa: BLE001 - the task's, or of the user's own classes
         pass_on_signal_error(error)
-        submission.see_failures()
+        submission.mark_failures_seen()
         return _failed_argument(ledger, submission) or Failed(error.with_traceback(None))
 
 

@@ -84,7 +84,7 @@ class RecordedTask(Submission):
             recorded_id=TaskId(str(record["msg_id"])),
             host=cast("str", record["host"] or ""),
         )
-        task.see_failures()  # the client that submitted it logs them
+        task.mark_failures_seen()  # the client that submitted it logs them
         return task
 
     def task_id(self, index: int) -> TaskId:

@@ -31,7 +31,7 @@ class ResultRegistry(Mapping[str, object]):
             return metadata_of(self._ledger, submission, index)
         if submission.answers[index] is None:
             raise KeyError(task_id)
-        submission.see_failures()
+        submission.mark_failures_seen()
         return value_of(self._ledger, submission, index)
 
     def __iter__(self) -> Iterator[str]:

@@ -80,7 +80,7 @@ class ExecutorMaps:
 
     def add(self, submission: Submission, *, is_chunk: bool) -> Group:
         """Track new tasks until they have ended, even if nobody reads their results."""
-        submission.see_failures()  # an executor does not log them
+        submission.mark_failures_seen()  # an executor does not log them
         group = self._unfinished[submission.first_number] = Group(submission, is_chunk=is_chunk)
         submission.watch(partial(self._answered, submission.first_number))
         self._answered(submission.first_number, 0)

@@ -155,7 +155,7 @@ class LazyMapIterator(Iterator[Value]):
         self.cancel()
         task_ids = [task.submission.task_id(task.place) for task in self._pending.values()]
         for task in self._pending.values():
-            task.submission.see_failures()  # nobody needs its result any more
+            task.submission.mark_failures_seen()  # nobody needs its result any more
         self._pending.clear()
         self._items = []
         self._error = None

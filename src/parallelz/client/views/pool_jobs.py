@@ -147,7 +147,7 @@ class _Tasks:
 
     def cancel(self) -> None:
         self.unwatch()
-        self.submission.see_failures()
+        self.submission.mark_failures_seen()
         with contextlib.suppress(ClientClosed, ClusterError):
             cancel_soon(self._connection, places_of(self.submission))
 

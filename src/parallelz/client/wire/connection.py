@@ -490,7 +490,7 @@ class Connection:
             yield sent
         except BaseException as error:
             for each in sent.submissions:
-                each.see_failures()
+                each.mark_failures_seen()
                 with contextlib.suppress(ClientClosed, ClusterError):
                     self._cancel_unreturned(each.first_number, each.first_number + each.count)
             if sent.submissions and CANCELLED_NOTE not in getattr(error, "__notes__", ()):

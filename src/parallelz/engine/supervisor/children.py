@@ -35,7 +35,7 @@ from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.messages import Usage
 from parallelz.sidecars import start as sidecars
 from parallelz.system.cores import thread_variables, usable_core_count
-from parallelz.system.joblib_hook import backend_of_engines, introduce_to_joblib
+from parallelz.system.joblib_hook import backend_of_engines, register_with_joblib
 from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.sockets import new_session_id
 from parallelz.transport.value_files import ValueFiles
@@ -295,7 +295,7 @@ def run_engine(
         _share_cores, plan, dict(os.environ), has_supervisor=started is not None
     )
     share_cores()
-    introduce_to_joblib(backend_of_engines)
+    register_with_joblib(backend_of_engines)
     sidecars.serve(plan.info, alive_fd, plan.options.memory_limit)
     try:
         files = None if plan.depot_dir is None else ValueFiles(plan.depot_dir)

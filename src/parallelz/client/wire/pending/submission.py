@@ -219,7 +219,7 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
             self.failures = UnretrievedFailures(self.name)
         self.failures.add(answer.error)
 
-    def see_failures(self) -> None:
+    def mark_failures_seen(self) -> None:
         """Mark its failures, including later ones, as seen, so that they are not logged."""
         if self.failures is None:
             self.failures = UnretrievedFailures(self.name)
