@@ -14,6 +14,7 @@ from parallelz.options.values import size_text
 from parallelz.serialize.reducers.arrays import array_type
 
 HOSTS_COUNT_MAX = 3  # that a text names
+STALL_S = 5.0  # a copy stalls while its host is unreachable, or its task waits to run again
 
 Numbered = Iterable[tuple[int, Place]]
 
@@ -29,18 +30,23 @@ def wait_for_copies(
 ) -> None:
     """Copy the values of these tasks here, several at a time.
 
-    The timeout, which counts from `began_s`, is only for ``keep=True``. Other programs expect
-    that a result which is ready can be read.
+    The timeout counts from `began_s`. Without ``keep=True``, programs expect that a result
+    which is ready can be read, so then it applies only if no data has arrived for `STALL_S`.
     """
     results = [held for _, held in held_among(tasks)]
-    left_s = None
-    if timeout_s is not None and any(held.is_kept for held in results):
-        left_s = max(began_s + timeout_s - time.monotonic(), 0.0)
-    if not connection.held.wait(results, left_s):
-        nbytes = size_text(sum(held.nbytes for held in results if not held.is_settled))
-        raise TimeoutError(
-            f"Result not ready. {nbytes} are still being copied to this process."
-        )
+    least_s = 0.0 if any(held.is_kept for held in results) else STALL_S
+    while True:
+        left_s = None
+        if timeout_s is not None:
+            left_s = max(began_s + timeout_s - time.monotonic(), least_s)
+        piece_count = connection.held.piece_count
+        if connection.held.wait(results, left_s):
+            return
+        if not least_s or connection.held.piece_count == piece_count:
+            nbytes = size_text(sum(held.nbytes for held in results if not held.is_settled))
+            raise TimeoutError(
+                f"Result not ready. {nbytes} are still being copied to this process."
+            )
 
 
 def is_unchanged(values: dict[int, object] | None) -> bool:

@@ -63,6 +63,7 @@ class HeldResults:
 
     def __init__(self, ledger: Ledger) -> None:
         self.pump: Pump
+        self.piece_count = 0  # received so far
         self._ledger = ledger
         self._by_key: weakref.WeakValueDictionary[str, HeldResult] = (
             weakref.WeakValueDictionary()
@@ -257,6 +258,7 @@ class HeldResults:
             self.pump.put_control(FetchEnded(piece.key, piece.number, obstacle="missing"))
         elif download.accept(piece):
             copy.block[piece.offset : download.received_bytes] = piece.data
+            self.piece_count += 1
             self._ask(download, held)
         if download.is_complete:
             del self._copies[piece.key]
