@@ -97,6 +97,15 @@ def test_what_cannot_be_pickled_fails_at_the_call(executor: ViewExecutor) -> Non
         executor.submit(abs, threading.Lock())
 
 
+@pytest.mark.parametrize(("kind", "chunksize"), [(list, 1), (iter, 1), (list, 7)])
+def test_a_map_names_the_item_that_cannot_be_pickled(
+    executor: ViewExecutor, kind, chunksize: int
+) -> None:
+    items = [*range(23), threading.Lock(), *range(300)]
+    with pytest.raises(parallelz.SerializationError, match="item 23: cannot pickle"):
+        executor.map(abs, kind(items), chunksize=chunksize)
+
+
 def test_a_result_that_takes_too_long_can_be_waited_for_again(
     executor: ViewExecutor, tmp_path: Path
 ) -> None:

@@ -29,6 +29,7 @@ from parallelz.client.views.imap import (
 from parallelz.client.views.partition import check_iterable
 from parallelz.client.views.seeds import Streams
 from parallelz.client.views.unread_output import UnreadOutput
+from parallelz.client.views.unsendable import items_named
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Function
 from parallelz.client.wire.pending.submission import Submission
@@ -391,12 +392,20 @@ class ViewExecutor(Executor, Generic[V]):
     ) -> Iterator[Group]:
         """Submit `count` tasks whenever the next group is asked for."""
         submit = submitter_of(self.connection, fn, self._submit_calls)
+        first = 0  # the number of the next item
         while taken := [*islice(chunks, count)]:
+            size = len(taken[0])
             calls = (
                 call_for(chunk, is_bound=False, return_exceptions=False, streams=streams)
                 for chunk in taken
             )
-            yield self._maps.add(submit(*calls), is_chunk=len(taken[0]) > 1)
+            with items_named(
+                2 if size == 1 else 3,
+                lambda call, at: first + call * size + at % size,  # noqa: B023 - used at once
+            ):
+                submitted = [submit(*calls)]
+            first += size * len(taken)
+            yield self._maps.add(submitted.pop(), is_chunk=size > 1)  # keeps no results alive
 
     def __exit__(
         self,
