@@ -114,3 +114,9 @@ def test_listing_and_clearing_leave_other_files_and_formats_alone(cache, tmp_pat
     assert cache.clear() > 0
     assert cache.list() == []
     assert all(path.exists() for path in others)
+
+
+def test_many_functions_do_not_each_measure_the_cache(cache, monkeypatch):
+    fill(cache)
+    monkeypatch.setattr("parallelz.store.result_cache._usage", None)
+    assert fill(cache, "g").path.exists()

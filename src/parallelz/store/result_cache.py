@@ -59,6 +59,9 @@ _SHELF_NAME = re.compile(r"\w*-[0-9a-f]{32}")
 Stored = tuple[bytes, Sequence[Frame]]
 """A pickled result: its data and its frames."""
 
+_room_bytes: dict[tuple[Path, int], int] = {}
+"""How much may be added to a cache before it is measured again, by its folder and limit."""
+
 
 class CacheEntry(NamedTuple):
     """The cached results of one function in one state."""
@@ -182,7 +185,6 @@ class Shelf:
         self._large: dict[bytes, list[_Location]] = {}  # a damaged one is stored again
         self._read_bytes: dict[str, int] = {}  # by the name of the file
         self._own_file: Path | None = None
-        self._room_bytes = 0  # how much may be added before the cache is measured again
 
     def __len__(self) -> int:
         return len(self._small.keys() | self._large.keys())
@@ -277,7 +279,8 @@ class Shelf:
 
     def _make_room(self, nbytes: int) -> None:
         """Delete the shelves that were unused for the longest time, as far as necessary."""
-        if nbytes > self._room_bytes:
+        cache = (self.path.parent, self.bytes_max)
+        if nbytes > _room_bytes.get(cache, -1):
             shelves = _usage(self.path.parent)
             others = [each for each in shelves if each[2] != self.path]
             room = self.bytes_max - sum(size for _, size, _ in shelves)
@@ -293,8 +296,8 @@ class Shelf:
                 shutil.rmtree(path, ignore_errors=True)
                 room += size
             # Measure again from time to time, because other programs may be writing, too.
-            self._room_bytes = min(room, nbytes + self.bytes_max // 16)
-        self._room_bytes -= nbytes
+            _room_bytes[cache] = min(room, nbytes + self.bytes_max // 16)
+        _room_bytes[cache] -= nbytes
 
 
 @functools.lru_cache(maxsize=8)

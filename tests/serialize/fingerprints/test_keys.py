@@ -6,6 +6,7 @@ import dataclasses
 import datetime
 import decimal
 import fractions
+import hashlib
 import importlib
 import os
 import random
@@ -358,3 +359,61 @@ def test_huge_directories_and_writable_memmaps_are_refused(tmp_path, monkeypatch
     monkeypatch.setattr(environment, "DIRECTORY_FILES_MAX", 1)
     with pytest.raises(CannotCache, match="too many to check"):
         key_of(repr, tmp_path)
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "NAME = 'SIZE'\ndef f(): return os.environ[NAME]",
+        "NAMES = ['SIZE']\ndef f(): return [*map(os.getenv, NAMES)]",
+        "def f(name='SIZE'): return os.getenv(name)",
+        "def f(): return os.path.expandvars('${SIZE}/data')",
+    ],
+)
+def test_an_environment_variable_counts_wherever_its_name_stands(source, monkeypatch):
+    function, keys = run(source, os=os)["f"], []
+    for size, other in ("11", "12", "22"):
+        monkeypatch.setenv("SIZE", size)
+        monkeypatch.setenv("OTHER", other)
+        keys.append(key_of(function))
+    assert keys[0] == keys[1] != keys[2]
+
+
+@pytest.mark.parametrize("read", ["getattr(m, name)", "vars(m)[name]", "m.get(name)"])
+@pytest.mark.usefixtures("key_for")
+def test_module_variables_count_if_their_names_are_computed(read, tmp_path, monkeypatch):
+    source = "import os\nN = os.environ['SIZE']\ndef get(name): return globals()[name]"
+    (tmp_path / "sweep_base.py").write_text(source)
+    keys = []
+    for size in "112":
+        monkeypatch.setenv("SIZE", size)
+        forget_modules()
+        keys.append(key_of(run(f"import sweep_base as m\ndef f(name): return {read}")["f"]))
+    assert keys[0] == keys[1] != keys[2]
+
+
+@pytest.mark.parametrize("row", [[0], np.zeros(10_000)], ids=["list", "array"])
+def test_a_lazy_input_may_change_a_global_object_and_yield_it(row):
+    function, found = run("def f(row): return row[0] + len(ROW)", ROW=row)["f"], set()
+    for value in (1, 2):
+        row[0] = 0
+        keys = keys_of(function)
+        keys.key_of((PLAIN, (row,), {}))
+        row[0] = value
+        keys.look_again()
+        found.add((keys.digest, keys.key_of((PLAIN, (row,), {}))[0]))
+    assert len(found) == 2
+
+
+def test_an_array_that_all_items_share_is_read_once(monkeypatch):
+    shared, keys, read = np.zeros(10_000), keys_of(max), []
+    blake2b = hashlib.blake2b
+
+    def counting(data=b"", **options):
+        read.append(len(data))
+        return blake2b(data, **options)
+
+    monkeypatch.setattr(hashlib, "blake2b", counting)
+    found = [keys.key_of((PLAIN, (shared, number), {}))[0] for number in range(3)]
+    assert read.count(shared.nbytes) == 1
+    assert found[2] == key_of(max, shared.copy(), 2)[1]

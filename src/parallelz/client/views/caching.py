@@ -164,7 +164,7 @@ class CachedCalls:
         self._fixed = self._connection.fixed(self._function)
 
         def submit(chunk: Chunk) -> Submission:
-            self._keys.file_states.clear()
+            self._keys.look_again()
             call = call_for(
                 chunk, is_bound=False, return_exceptions=False, streams=self._streams
             )

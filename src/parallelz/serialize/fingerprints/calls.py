@@ -84,7 +84,12 @@ class CallKeys:
         self._others: dict[object, tuple[str, Context, object]] = {}  # code in arguments
         self._met: list[Context] = []  # of the code in the latest call
         self._counts: dict[bytes, int] = {}
-        self.file_states: dict[str, bytes] = {}  # clear it to look at the files again
+        self._file_states: dict[str, bytes] = {}
+
+    def look_again(self) -> None:
+        """Forget the files and arrays of earlier calls, because they may have changed."""
+        self._file_states.clear()
+        self._hasher.arrays.clear()
 
     def key_of(self, call: Call) -> tuple[bytes, Context]:
         """Return the key of the next call. Raises the same errors as the constructor.
@@ -111,7 +116,7 @@ class CallKeys:
         return _are_plain(map(type, row)) and _are_plain(map(type, values))
 
     def _key_of_objects(self, arguments: object) -> tuple[bytes, Context]:
-        hasher, states = self._hasher, self.file_states
+        hasher, states = self._hasher, self._file_states
         hasher.seen, hasher.paths, hasher.guarded, self._met = {}, {}, [], []
         key = hasher.digest(arguments, "an argument")
         if hasher.guarded:  # only a fingerprint knows what they require

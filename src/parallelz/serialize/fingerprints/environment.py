@@ -11,7 +11,6 @@ import stat
 import sys
 import time
 from collections.abc import Mapping
-from importlib import metadata
 
 from parallelz.errors import CannotCache
 from parallelz.ids import digest_of
@@ -118,12 +117,18 @@ def _installed_versions(name: str) -> Mapping[str, str]:
     return dict(sorted(versions.items()))
 
 
-_distributions_by_package = functools.cache(metadata.packages_distributions)  # it is slow
+@functools.cache
+def _distributions_by_package() -> Mapping[str, list[str]]:
+    from importlib import metadata  # slow to import, and every client imports this module
+
+    return metadata.packages_distributions()
 
 
 @functools.cache
 def _distribution(name: str) -> tuple[str, list[str]] | None:
     """Return the version of an installed distribution, and the names of those it requires."""
+    from importlib import metadata
+
     with contextlib.suppress(metadata.PackageNotFoundError, ValueError):
         found = metadata.distribution(name)
         version = found.version or ""

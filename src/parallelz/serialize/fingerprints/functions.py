@@ -13,6 +13,7 @@ import functools
 import importlib.machinery
 import os
 import platform
+import re
 import sys
 import warnings
 from collections import deque
@@ -46,9 +47,11 @@ from parallelz.serialize.reducers.decorated import is_dispatcher
 
 _IGNORED = frozenset(["__doc__", "__firstlineno__", "__slotnames__", "__module__"])
 _READ_ANY_NAME = frozenset(["eval", "exec", "globals"])
+_READ_ANY_ATTRIBUTE = frozenset(["getattr", "attrgetter", "vars", "__dict__"])
 _IMPORT_ANY_NAME = frozenset(["import_module", "__import__", "spec_from_file_location"])
 _READ_ARGUMENTS = frozenset(["argv", "parse_args", "parse_known_args"])
-_READ_ENVIRONMENT = frozenset(["environ", "getenv"])
+_READ_ENVIRONMENT = frozenset(["environ", "getenv", "expandvars"])
+_EXPANDED_NAME = re.compile(r"\$\{?(\w+)")
 _READ_DOCSTRINGS = frozenset(["__doc__", "getdoc"])
 _IMPORT_ERRORS = frozenset(["ImportError", "ModuleNotFoundError"])
 _SETTINGS_WITHOUT_EFFECT = ("sys", "multiprocessing.managers")  # they only cause errors
@@ -249,6 +252,8 @@ class Fingerprint:
         self._texts |= read.texts
         _check_dynamic(function, label, is_of_program=is_of_program)
         self._add_imports_of(function, label, module)
+        if module is not None and not _READ_ANY_NAME.isdisjoint(global_names(code)):
+            self._add_data(module)
         labels = []
         for name in global_names(code):
             if is_of_program:
@@ -265,7 +270,7 @@ class Fingerprint:
         label = self._variables.get((id(names), name))
         if label is None:
             value = names[name]
-            is_code = issubclass(type(value), FunctionType | type | ModuleType)
+            is_code = _is_code(value)
             if not is_code and (library := module_with(name, value)) is not None:
                 value = ModuleName(library)  # engines use their own, as with `os.environ`
             if module is None:
@@ -334,6 +339,8 @@ class Fingerprint:
         for word in sorted(names.keys() if is_copied else self.words & names.keys()):
             if not word.startswith("__"):
                 self._add_variable(names, word, module)
+        if not _READ_ANY_ATTRIBUTE.isdisjoint(self.words):
+            self._add_data(module)
         source = user_modules.current().sources.get(name)
         if source is not None and source.is_package:  # as in ``from package import module``
             inside = [f"{name}.{word}" for word in sorted(self.words - names.keys())]
@@ -341,6 +348,13 @@ class Fingerprint:
             for each in inside:
                 if user_modules.is_own(each) or _compiled_file(each):
                     self._use_module(each, sys.modules.get(each))
+
+    def _add_data(self, module: ModuleType) -> None:
+        """Add all variables of a module, for code that computes the names that it reads."""
+        names = vars(module)
+        for name in sorted(names):
+            if not (name.startswith("__") or _is_code(names[name])):  # its source has the code
+                self._add_variable(names, name, module)
 
     def _add_module(self, name: str) -> None:
         """Add the source of an own module and all that it imports, or a package's version."""
@@ -384,7 +398,8 @@ class Fingerprint:
         if not _READ_ARGUMENTS.isdisjoint(self.words):
             self._put("the command line", sys.argv[1:])
         if not _READ_ENVIRONMENT.isdisjoint(self.words):
-            for name in sorted(self._texts.intersection(os.environ)):
+            named = {*self._texts, *_EXPANDED_NAME.findall(" ".join(self._texts))}
+            for name in sorted(named.intersection(os.environ) | self.hasher.variables):
                 self._put(f"the environment variable {name}", os.environ[name])
         if not _READ_DOCSTRINGS.isdisjoint(self.words):
             self._put("a docstring", [each.__doc__ for each in self._found], is_lenient=True)
@@ -401,6 +416,10 @@ def _check_dynamic(function: FunctionType, label: str, *, is_of_program: bool) -
             f"{label} uses {min(found)}(), so its code does not show which variables or modules"
             " it needs. Refer to them by name"
         )
+
+
+def _is_code(value: object) -> bool:
+    return issubclass(type(value), FunctionType | type | ModuleType)
 
 
 def _is_users(name: str) -> bool:

@@ -12,6 +12,7 @@ import marshal
 import os
 import pickle
 import sys
+import weakref
 from collections.abc import Callable, Collection, Mapping
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, TypeVar
@@ -37,6 +38,7 @@ PLAIN_TYPES = frozenset([int, float, complex, bool, str, type(None), type(...)])
 _MARSHAL_VERSION = 2  # later versions depend on reference counts and on interning
 _CONTAINERS = (list, dict, set, frozenset)
 _ORDER_DEPTH = 3
+_LARGE_BYTES = 16 * 1024  # larger arrays are read once, even if each item of a map has them
 
 Seen = dict[int, tuple[str, object]]
 """Mutable objects by id: where each was first met, and the object, so that its id stays."""
@@ -67,6 +69,10 @@ class ValueHasher:
     ----------
     paths, guarded
         The absolute paths and the `dependent` functions that it has met.
+    variables
+        The strings that it has met which are names of environment variables.
+    arrays
+        The digests of large arrays, by id. Clear it if they may have changed.
     """
 
     def __init__(self, name_of: Callable[[Any], str], outer: Seen | None = None) -> None:
@@ -86,6 +92,9 @@ class ValueHasher:
         self.seen: Seen = {}
         self.paths: dict[str, None] = {}
         self.guarded: list[dependent[..., object]] = []
+        self._environment = frozenset(os.environ)
+        self.variables: set[str] = set()
+        self.arrays: dict[int, tuple[weakref.ref[Any], bytes]] = {}
 
     def digest(self, value: object, label: str, *, is_lenient: bool = False) -> bytes:
         """Return the digest of a value.
@@ -115,6 +124,7 @@ class ValueHasher:
         kind: Any = type(value)
         if kind in PLAIN_TYPES:
             self._write(plain_bytes(value))
+            self.variables.update(self._environment.intersection([value]))
         elif kind is tuple:
             self._add_items("tuple", value)
         elif kind is bytes:
@@ -123,9 +133,11 @@ class ValueHasher:
             issubclass(kind, type) and kind not in self._reducers
         ):
             self._mark("code", self._name_of(value))
-        elif (seen := self.seen.get(id(value)) or self._outer.get(id(value))) is not None:
+        elif (seen := self.seen.get(id(value))) is not None:
             self._mark("same", seen[0])
         else:
+            if id(value) in self._outer:  # read it again, because a lazy input may change it
+                self._mark("shared", self._outer[id(value)][0])
             self._count += 1
             self.seen[id(value)] = (f"{self._label}/{self._count}", value)
             if kind in _CONTAINERS:
@@ -146,6 +158,7 @@ class ValueHasher:
         self._mark(mark, len(items))
         if PLAIN_TYPES.issuperset(map(type, items)):
             self._write(plain_bytes(items))
+            self.variables.update(self._environment.intersection(items))
         else:
             for item in items:
                 self._add(item)
@@ -166,7 +179,14 @@ class ValueHasher:
             return False
         order = "F" if value.flags.fnc else "C"
         self._mark(self._name_of(kind), value.dtype.str, value.shape, order)
-        self._write(value.ravel(order).view("u1"))
+        if value.nbytes < _LARGE_BYTES:
+            self._write(value.ravel(order).view("u1"))
+            return True
+        known = self.arrays.get(id(value))
+        if known is None or known[0]() is not value:
+            made = hashlib.blake2b(value.ravel(order).view("u1"), digest_size=DIGEST_BYTES)
+            known = self.arrays[id(value)] = (weakref.ref(value), made.digest())
+        self._write(known[1])
         return True
 
     def _add_object(self, value: Any) -> None:  # noqa: ANN401 - any object
