@@ -7,7 +7,7 @@ import os
 import shutil
 import tempfile
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, SupportsIndex
 
@@ -18,6 +18,7 @@ from parallelz.client.views.pool import ViewPool, check_initializer
 from parallelz.client.views.pool_jobs import Jobs
 from parallelz.client.views.view import builtin_task
 from parallelz.cluster import Cluster
+from parallelz.errors import ClientClosed, ClusterError
 from parallelz.options.values import integer_of
 from parallelz.serialize.payload import PLAIN, Call
 from parallelz.serialize.reducers.unsendable import stays
@@ -25,6 +26,8 @@ from parallelz.system.warn_user import warn_user
 
 # Nobody can read the history of a pool, or attach a debugger to it.
 _DEFAULTS: Mapping[str, Any] = {"store": "none", "debug_memory": 0, "breakpoint_wait": 0}
+
+_LOOK_S = 0.05  # how soon a closed pool that is waiting for its view notices `terminate`
 
 
 @stays
@@ -75,6 +78,7 @@ class Pool(ViewPool):
         at_exit = _ExitHook(self._jobs)
         atexit.register(at_exit)
         release.callback(atexit.unregister, at_exit)
+        release.callback(_wait_for_view, self._jobs)
 
     @property
     def size(self) -> int:
@@ -101,6 +105,14 @@ class _ExitHook:
                 f"the program exits before {counted(count, 'task')} of its pool finished. To"
                 " wait for them, call close() and join()"
             )
+
+
+def _wait_for_view(jobs: Jobs) -> None:
+    """Let the tasks of `Pool.view` finish before a closed pool stops its engines."""
+    connection = jobs.connection
+    with suppress(ClientClosed, ClusterError):
+        while connection.ledger.awaited and not jobs.is_terminated:
+            connection.wait(lambda: not connection.ledger.awaited, _LOOK_S)
 
 
 def _cluster_options(

@@ -299,3 +299,12 @@ def test_a_script_needs_no_guard_survives_ctrl_c_and_exits_at_once(tmp_path):
         out, err = process.communicate(timeout=TIMEOUT_S)
     assert (out.splitlines()[-1], process.returncode) == ("[11, 21]", 0)
     assert "exits before 1 task of its pool finished" in err
+
+
+def test_a_closed_pool_finishes_the_tasks_of_its_view(gate):
+    with Pool(1) as pool:
+        result = pool.view.map_async(wait_at, [gate] * 2)
+        pool.close()
+        gate.touch()
+        pool.join()
+        assert result.get() == [None] * 2
