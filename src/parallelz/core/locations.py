@@ -42,6 +42,8 @@ class Site:
         Its connection to the controller is broken; its copies may still return.
     is_leaving
         Its values must be moved elsewhere.
+    full_bytes
+        Its load when it last had no room for a value.
     """
 
     def __init__(self, site_id: str, kind: SiteKind, host: str) -> None:
@@ -52,8 +54,13 @@ class Site:
         self.is_away = kind == "depot"
         self.is_leaving = False
         self.reader_count = 0
-        self.held_bytes = self.arriving_bytes = 0
+        self.held_bytes = self.arriving_bytes = self.full_bytes = 0
         self.sent_bytes = self.received_bytes = self.relayed_bytes = 0  # totals
+
+    @property
+    def load_bytes(self) -> int:
+        """How much it has or is fetching."""
+        return self.held_bytes + self.arriving_bytes
 
     def reaches(self, source: Site) -> bool:
         """Return whether it can read from a source without the controller's help."""
@@ -270,6 +277,7 @@ class Locations:
         else:
             value.refused[target.id] = ended.cause
             self._end_transfer(value, target)
+            target.full_bytes = target.load_bytes
         self._replan(value, f"has disappeared from the host {source.host}")
 
     def _count(self, value: Value, transfer: Transfer, source: Site, seconds: float) -> None:
@@ -352,13 +360,13 @@ class Locations:
         return state
 
     def _heir_of(self, value: Value, controller_bytes_max: int) -> Site | None:
-        def load(site: Site) -> int:
-            return site.held_bytes + site.arriving_bytes
+        def may_have_room(site: Site) -> bool:
+            if site is self.controller:
+                return site.load_bytes + value.nbytes <= controller_bytes_max
+            return site.id not in value.refused or site.load_bytes < site.full_bytes
 
-        sites = [s for s in self.sites.values() if _stays(s) and s.id not in value.refused]
-        if load(self.controller) + value.nbytes > controller_bytes_max:
-            sites = [site for site in sites if site is not self.controller]
-        return min(sites, key=lambda site: (site is self.controller, load(site)), default=None)
+        sites = [site for site in self.sites.values() if _stays(site) and may_have_room(site)]
+        return min(sites, key=lambda s: (s is self.controller, s.load_bytes), default=None)
 
     # -- questions -------------------------------------------------------------------------
 
