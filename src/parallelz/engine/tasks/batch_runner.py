@@ -86,19 +86,10 @@ class BatchRunner:
         results = self._results
         if not results:
             results.since_s = time.monotonic()  # before the I/O thread checks
-        self._plan_flush(queue)
+            results.extra_s = (
+                flush_interval.period_s(queue.waiting_count, self._task_s) - PERIOD_S
+            )
         return PERIOD_S - results.held_s
-
-    def replan_flush(self, queue: WorkQueue) -> None:
-        """Take new tasks into account, if the results in hand are those of the last turn."""
-        if self._ended[1] == self._started.count:
-            self._plan_flush(queue)
-
-    def _plan_flush(self, queue: WorkQueue) -> None:
-        """Decide for how long to hold the results, given the tasks that are waiting now."""
-        held_s = time.monotonic() - self._results.since_s
-        period_s = flush_interval.period_s(queue.waiting_count, self._task_s, held_s)
-        self._results.extra_s = period_s - PERIOD_S
 
     def run(self, batch: QueuedBatch, period_s: float = PERIOD_S) -> LastTask | None:
         """Run the tasks of the first batch in the queue, for `period_s` at most.

@@ -12,6 +12,6 @@ LONG_PERIOD_S = 0.02
 RESERVE_S = 0.004  # of waiting work, which lasts until new tasks arrive
 
 
-def period_s(waiting_count: int, task_s: float, held_s: float = 0.0) -> float:
-    """Return for how long to collect results, including the `held_s` that have passed."""
-    return min(max(held_s + waiting_count * task_s - RESERVE_S, PERIOD_S), LONG_PERIOD_S)
+def period_s(waiting_count: int, task_s: float) -> float:
+    """Return for how long to collect results, given the tasks that wait and their duration."""
+    return min(max(waiting_count * task_s - RESERVE_S, PERIOD_S), LONG_PERIOD_S)
