@@ -417,3 +417,15 @@ def test_an_array_that_all_items_share_is_read_once(monkeypatch):
     found = [keys.key_of((PLAIN, (shared, number), {}))[0] for number in range(3)]
     assert read.count(shared.nbytes) == 1
     assert found[2] == key_of(max, shared.copy(), 2)[1]
+
+
+def test_the_annotations_of_a_class_count_by_value():
+    source = (
+        "from typing import *\nimport numpy.typing as npt\n"
+        "class Limit:\n    def __init__(self, n): self.n = n\n"
+        "class Row:\n    a: Annotated[int, Limit({})]\n    b: Optional['Row']\n"
+        "    c: npt.NDArray[float] | None\n    d: Callable[[int], Literal['x']]\n"
+    )
+    programs = [run(source.format(number)) for number in (1, 1, 2)]
+    one, again, two = (key_of(names["Row"]) for names in programs)
+    assert one == again != two

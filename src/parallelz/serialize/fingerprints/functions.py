@@ -231,8 +231,10 @@ class Fingerprint:
         put = functools.partial(self._put, is_lenient=is_lenient)
         variables = self._add_globals(function, label)
         put(f"the code of {label}", (_read(code).digest, function.__name__, variables))
-        put(f"a default argument of {label}", (function.__defaults__, function.__kwdefaults__))
-        put(f"an attribute of {label}", vars(function))
+        if any(defaults := (function.__defaults__, function.__kwdefaults__)):
+            put(f"a default argument of {label}", defaults)
+        if vars(function):
+            put(f"an attribute of {label}", vars(function))
         for place, value in contents_of_cells(function).items():
             put(f"the variable {code.co_freevars[place]!r} of {label}", value)
 
@@ -287,10 +289,9 @@ class Fingerprint:
         label, is_lenient = self.labels[id(kind)], not is_sent_by_value(kind)
         attributes = {k: v for k, v in attributes_of_class(kind).items() if k not in _IGNORED}
         fields = vars(kind).get("__dataclass_fields__", {})
-        declared = (
-            repr(getattr(kind, "__annotations__", {})),
-            {name: dict(field.metadata) for name, field in fields.items()},
-        )
+        declared = {name: dict(field.metadata) for name, field in fields.items()}
+        if annotations := getattr(kind, "__annotations__", None):
+            self._put(f"an annotation in {label}", annotations, is_lenient=True)
         if issubclass(kind, enum.Enum):
             attributes |= {name: each._value_ for name, each in kind.__members__.items()}
         whole = (type(kind), kind.__bases__, declared, [*attributes])
