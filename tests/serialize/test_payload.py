@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import array
+import multiprocessing
 import pickle
 import threading
 from collections.abc import Iterator
@@ -218,6 +219,20 @@ def test_what_cannot_be_pickled_is_named(obj: object, part: str) -> None:
     with pytest.raises(SerializationError) as caught:
         dump(obj)
     assert str(caught.value).startswith(part)
+
+
+@pytest.mark.parametrize(
+    ("kind", "args", "advice"),
+    [
+        ("Lock", (), "Manager"),
+        ("Queue", (), "Manager"),
+        ("Value", ("i", 0), "Manager"),
+        ("RawArray", ("d", 4), "shared_memory"),
+    ],
+)
+def test_the_error_for_a_shared_object_names_its_replacement(kind, args, advice) -> None:
+    with pytest.raises(SerializationError, match=f"^argument 0.*multiprocessing.{advice}"):
+        dump((0, (getattr(multiprocessing, kind)(*args),), {}))
 
 
 def test_an_object_that_contains_itself_and_a_lock_is_named_all_the_same() -> None:

@@ -50,6 +50,7 @@ from parallelz.serialize.mutable_members import Memo
 from parallelz.serialize.reducers.arrays import array_type, with_fixed_arrays
 from parallelz.serialize.reducers.dill_fallback import dump_with_dill
 from parallelz.serialize.reducers.table import RUN_PATH, reducers, serializers
+from parallelz.serialize.reducers.unsendable import sharing_advice
 from parallelz.system.signal_errors import pass_on_signal_error
 
 T = TypeVar("T")
@@ -562,7 +563,7 @@ def _explained(obj: object, error: Exception) -> SerializationError:
             path, cause = _locate(obj, (), error, frozenset())
         except Exception:  # noqa: BLE001 - the user's __class__ or __dict__ may raise
             path, cause = (), error
-    reason = _reason(cause)
+    reason = _reason(cause) + sharing_advice(error)
     told = path
     match obj:
         case (int(), tuple(), dict()) if len(path) > 1:

@@ -163,7 +163,9 @@ def _globals_to_send(
         except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
             pass_on_signal_error(error)
             if home in MAIN_MODULES or goes_by_value(home):
-                withheld[name] = f"cannot be pickled ({error})"
+                withheld[name] = (
+                    f"cannot be pickled ({error}){unsendable.sharing_advice(error)}"
+                )
             else:
                 injected[name] = _Attribute(home, name)
     return injected, withheld

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Any, NoReturn, TypeVar
 
+from parallelz.protocol.safe_strings import text_of
+
 Kind = TypeVar("Kind", bound=type)
 
 NOT_SENT = (
@@ -60,3 +62,13 @@ def reduce_unsendable_method(method: Any) -> tuple[object, ...] | None:  # noqa:
     """Return the same for a method such as ``view.map``; None for other methods."""
     kind = type(method.__self__)
     return (LeftBehind, (f"{kind.__name__}.{method.__name__}",)) if kind in kinds else None
+
+
+def sharing_advice(error: BaseException) -> str:
+    """Return what to add to a pickling error if it is about memory or a lock of one process."""
+    text = text_of(error)
+    if "through inheritance" in text:  # as multiprocessing says of its locks, queues and values
+        return "; engines inherit nothing, so create it with a multiprocessing.Manager()"
+    if "'mmap.mmap'" in text:  # as in a RawArray
+        return "; to share memory on one computer, use multiprocessing.shared_memory"
+    return ""
