@@ -82,7 +82,7 @@ class ItemPickler:
 
     def reset(self) -> None:
         """Forget all decisions, because classes and modules may have changed."""
-        self._discard_written()  # an interrupt may have left something
+        self._discard_written()
         self._rules = _Rules(are_calls=not self._has_head)
         self.classes = self._rules.classes
         self.head = self._prefix = b""
@@ -134,7 +134,8 @@ class ItemPickler:
         self._buffers.clear()
 
     def release(self) -> None:
-        """Stop referring to the last item, which may be large."""
+        """Forget the last item, which may be large, or half pickled after an interrupt."""
+        self._discard_written()
         self._pickler.clear_memo()
         self._rules.item = None
 

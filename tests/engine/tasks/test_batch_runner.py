@@ -123,6 +123,23 @@ def test_only_the_task_that_is_meant_is_interrupted(stage: Stage) -> None:
     assert stage.plain() == [0, 2]
 
 
+def test_an_interrupt_while_a_result_is_pickled_leaves_nothing_to_the_next(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(_: ItemPickler) -> bytes:
+        monkeypatch.undo()
+        raise KeyboardInterrupt
+
+    # The first result is so large that it is written in several parts, which are then joined.
+    monkeypatch.setattr(ItemPickler, "_take_written", interrupt)
+    batch = stage.begin(lambda x: [x] if x else bytes(70_000), 3)
+    task, result = stage.last_of(batch)
+    assert (task.task_id, result.status) == ("me-0", "error")
+    while batch.left_count:
+        assert stage.batch_runner.run(batch) is None
+    assert stage.plain() == [[1], [2]]
+
+
 def test_results_with_classes_and_frames_outlive_the_engine(stage: Stage) -> None:
     class Small:
         def __init__(self, number: int) -> None:
