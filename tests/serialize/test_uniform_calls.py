@@ -68,3 +68,9 @@ def test_arrays_that_differ_or_that_the_function_has_are_not_uniform() -> None:
         assert dump(calls_with([alone])) is None
     assert dump(calls_with([first]), watched={id(first)}) is None
     assert len(dump(calls_with([first] * 10), bytes_max=100)) == 4
+
+
+def test_a_tuple_that_a_call_has_twice_needs_a_memo():
+    points = [(x, x + 1) for x in range(3)]
+    assert dump([(payload.PLAIN, (each, each), {}) for each in points]) is None
+    assert dump([(payload.PLAIN, (each, points[0]), {}) for each in points[1:]]) is not None

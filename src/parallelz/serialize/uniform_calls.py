@@ -47,10 +47,13 @@ def _dump_flat(calls: Sequence[Call]) -> list[bytes] | None:
     """Pickle calls with only numbers and short strings, or tuples of these; otherwise None.
 
     Such values are immutable and have no cycles, so they need neither a memo nor any rules.
+    The exception is a tuple that occurs twice in one call, which must stay one object.
     """
     values: list[Any] = [*chain.from_iterable(map(itemgetter(1), calls))]
     types = set(map(type, values))
     if types == {tuple} and sum(map(len, values)) <= _FLAT_LENGTH_MAX:
+        if len(values) != len(calls) and any(len({*map(id, a)}) < len(a) for _, a, _ in calls):
+            return None
         values = [*chain.from_iterable(values)]
         types = set(map(type, values))
     if not types <= SIMPLE_TYPES:
