@@ -192,9 +192,34 @@ def test_looking_for_what_to_forget_or_restore_uses_an_index(tmp_path: Path) -> 
             assert not any(step[3] == "SCAN tasks" for step in steps), plan
 
 
+def test_the_log_does_not_start_over_while_a_checkpoint_begins(tmp_path, monkeypatch) -> None:
+    """SQLite before 3.51.3 may then skip transactions in the next checkpoint."""
+    begun, written, run = threading.Event(), threading.Event(), checkpoint._run
+
+    def pause(statement):
+        if "wal_checkpoint" in statement:
+            begun.set()
+            written.wait(60)
+
+    def run_with_pause(db, *others):
+        db.set_trace_callback(pause)
+        run(db, *others)
+
+    monkeypatch.setattr(checkpoint, "_run", run_with_pause)
+    with closing(SqliteStore(tmp_path / "db")) as store:
+        store.apply([submission(1)])
+        header = (tmp_path / "db-wal").read_bytes()[:32]  # changes when the log starts over
+        store.rest()
+        assert begun.wait(60)
+        store._connected().execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
+        store.apply([end(1)])
+        written.set()
+        assert (tmp_path / "db-wal").read_bytes()[:32] == header
+
+
 def test_recording_and_queries_continue_during_a_checkpoint(tmp_path, monkeypatch) -> None:
     disk, run = threading.Event(), checkpoint._run
-    monkeypatch.setattr(checkpoint, "_run", lambda db: disk.wait(60) and run(db))
+    monkeypatch.setattr(checkpoint, "_run", lambda *dbs: disk.wait(60) and run(*dbs))
     with closing(SqliteStore(tmp_path / "db")) as store:
         store.hurry()
         store.apply([submission(1)])

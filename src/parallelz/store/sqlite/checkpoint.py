@@ -17,7 +17,7 @@ _CHECKPOINT = "PRAGMA wal_checkpoint(PASSIVE)"
 
 
 class Checkpointer:
-    """Runs one checkpoint at a time, in a thread with a connection of its own."""
+    """Runs one checkpoint at a time, in a thread with connections of its own."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -30,8 +30,8 @@ class Checkpointer:
         if writer.execute("PRAGMA locking_mode").fetchone() == ("exclusive",):
             writer.execute(_CHECKPOINT).fetchall()
             return
-        db = open_for_checkpoint(self._path)
-        self._thread = threading.Thread(target=_run, args=(db,), name="checkpoint")
+        connections = open_for_checkpoint(self._path), open_for_checkpoint(self._path)
+        self._thread = threading.Thread(target=_run, args=connections, name="checkpoint")
         self._thread.start()
 
     def wait(self) -> None:
@@ -40,7 +40,12 @@ class Checkpointer:
             self._thread.join()
 
 
-def _run(db: sqlite3.Connection) -> None:
+def _run(db: sqlite3.Connection, reader: sqlite3.Connection) -> None:
     # After an error the log keeps its content, and the writer reports what is wrong.
-    with contextlib.closing(db), contextlib.suppress(sqlite3.Error):
+    with contextlib.closing(db), contextlib.closing(reader), contextlib.suppress(sqlite3.Error):
+        # SQLite before 3.51.3 can corrupt the file if the writer restarts the log just as a
+        # checkpoint begins: https://sqlite.org/wal.html#walresetbug. An open read transaction
+        # blocks the restart or, if the log has been moved already, the checkpoint.
+        reader.execute("BEGIN")
+        reader.execute("PRAGMA user_version").fetchall()
         db.execute(_CHECKPOINT).fetchall()
