@@ -1,4 +1,4 @@
-"""A program, and an engine in another process, for `protocol/test_stale_properties.py`.
+"""A program, and an engine in another process, for `serialize/test_stale_properties.py`.
 
 The program pickles its calls as `Connection.submit_task` does. The engine answers with all that
 one can see of a result.
