@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from msgspec import structs
 
 from parallelz.controller.inputs import Inputs
-from parallelz.controller.sessions import Sessions
+from parallelz.controller.sessions import Session, Sessions
 from parallelz.controller.transfers import Transfers
 from parallelz.controller.work import KeptResult, Work
 from parallelz.core.events import ClientForgotten, EndBatch
@@ -23,7 +23,7 @@ from parallelz.core.locations import FREED, Site, Value
 from parallelz.ids import SessionId, TaskId, session_of, task_id_of
 from parallelz.protocol.buffers import Buffer, size_of
 from parallelz.protocol.held import RERUN_MARK, first_marker, owner_of
-from parallelz.protocol.messages import TaskFinished
+from parallelz.protocol.messages import Notice, TaskFinished
 from parallelz.protocol.transfers import ResultLost, ResultReplaced
 
 RECIPES_COUNT_MAX = 100_000
@@ -38,7 +38,7 @@ class _Recipe:
         self.result = result  # the latest one
         self.retries = retries  # that are left
         self.inputs: list[tuple[KeptResult, _Recipe | None]] = []
-        self.is_running = False
+        self.rerun_id = TaskId("")  # "": it is not running
 
 
 class Lineage:
@@ -75,6 +75,7 @@ class Lineage:
         )
         self._nbytes = 0
         self._numbers = itertools.count()
+        self._warned: weakref.WeakKeyDictionary[Session, set[str]] = weakref.WeakKeyDictionary()
         transfers.recompute = self._recompute
 
     def hold(self, action: EndBatch, work: Work, result: KeptResult) -> None:
@@ -122,7 +123,7 @@ class Lineage:
     def _recompute(self, task_id: TaskId) -> bool:
         """Run a task again, or use the result of its last rerun; return whether possible."""
         recipe = self._recipes.get(task_id)
-        if recipe is None or recipe.is_running:
+        if recipe is None or recipe.rerun_id:
             return recipe is not None
         value = self._value_of(recipe.result)
         if first_marker(recipe.result.buffers) is None or (value and not value.loss):
@@ -131,7 +132,8 @@ class Lineage:
         if recipe.retries <= 0:
             return False
         recipe.retries -= 1
-        recipe.is_running = True
+        if value is not None and value.loss != FREED:
+            self._warn(task_id, value.loss)
         work = recipe.work
         assert work.options is not None
         options = structs.replace(
@@ -140,19 +142,35 @@ class Lineage:
         # With a session of its own, its result never arrives in a batch with others.
         serial = f"{self._sessions.controller_id[:8]}{next(self._numbers)}"
         rerun_id = task_id_of(SessionId(f"{session_of(task_id)}{RERUN_MARK}{serial}"), 0)
-        self.reruns[rerun_id] = task_id, recipe
+        self.reruns[rerun_id], recipe.rerun_id = (task_id, recipe), rerun_id
         for input_id, (result, source) in zip(work.inputs, recipe.inputs, strict=True):
             self._inputs.want(input_id, rerun_id)
             self._inputs.offer(input_id, result if source is None else source.result)
         self._submit(rerun_id, structs.replace(work, items=[*work.items], options=options))
         return True
 
+    def _warn(self, task_id: TaskId, loss: str) -> None:
+        """Tell a client, once for each lost host, that it may have to wait for reruns."""
+        client = self._sessions.by_id.get(session_of(task_id))
+        if client is not None and loss not in self._warned.setdefault(client, set()):
+            self._warned[client].add(loss)
+            text = (
+                f"the result of task {task_id} {loss}, so the task runs again when an engine"
+                " can take it. The same may happen to other results; `rc.why` tells you more"
+            )
+            client.control.put(Notice(text))
+
+    def rerun_of(self, task_id: TaskId) -> TaskId:
+        """Return the id of a task's unfinished rerun; "" if it has none."""
+        recipe = self._recipes.get(task_id)
+        return TaskId("") if recipe is None else recipe.rerun_id
+
     def rerun_ended(
         self, action: EndBatch, said: TaskFinished | None, buffers: Sequence[Buffer]
     ) -> None:
         """Tell the tasks and clients that need the result what the rerun has given."""
         task_id, recipe = self.reruns.pop(action.task_ids()[0])
-        recipe.is_running = False
+        recipe.rerun_id = TaskId("")
         recipe.retries -= max(action.run_count - 1, 0)
         self._inputs.later((ClientForgotten(action.session_id), action.session_id))
         if action.status == "ok" and said is not None:

@@ -270,6 +270,9 @@ class Requests:
     def _why(self, task_id: TaskId, now_s: float) -> str:
         sentence = why(self._scheduler, task_id, now_s)
         sentence += sentence and self._tasks.data.staging.why(task_id)
+        if rerun_id := self._tasks.data.lineage.rerun_of(task_id):
+            state = self._why(rerun_id, now_s) or "it is being submitted"
+            sentence += f". Its result was lost, so it runs again: {state}"
         is_stopped = task_id in self._debugged.get(session_of(task_id), ())
         return f"{sentence}, and has stopped at a breakpoint" if is_stopped else sentence
 

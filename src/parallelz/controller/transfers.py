@@ -18,7 +18,7 @@ from parallelz.controller.sessions import Session, Sessions
 from parallelz.core.locations import CONTROLLER, Changed, Drop, Fetch, Locations, Site, Value
 from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.buffers import Buffer, is_gone, new_block, size_of
-from parallelz.protocol.held import ValueBytes, is_key, key_of, markers_for
+from parallelz.protocol.held import ValueBytes, first_marker, is_key, key_of, markers_for
 from parallelz.protocol.messages import Message
 from parallelz.protocol.transfers import (
     CopyResult,
@@ -84,6 +84,8 @@ class Transfers:
         if known is not None and self.locations.values.get(known[0].key) is known[0]:
             known[0].holders[holder] = None
             return known
+        if first_marker(buffers) is not None:
+            return None  # it is a value already, although thousands of markers are large, too
         if sum(map(size_of, buffers)) <= PAYLOAD_BYTES_MAX or any(map(is_gone, buffers)):
             return None
         key = key_of("shared", secrets.token_hex(16))
