@@ -34,6 +34,7 @@ from parallelz.client.client import Client
 from parallelz.client.last_tasks import (
     CLUSTER_STOPPED,
     LastTasks,
+    wait_for_copies,
     wait_for_history,
     warn_of_unfinished,
 )
@@ -623,6 +624,7 @@ class Cluster:
         for connection in connections:
             connection.pump.expected_end = "this cluster was stopped by stop_cluster()"
         try:
+            wait_for_copies(connections)
             warn_of_unfinished(connections)
             wait_for_history(connections)
         finally:  # even if warnings are errors
@@ -785,6 +787,7 @@ class Cluster:
             client, self._client = self._client, None
             if client is not None:
                 steps.callback(client.connection.close, CLUSTER_STOPPED, ends_cluster=True)
+            wait_for_copies(self._connections)
             wait_for_history(self._connections)
 
     def _last_tasks(self) -> LastTasks:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import threading
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -96,6 +97,14 @@ def warn_of_unfinished(connections: Sequence[Connection]) -> None:
             f"the cluster stops before {counted(count, 'task')} of this program finished"
             + (_cause(connections) or how)
         )
+
+
+def wait_for_copies(connections: Sequence[Connection]) -> None:
+    """Copy the results that the program holds from their hosts, unless it is exiting."""
+    if threading.main_thread().is_alive():
+        for connection in connections:
+            if not connection.is_closed:
+                connection.held.finish()
 
 
 def wait_for_history(connections: Sequence[Connection]) -> None:

@@ -207,6 +207,38 @@ tell([total(held.get(0)), total(late.get(0))])
     nothing_is_held(cluster.workers)
 
 
+def test_results_as_arguments_have_the_same_values_as_on_one_host(cluster: Cluster) -> None:
+    cluster.start()
+    script = cluster.script("""
+many = on("a", keep=True).apply_async(lambda: [np.ones(2100) for _ in range(12_000)])
+tell(on("a").apply_async(len, many).get(60))
+for size in (1, N):
+    parts = on("a", keep=True).map_async(lambda n: [np.ones(n)], [size] * 3)
+    for part in parts:
+        part.append("changed")
+    tell(lv.map_sync(len, parts))
+small = lv.map_async(abs, range(1000))
+tell([small.is_worth_splitting(), sum(lv.map_sync(abs, small))])
+""")
+    assert script.hear() == 12_000
+    assert script.hear() == script.hear() == [2, 2, 2]
+    assert script.hear() == [False, sum(range(1000))]
+
+
+def test_stopping_the_cluster_first_copies_the_results_that_are_held(cluster: Cluster) -> None:
+    cluster.start(is_watched=True)
+    script = cluster.script("""
+own = parallelz.Cluster.from_file()
+view = own.connect_client_sync().load_balanced_view()
+view.set_flags(labels="a")
+held = view.apply_async(lambda: time.sleep(0.1) or make(5))
+view.apply_async(total, held).get(60)
+own.stop_cluster_sync()
+tell(total(held.get(0)))
+""")
+    assert script.hear() == 5.0
+
+
 def test_what_many_hosts_need_leaves_the_head_once(cluster: Cluster) -> None:
     cluster.start(n=2)
     script = cluster.script("""
@@ -297,10 +329,18 @@ again.set_flags(retries=1, keep=True)
 second = again.apply_async(np.add, again.apply_async(make, 1), 1)
 once = on("a", keep=True).apply_async(make, 7)
 copied = on("a", keep=True).apply_async(make, 9)
-rc.wait([second, once], 60), copied.get(60)
+stuck = on("a", keep=True, retries=1).apply_async(np.ones, N)
+rc.wait([second, once, stuck], 60), copied.get(60)
 tell(once.msg_ids[0]); input()
-tell([on("b").apply_async(total, each).get(60) for each in (second, copied)])
+import warnings
+with warnings.catch_warnings(record=True) as warned:
+    warnings.simplefilter("always")
+    tell([on("b").apply_async(total, each).get(60) for each in (second, copied)])
 tell([total(second.get(60)), failure(lv.apply_async(total, once)), failure(once)])
+lv.apply_async(total, stuck)
+while "no engine" not in (why := rc.why(stuck)):
+    time.sleep(0.02)
+tell([why, [str(each.message) for each in warned]])
 """)
     task_id = script.hear()
     cluster.a.close()
@@ -311,6 +351,9 @@ tell([total(second.get(60)), failure(lv.apply_async(total, once)), failure(once)
     assert (again, cluster.runs()) == (2.0, [1, 1, 7, 9])
     assert f"depends on {task_id}, which was lost with the host a" in of_dependent
     assert f"TaskLost: the result of task {task_id} was lost with the host a" in of_get
+    why, warned = script.hear()
+    assert "Its result was lost, so it runs again" in why
+    assert sum("so the task runs again" in text for text in warned) == 1
 
 
 @pytest.mark.parametrize("how", ["drain", "SIGTERM"])

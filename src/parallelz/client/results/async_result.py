@@ -20,7 +20,7 @@ from typing import Any, Self, cast, overload
 
 from parallelz.client.results.debugger import debug_first, wait_or_debug
 from parallelz.client.results.detached import DetachedResult, Shape
-from parallelz.client.results.held import held_among, is_unchanged, wait_for_copies, whereabouts
+from parallelz.client.results.held import held_among, is_as_sent, wait_for_copies, whereabouts
 from parallelz.client.results.outcomes import (
     METADATA_KEYS,
     Failed,
@@ -894,7 +894,7 @@ class AsyncResult(Future[Any]):
         # A task that failed is an input, too: the new task ends with its error, not the call.
         has_value = self.ready() and not self._count_failures()
         if has_value and self._connection.held and held_among(self._notable_places()):
-            has_value = not is_unchanged(self._values)  # else use the hosts' copies
+            has_value = not is_as_sent(self._values, self._slices)  # else use the hosts' copies
         how = None if has_value else self._input_form()
         if how is None or not call.accepts(self._connection.ledger):
             return arguments.in_place(self.get)

@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterable
 
 from parallelz.client.results.outcomes import engine_of
+from parallelz.client.results.slice_values import SliceValues
 from parallelz.client.results.task_group import Place
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.answer import Answer
@@ -49,8 +50,10 @@ def wait_for_copies(
             )
 
 
-def is_unchanged(values: dict[int, object] | None) -> bool:
+def is_as_sent(values: dict[int, object] | None, slices: SliceValues | None) -> bool:
     """Return whether the program cannot have changed the values that it has read."""
+    if slices is not None and slices.has_loaded:
+        return False
     return all(map(_is_read_only, (values or {}).values()))
 
 

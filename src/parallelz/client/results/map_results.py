@@ -10,6 +10,7 @@ from functools import partial
 from parallelz.client.results.async_result import AsyncResult, Value
 from parallelz.client.results.detached import DetachedResult
 from parallelz.client.results.failure_table import note_on, numbers_text
+from parallelz.client.results.held import held_among, is_as_sent
 from parallelz.client.results.outcomes import Failed, is_told_by_its_text
 from parallelz.client.results.task_group import (
     Arrival,
@@ -21,7 +22,11 @@ from parallelz.client.results.wait_conditions import ReturnWhen
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import failure_count
+from parallelz.protocol.buffers import size_of
 from parallelz.serialize.inputs import How
+from parallelz.settings import PAYLOAD_BYTES_MAX
+
+SPLIT_COUNT_MAX = 256  # tasks of a map that are passed on one by one, whatever their results
 
 __tracebackhide__ = is_told_by_its_text
 
@@ -223,10 +228,28 @@ class AsyncMapResult(AsyncResult):
             return value.error
         return [value.error] * self._chunk_lengths[index]
 
-    @property
-    def has_task_per_item(self) -> bool:
-        """Whether iterating gives the same as the values of the results from `split`."""
-        return self._chunk_lengths is None and self._is_ordered and not self._returns_exceptions
+    def is_worth_splitting(self) -> bool:
+        """Return whether tasks should get the results from `split` instead of the items.
+
+        Both must give the same values, and these must be on other hosts or may yet stay there.
+        Small items travel much faster in slices, so a long map waits for its first one.
+        """
+        is_plain = self._chunk_lengths is None and self._is_ordered
+        if self._returns_exceptions or not (
+            is_plain and is_as_sent(self._values, self._slices)
+        ):
+            return False
+        if self.ready():
+            return bool(held_among(self._notable_places()))
+        submission, index = self._places[0]
+        is_kept = submission.options is not None and submission.options.keep
+        if is_kept or len(self) <= SPLIT_COUNT_MAX:
+            return True
+        self._wait_until(partial(submission.has_ended, index))
+        first = submission.answers[index]
+        assert first is not None
+        is_large = sum(map(size_of, first.buffers)) > PAYLOAD_BYTES_MAX
+        return is_large or bool(held_among(self._notable_places()))
 
     def _input_form(self) -> How | None:
         if self._returns_exceptions:

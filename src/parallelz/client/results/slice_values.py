@@ -25,6 +25,11 @@ class SliceValues:
         self._answers = None if submission is None else submission.several
         self._values: dict[int, list[object]] = {}  # by `SliceAnswer.first`
 
+    @property
+    def has_loaded(self) -> bool:
+        """Whether any slice has been unpickled."""
+        return bool(self._values)
+
     def around(self, index: int) -> tuple[int, list[object]] | None:
         """Return the first index and the values of the slice with this task, if any."""
         answer = None if self._answers is None else self._answers[index]

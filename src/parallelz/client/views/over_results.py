@@ -17,19 +17,18 @@ def as_results(
     Return None if no sequence consists of results, or all engines are on the controller's host.
     Then it is faster to wait for the values here and send them in slices.
     """
-    if not any(map(_has_results, sequences)):
+    if not any(isinstance(each, AsyncMapResult) or _has_results(each) for each in sequences):
         return None
     engines = connection.ledger.engines.values()
     if all(engine.peer.host_id == connection.info.host_id for engine in engines):
         return None
-    return [
-        each.split() if isinstance(each, AsyncMapResult) and each.has_task_per_item else each
+    results = [
+        each.split() if isinstance(each, AsyncMapResult) and each.is_worth_splitting() else each
         for each in sequences
     ]
+    return results if any(map(_has_results, results)) else None
 
 
 def _has_results(sequence: object) -> bool:
-    if isinstance(sequence, AsyncMapResult):
-        return sequence.has_task_per_item
     is_list = isinstance(sequence, list | tuple)
     return is_list and bool(sequence) and isinstance(sequence[0], AsyncResult)  # type: ignore[index]
