@@ -5,10 +5,10 @@ and sends the results itself, so that a round trip needs no switch between threa
 short tasks travel together: they are sent when the queue is empty, or a little after the first
 of them (`tasks.flush_interval`).
 
-The *I/O* thread owns `control` and obeys at once, whatever the main thread is doing: it revokes
-tasks, interrupts and stops. If the main thread starts a long task while it still holds results
-of others, the I/O thread sends these, on `control`. It also sends what a long task has printed
-so far.
+The *I/O* thread owns `control` and responds at once, whatever the main thread is doing: it
+revokes tasks, interrupts and stops. If the main thread starts a long task while it still holds
+results of others, the I/O thread sends these, on `control`. It also sends what a long task has
+printed so far.
 
 If the controller was replaced, the I/O thread immediately reports to the new one which tasks
 have started here. The engine keeps its names and modules.
@@ -99,13 +99,13 @@ from parallelz.transport.value_files import ValueFiles
 
 logger = logging.getLogger(__name__)
 
-TIMERS_PERIOD_S = 0.02  # the main thread does not look at its timers after each task
+TIMERS_PERIOD_S = 0.02  # the main thread does not check its timers after each task
 INTERRUPT_PERIOD_S = 0.05
 LIVE_PERIOD_S = 0.1  # how long the output of a running task is collected before it is sent
 LIVE_KEPT_MAX = 50  # unacknowledged envelopes; beyond this, no live output is sent
 # How long the main thread may hold results before the I/O thread sends them.
 RESCUE_PERIOD_S = 0.005
-# How long the I/O thread continues to look for such results after the latest ones.
+# How long the I/O thread keeps polling for such results after the latest ones.
 WATCH_S = 0.05
 ORPHANED = "its supervisor is gone"
 ORPHAN_GRACE_S = 0.3  # to finish what clients sent before they knew
@@ -242,7 +242,7 @@ class Engine:
         if hasattr(os, "register_at_fork"):
             call_in_children(self.disown)
         lenders[:] = [self]
-        output.on_news = relay.on_news = self._note_news
+        output.on_news = relay.on_news = self._note_output
         output.install()
         debugging.install(
             self._main,
@@ -302,7 +302,7 @@ class Engine:
                     debugging.kept.tick(now_s),
                     self._freed.tick(now_s),
                 )
-            elif due_s - now_s > TIMERS_PERIOD_S:  # what has just happened may have set one
+            elif due_s - now_s > TIMERS_PERIOD_S:  # the last step may have set a timer
                 due_s = now_s + TIMERS_PERIOD_S
             ready = poller.poll(due_s - now_s)
             if self._main_waker in ready:
@@ -320,7 +320,7 @@ class Engine:
         self._flush_results()
 
     def _ran_at_once(self, message: ToEngine, buffers: Sequence[Buffer]) -> bool:
-        """Run a task that has arrived alone, if nothing else is to be done; send its result.
+        """Run a task that arrived alone, if nothing else is pending, and send its result.
 
         This makes a round trip shorter than the way through the queue. Return whether it ran.
         """
@@ -406,7 +406,7 @@ class Engine:
         self._results.add(task, result, buffers)
 
     def _check_others(self) -> None:
-        """Do between two tasks what else is due."""
+        """Do any other work that is due between two tasks."""
         stop_alarm()
         if relay.has_news:  # the client is about to show the widgets of this task
             self._live_due_s = 0.0
@@ -423,35 +423,35 @@ class Engine:
                 self._arm()
 
     def _arm(self) -> None:
-        """Let the I/O thread send results that this thread holds for too long."""
+        """Make the I/O thread send results that this thread holds for too long."""
         if not self._is_armed:
             self._is_armed = True
             self._io_waker.wake()
 
-    def visit(self, visit: MainThreadCall[Any]) -> None:
+    def call_in_main_thread(self, call: MainThreadCall[Any]) -> None:
         """Call a function in the main thread between two tasks; called from any thread."""
-        self._between.append(partial(self._runner.run_visit, visit))
+        self._between.append(partial(self._runner.run_call, call))
         self._main_waker.wake()
 
-    def interrupt_visit(self, visit: MainThreadCall[Any]) -> None:
-        """Prevent a visit, or interrupt it if it has begun; called from any thread."""
-        if not visit.future.cancel() and visit.future.running():
-            self._interrupt(visit.task.task_id, visit.task.run)
+    def interrupt_call(self, call: MainThreadCall[Any]) -> None:
+        """Prevent a call, or interrupt it if it has begun; called from any thread."""
+        if not call.future.cancel() and call.future.running():
+            self._interrupt(call.task.task_id, call.task.run)
 
     @property
     def engine_id(self) -> int:
-        """See `waiting.Lender`; -1 before the controller has answered."""
+        """See `system.lending.Lender`; -1 before the controller has answered."""
         welcome = self._bulk.welcome
         return -1 if welcome is None else welcome.engine_id
 
     @property
     def has_waiting_task(self) -> bool:
-        """See `waiting.Lender`."""
+        """See `lending.Lender`."""
         is_main = threading.get_ident() == self._main_thread_id
         return is_main and self._runner.running is not None and not self._stop_reason
 
     def run_meanwhile(self, timeout_s: float) -> bool:
-        """See `waiting.Lender`."""
+        """See `lending.Lender`."""
         if not self._queue:
             PeerPoller(self._bulk).poll(timeout_s)
             self._take_in(self._bulk.receive())
@@ -548,7 +548,7 @@ class Engine:
             self.stop(f"stopped by {name}, as when its cluster or batch job ends")
 
     def _leave_for(self, reason: str) -> None:
-        """Stop because the controller says so; the supervisor then starts no replacement."""
+        """Stop at the controller's request; the supervisor then starts no replacement."""
         if self._started is not None:
             self._started.enter(Phase.LEAVING)
         self.stop(reason)
@@ -589,12 +589,12 @@ class Engine:
             if time.monotonic() >= self._orphaned_s + ORPHAN_GRACE_S:
                 self.stop(ORPHANED)
             for message, _ in self._control.receive():
-                self._obey(message)
+                self._handle_order(message)
             self._check_interrupt()
             if self._results.settle(self._control):
                 self._main_waker.wake()  # it may be waiting for room
             self._rescue_results()
-            self._show_live()
+            self._send_live_output()
             while self._reports:
                 self._control.put(self._reports.pop(0))
             self._control.flush()
@@ -608,7 +608,7 @@ class Engine:
         changed: list[Item] = [(message, ()) for message in relay.unanswered()]
         return [returned, *self._results.unacknowledged("bulk"), *changed]
 
-    def _obey(  # noqa: C901, PLR0912 - one arm for each order, and nothing else
+    def _handle_order(  # noqa: C901, PLR0912 - one arm for each order, and nothing else
         self, message: ToEngine
     ) -> None:
         match message:
@@ -624,7 +624,7 @@ class Engine:
                 os.kill(os.getpid(), signal_number(message.signal))
                 self._control.put(SignalSent(message.request_key, message.session_id))
             case WidgetsUsed() if relay.receive(message):
-                self.visit(MainThreadCall(relay.handle))
+                self.call_in_main_thread(MainThreadCall(relay.handle))
             case ClearNamespace():
                 self._between.append(partial(self._clear, message.request_key))
                 self._main_waker.wake()
@@ -671,16 +671,16 @@ class Engine:
         held_s = self._results.held_s
         if self._results and held_s >= RESCUE_PERIOD_S:
             self._results.put_on(self._control)
-        # Not at once, because waking this thread again takes longer than some looks in vain.
+        # Keep polling for a while: a wake-up costs more than a few empty polls.
         self._is_armed = held_s < WATCH_S
 
-    def _note_news(self) -> None:
-        """Note that a task has new output; called from any thread."""
+    def _note_output(self) -> None:
+        """Record that a task has new output; called from any thread."""
         self._has_news = True
         if self._live_due_s == math.inf:
             self._io_waker.wake()
 
-    def _show_live(self) -> None:
+    def _send_live_output(self) -> None:
         """Send the output of the running task, `LIVE_PERIOD_S` after the first of it."""
         now_s = time.monotonic()
         if self._has_news:
@@ -699,7 +699,7 @@ class Engine:
             self._control.put(live)
 
     def _say(self, message: DebuggerSaid) -> None:
-        """Send what the debugger of a task says, after what the task has printed."""
+        """Send the output of a task's debugger, after the task's own output."""
         live = output.take_live()
         if live is not None:
             self._report(live)

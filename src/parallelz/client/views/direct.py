@@ -172,7 +172,7 @@ class DirectView(View):
         Parameters
         ----------
         suffix
-            What the names of these magics end with: ``"_gpu"`` makes ``%px_gpu``.
+            The suffix of the names of these magics: ``"_gpu"`` makes ``%px_gpu``.
         """
         self.client._activate_magics(self, suffix)
 
@@ -563,7 +563,7 @@ ANSWER_TIMEOUT_S = 0.5
 
 
 def ask_first_engine(view: DirectView, name: str, *args: object) -> Value:
-    """Call a built-in task on the first engine of a view; None if it is busy or away.
+    """Call a built-in task on the first engine of a view; None if it is busy or offline.
 
     This is for completions, so it waits only briefly.
     """
@@ -574,6 +574,6 @@ def ask_first_engine(view: DirectView, name: str, *args: object) -> Value:
         result = view._at(first)._builtin_task(name, *args)
         if result.wait(ANSWER_TIMEOUT_S):
             return result.get()
-        with contextlib.suppress(RuntimeError):  # it has come meanwhile
+        with contextlib.suppress(RuntimeError):  # the answer has arrived meanwhile
             result.abort()
     return None

@@ -104,10 +104,10 @@ class View(ABC):
     track
         Has no effect, because `AsyncResult.sent` always works.
     label
-        A text that is stored with the tasks, also in the history. "": none.
+        A string that is stored with the tasks, also in the history. "": none.
     tags
-        A small dictionary of texts and numbers that is stored with the tasks. Queries find them
-        with ``{"tags.NAME": value}``. Names consist of letters, digits, - and _.
+        A small dictionary of strings and numbers that is stored with the tasks. Queries find
+        them with ``{"tags.NAME": value}``. Names consist of letters, digits, - and _.
     keep
         Whether large results of engines on other hosts stay there until you call ``get``.
     """
@@ -127,8 +127,8 @@ class View(ABC):
         self._client = client
         self._connection = client.connection
         self._targets = targets
-        # Of each range of this view's tasks, the first number and the one after the last. There
-        # may be millions if several views take turns, so they must not be objects.
+        # The first number and the end of each range of this view's tasks. There may be millions
+        # if several views take turns, so they must not be objects.
         self._runs = array("q")
         self._block = client.block
 
@@ -211,7 +211,7 @@ class View(ABC):
 
     @property
     def block(self) -> bool:
-        """Whether calls wait for their results, unless their name says it.
+        """Whether calls wait for their results, unless their name ends in sync or async.
 
         A new view copies this from the client, and so does setting it to None.
         """

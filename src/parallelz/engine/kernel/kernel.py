@@ -97,7 +97,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
                 ask=self.raw_input if allow_stdin else None,
             )
         )
-        self._engine.visit(cell)
+        self._engine.call_in_main_thread(cell)
         reply = asyncio.wrap_future(cell.future)
         notice_s = time.monotonic() + BUSY_NOTICE_S
         while not reply.done():
@@ -142,7 +142,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
     def _send_interrupt_children(self) -> None:
         """Interrupt the cell, but never a task."""
         if self._cell is not None:
-            self._engine.interrupt_visit(self._cell)
+            self._engine.interrupt_call(self._cell)
 
     async def do_complete(self, code: str, cursor_pos: int) -> Reply:
         """Complete a name, unless the engine is busy."""
@@ -164,15 +164,15 @@ class EngineKernel(Kernel):  # type: ignore[misc]
 
     async def _answer(self, function: Callable[[], Reply], usual: Reply) -> Reply:
         """Return the answer of the main thread, or a default if that is busy."""
-        visit = MainThreadCall(function)
-        self._engine.visit(visit)
-        answer = asyncio.wrap_future(visit.future)
+        call = MainThreadCall(function)
+        self._engine.call_in_main_thread(call)
+        answer = asyncio.wrap_future(call.future)
         await asyncio.wait([answer], timeout=BUSY_TIMEOUT_S)
-        if visit.future.cancel():
+        if call.future.cancel():
             return usual
         await asyncio.wait([answer], timeout=ANSWER_TIMEOUT_S)
         if not answer.done():
-            self._engine.interrupt_visit(visit)
+            self._engine.interrupt_call(call)
             return usual
         if error := answer.exception():
             self.log.warning("! a frontend gets no help about a name", exc_info=error)

@@ -5,7 +5,7 @@ notice its death, even by SIGKILL, because a pipe that it never writes to breaks
 
 One loop waits for messages, for the ends of children and for deadlines. If the controller wants
 an engine ended, or an engine uses too much memory, it gets signals and a deadline. Whatever the
-cause of a death, `_bury` reports it and decides whether to replace the engine.
+cause of a death, `_handle_exit` reports it and decides whether to replace the engine.
 """
 
 from __future__ import annotations
@@ -79,13 +79,13 @@ class _Successor(NamedTuple):
 
 
 class Supervisor:
-    """Starts engines, ends them when told to, and replaces those that die.
+    """Starts engines, stops them on request, and replaces those that die.
 
     Parameters
     ----------
     plan
-        What to start each engine with. The supervisor enforces its memory limit. With `restart`
-        it replaces engines that end unasked.
+        The settings of each engine. The supervisor enforces its memory limit. With `restart` it
+        replaces engines that exit unexpectedly.
     parent_pid
         The engines end when this process has ended. None: they do not depend on any process.
     orders
@@ -94,11 +94,11 @@ class Supervisor:
         After this time the engines get no new tasks, and end when they have finished the old
         ones. None: never.
     controller_wait_s
-        The engines end if no controller answers for so long.
+        The engines end if no controller answers for this long.
     passes_signals
         Whether to pass signals such as SIGINT on to the engines. SIGTERM always ends all.
     leaves_signals
-        Whether such signals reach the engines directly, so that they are not passed on.
+        Whether such signals reach the engines directly, so that they are not forwarded.
     """
 
     def __init__(
@@ -212,7 +212,7 @@ class Supervisor:
             self._drain_if_due(now_s, link)
             self._pass_signals()
             for child, code in self._reap():
-                self._bury(child, code, link)
+                self._handle_exit(child, code, link)
             link.flush()
             if self._stop_reason or self._is_done(link, now_s):
                 return
@@ -222,7 +222,7 @@ class Supervisor:
             if heard in ready:
                 self._take_orders()
             for message, _ in link.receive():
-                self._obey(message, link)
+                self._handle_order(message, link)
             if self._parent_pid is not None and os.getppid() != self._parent_pid:
                 self._stop_reason = "the process that started it is gone"
             if link.welcome is not None:
@@ -253,7 +253,7 @@ class Supervisor:
             for child in self._children.values():
                 child.signal(number)
 
-    def _obey(self, message: ToSupervisor, link: PeerLink[ToSupervisor]) -> None:
+    def _handle_order(self, message: ToSupervisor, link: PeerLink[ToSupervisor]) -> None:
         match message:
             case Welcome():
                 link.put(self._described())
@@ -288,7 +288,7 @@ class Supervisor:
         return Supervises(list(self._children), len(self._successors), starting)
 
     def _take_stack(self, order: TakeStacks) -> None:
-        """Begin to look at an engine. If it dies, the controller answers instead."""
+        """Request the stack of an engine. If it dies, the controller answers instead."""
         child = self._children.get(order.session_id)
         if child is not None:
             dump = self._dumps.get(child.session_id)
@@ -298,7 +298,7 @@ class Supervisor:
             dump.request_keys.append(order.request_key)
 
     def _answer_with_dumps(self, now_s: float, link: PeerLink[ToSupervisor]) -> float:
-        """Send the stacks that are there; return when to look again."""
+        """Send the stacks that have arrived; return when to poll again."""
         for session_id, dump in list(self._dumps.items()):
             stacks = dump.look(now_s)
             if stacks is not None:
@@ -349,14 +349,14 @@ class Supervisor:
         if limit:
             if now_s >= self._memory_due_s:
                 self._memory_due_s = now_s + MEMORY_CHECK_PERIOD_S
-                self._end_who_uses_more_than(limit, now_s)
+                self._enforce_memory_limit(limit, now_s)
             due_s = self._memory_due_s
         for child in self._children.values():
             child.kill_if_due(now_s)
             due_s = min(due_s, child.kill_due_s)
         return due_s
 
-    def _end_who_uses_more_than(self, limit: int, now_s: float) -> None:
+    def _enforce_memory_limit(self, limit: int, now_s: float) -> None:
         for child in self._children.values():
             used = 0 if child.end_reason else child.memory_used()
             if used > limit:
@@ -382,7 +382,7 @@ class Supervisor:
                 self._dumps.pop(child.session_id, None)
         return ended
 
-    def _bury(self, child: Child, code: int, link: PeerLink[ToSupervisor]) -> None:
+    def _handle_exit(self, child: Child, code: int, link: PeerLink[ToSupervisor]) -> None:
         cause = child.cause(code)
         if code == EXIT_STARTUP and self._plan.log_dir is not None:
             path = log_path(self._plan.log_dir, str(child.pid))

@@ -165,13 +165,13 @@ class Runner:
         self.running = None
         return _report(task, _Failure.of_name(error), started_s)
 
-    def run_visit(self, visit: MainThreadCall[Any]) -> None:
-        """Call the function of a visit, unless it was cancelled."""
-        if not visit.future.set_running_or_notify_cancel():
+    def run_call(self, call: MainThreadCall[Any]) -> None:
+        """Call the function, unless it was cancelled."""
+        if not call.future.set_running_or_notify_cancel():
             return
         try:
-            self.running = visit.task
-            value = visit.function()
+            self.running = call.task
+            value = call.function()
             if self.is_forked:
                 forked.leave()
             self.running = None
@@ -179,9 +179,9 @@ class Runner:
             if self.is_forked:
                 forked.leave(error)
             self.running = None
-            visit.future.set_exception(error)
+            call.future.set_exception(error)
         else:
-            visit.future.set_result(value)
+            call.future.set_result(value)
 
     @contextlib.contextmanager
     def suspended(self) -> Iterator[None]:
