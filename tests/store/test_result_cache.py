@@ -83,6 +83,14 @@ def test_the_limit_deletes_the_function_that_was_unused_for_longest(cache, tmp_p
     assert len(cache.list()) == 2
 
 
+def test_a_program_without_a_limit_keeps_the_one_that_was_chosen(cache, tmp_path, monkeypatch):
+    monkeypatch.setattr("parallelz.store.result_cache.BYTES_MAX", 1000)
+    for name in "abc":
+        fill(Cache(tmp_path, bytes_max="200GB"), name)
+    fill(cache, "d")
+    assert (len(cache.list()), cache.bytes_max) == (4, 200 * 1000**3)
+
+
 def test_data_that_others_could_have_written_is_not_read(cache, monkeypatch):
     shelf = fill(cache)
     (file,) = shelf.path.glob("*.log")

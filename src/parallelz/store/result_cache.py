@@ -3,6 +3,7 @@
 ::
 
     parallelz-cache-1/           the number is the version of the format
+        limit                    the limit in bytes, if the user has ever chosen one
         simulate-3fa9.../        a shelf: the results of one function in one state
             about.json           its name, and the digests of what it depends on
             8c1e....log          records, which only one process appends
@@ -46,6 +47,7 @@ BYTES_MAX = 10 * 1000**3
 BYTES_MAX_VARIABLE = "PARALLELZ_CACHE_BYTES_MAX"
 
 _ABOUT = "about.json"
+_LIMIT = "limit"
 _MAGIC = b"\x93PZ\x01"
 # The magic, the key, the number of frames, the length and checksum of the body, and the
 # checksum of all that. A body has the lengths of the frames, the frames, and the data.
@@ -81,7 +83,8 @@ class Cache:
         None: that of ``cache=True``, which is IPython's directory.
     bytes_max
         The limit, such as ``"50GB"``. Beyond it, the results of the functions that were unused
-        for the longest time are deleted. None: ``$PARALLELZ_CACHE_BYTES_MAX``, or 10 GB.
+        for the longest time are deleted. None: ``$PARALLELZ_CACHE_BYTES_MAX``, or the limit
+        with which the directory was last used, or 10 GB.
     """
 
     def __init__(
@@ -91,12 +94,19 @@ class Cache:
     ) -> None:
         chosen = settings.ipython_dir() if directory is None else Path(directory)
         self.directory = chosen.expanduser().absolute()
-        if bytes_max is None:
-            limit = os.environ.get(BYTES_MAX_VARIABLE) or BYTES_MAX
-            self.bytes_max = named(BYTES_MAX_VARIABLE, to_size, limit)
-        else:
-            self.bytes_max = named("bytes_max", to_size, bytes_max)
         self._root = self.directory / f"{settings.CACHE_FOLDER_PREFIX}{FORMAT}"
+        self._chosen_bytes: int | None = None
+        if bytes_max is not None:
+            self._chosen_bytes = named("bytes_max", to_size, bytes_max)
+        elif limit := os.environ.get(BYTES_MAX_VARIABLE):
+            self._chosen_bytes = named(BYTES_MAX_VARIABLE, to_size, limit)
+
+    @property
+    def bytes_max(self) -> int:
+        """The limit in bytes."""
+        if self._chosen_bytes is not None:
+            return self._chosen_bytes
+        return _stored_limit(self._root)
 
     def __repr__(self) -> str:
         return f"Cache({str(self.directory)!r}, bytes_max={self.bytes_max})"
@@ -130,7 +140,9 @@ class Cache:
     def shelf(self, name: str, digest: bytes) -> Shelf:
         """Return the results of a function in one state, as they are now."""
         shelf = _open_shelf(self._checked_root() / f"{_slug(name)}-{digest.hex()}", os.getpid())
-        shelf.bytes_max = self.bytes_max
+        shelf.bytes_max = limit = self.bytes_max
+        if self._chosen_bytes is not None and limit != _stored_limit(self._root):
+            _store_limit(self._root, limit)
         shelf.refresh()
         with contextlib.suppress(OSError):
             os.utime(shelf.path)  # it is in use
@@ -292,7 +304,7 @@ class Shelf:
             for _, size, path in others:
                 if nbytes <= room:
                     break
-                logger.info("The cache is full; deleting the results in %s", path)
+                logger.warning("The cache is full; deleting the results in %s", path)
                 shutil.rmtree(path, ignore_errors=True)
                 room += size
             # Measure again from time to time, because other programs may be writing, too.
@@ -364,6 +376,23 @@ def _open_own(path: Path) -> BufferedReader:
         file.close()
         raise PermissionError(f"another user could have written {path}")
     return file
+
+
+def _stored_limit(root: Path) -> int:
+    try:
+        with _open_own(root / _LIMIT) as file:
+            return int(file.read())
+    except (OSError, ValueError):
+        return BYTES_MAX
+
+
+def _store_limit(root: Path, bytes_max: int) -> None:
+    """Record a limit, so that a program which chooses none does not shrink the cache."""
+    with contextlib.suppress(OSError):  # storing the results will report it
+        root.mkdir(0o700, parents=True, exist_ok=True)
+        with open(root / f"{secrets.token_hex(8)}.new", "w", opener=_open_private) as file:
+            file.write(str(bytes_max))
+        os.replace(file.name, root / _LIMIT)
 
 
 def _slug(name: str) -> str:

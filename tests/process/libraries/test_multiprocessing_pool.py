@@ -301,6 +301,13 @@ def test_a_script_needs_no_guard_survives_ctrl_c_and_exits_at_once(tmp_path):
     assert "exits before 1 task of its pool finished" in err
 
 
+def test_the_seed_of_the_view_is_not_ignored_silently(rc):
+    with rc.pool() as pool:
+        pool.view.seed = 1
+        with pytest.raises(ValueError, match="would ignore the seed"):
+            pool.map(abs, [1])
+
+
 def test_a_closed_pool_finishes_the_tasks_of_its_view(gate):
     with Pool(1) as pool:
         result = pool.view.map_async(wait_at, [gate] * 2)

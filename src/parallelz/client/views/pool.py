@@ -292,6 +292,11 @@ class ViewPool:
     def _check_running(self) -> None:
         if self._jobs.is_closed:
             raise ValueError("Pool not running")
+        if self.view.seed is not None or self.view.cache:
+            raise ValueError(
+                "the pool's own methods would ignore the seed and the cache of pool.view; call"
+                " pool.view.map_sync(...) or pool.view.apply_async(...) instead"
+            )
 
 
 def call_unpacked(function: Callable[..., T], arguments: Iterable[object]) -> T:
