@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pickle
 from collections import OrderedDict
+from datetime import UTC, datetime, time
 from decimal import Decimal
 from fractions import Fraction
 from typing import Any
@@ -90,6 +91,31 @@ def test_an_item_with_objects_is_never_marked_as_plain() -> None:
     for padding in (0, INLINE_BYTES_MAX):
         item = ItemPickler().dump((payload.PLAIN, (Fraction(1, 3), bytes(padding)), {}))
         assert not are_plain([bytes(item)])
+
+
+class Unit:
+    def __new__(cls, *, name):
+        unit = super().__new__(cls)
+        unit.name = name
+        return unit
+
+    def __getnewargs_ex__(self):
+        return (), {"name": self.name}
+
+    def __repr__(self):
+        return f"Unit({self.name!r})"
+
+
+@pytest.mark.parametrize(
+    "value",
+    [datetime(2021, 10, 31, 2, 30, tzinfo=UTC, fold=1), time(2, 30, fold=1), Unit(name="m")],
+)
+def test_objects_keep_what_only_newer_protocols_store(value: object) -> None:
+    results, calls = ItemPickler(has_head=True), ItemPickler()
+    loaded = load_items([results.dump(value) for _ in range(4)])
+    items = [calls.dump((payload.PLAIN, (value,), {})) for _ in range(4)]
+    loaded += (args[0] for _, args, _ in load_calls(items, 0))
+    assert [*map(repr, loaded)] == [repr(value)] * 8
 
 
 def test_cycles_survive_in_joined_items() -> None:

@@ -178,7 +178,7 @@ class _Rules:
     def __init__(self, *, are_calls: bool) -> None:
         self.item: Any = None  # which is being pickled
         self._are_calls = are_calls
-        self._protocol = PLAIN_PROTOCOL
+        self._protocol = 4  # to reduce objects with; below it, a datetime drops its `fold`
         self.has_objects = False  # whether any item had more than the built-in types
         self.classes: Classes = {}
         self.marks: Sequence[bytes] = ()  # of `payload`, once an object has told its own name
