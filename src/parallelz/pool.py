@@ -68,6 +68,7 @@ class Pool(ViewPool):
         with ExitStack() as started:
             client, self._size = _start(options, started)
             connection, release = client.connection, ExitStack()
+            add_step(connection, builtin_task("name_worker"), (PLAIN, (), {}), [])
             super().__init__(client.load_balanced_view(), initializer, initargs, release.close)
             release.push(started.pop_all())
         if maxtasksperchild is not None:

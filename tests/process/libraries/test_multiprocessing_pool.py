@@ -246,6 +246,16 @@ def test_workers_are_replaced_and_nothing_is_left(temporary):
     assert not list(temporary.iterdir())
 
 
+def test_workers_are_named_and_numbered_before_their_initializer_runs(temporary):
+    def initialize():
+        process = multiprocessing.current_process()
+        os.environ["WORKER"] = f"{process.name} {process._identity}"
+
+    with Pool(1, initialize, maxtasksperchild=1) as pool:
+        found = [pool.apply(os.getenv, ["WORKER"]) for _ in range(2)]
+    assert found == ["PoolWorker-1 (1,)", "PoolWorker-2 (2,)"]
+
+
 def test_a_failed_initializer_raises_its_error(temporary):
     with pytest.raises(ZeroDivisionError):
         Pool(1, divmod, (1, 0))

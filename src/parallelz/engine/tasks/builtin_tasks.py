@@ -29,6 +29,18 @@ def push(namespace: Namespace, values: dict[str, object]) -> None:
             exec(compile(f"{name} = _pushed", "<push>", "exec"), names, {"_pushed": value})
 
 
+def name_worker() -> None:
+    """Give this process a name and a number from 1 up, as `multiprocessing.Pool` does.
+
+    Programs use them to choose a GPU, a scratch file or the row of a progress bar.
+    """
+    import multiprocessing  # only the engines of a pool need it
+
+    process, number = multiprocessing.current_process(), lenders[0].engine_id + 1
+    process.name = f"PoolWorker-{number}"
+    process._identity = (number,)
+
+
 def retire_after(count: int) -> None:
     """Replace this engine when it has run `count` tasks, including the running one."""
     numbers = itertools.count(1)
