@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import weakref
+
 import pytest
 from msgspec import structs
 
-from parallelz.controller.sessions import Session, Sessions
+from parallelz.controller.sessions import Definition, Session, Sessions
 from parallelz.ids import SessionId
 from parallelz.protocol.messages import PROTOCOL_VERSION, Hello, LinkName, PeerInfo, Role
 from parallelz.transport.security import ClusterSecrets
@@ -80,3 +82,15 @@ def test_supervisors_have_reported_when_all_engines_that_they_name_are_back() ->
     supervisor.starting = [SessionId("starting")]
     assert not sessions.have_supervisors_reported(set())
     assert sessions.have_supervisors_reported({SessionId("new")})
+
+
+def test_the_globals_of_a_client_are_freed_when_it_is_gone() -> None:
+    sessions = Sessions(ClusterSecrets("", [], "", {}), "now")
+    session = sessions.link_of(hello("bulk", "", "client")).session
+    buffer = memoryview(bytes(100))
+    is_alive = weakref.ref(buffer)
+    session.known.put(b"digest", Definition("table", b"", [buffer]), 100, ())
+    del buffer
+    assert is_alive() is not None
+    sessions.forget(session, "it has ended", may_return=False)
+    assert is_alive() is None

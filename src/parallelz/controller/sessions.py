@@ -294,6 +294,8 @@ class Sessions:
         for link in session.links:
             self.cut(link)
         self.by_id.pop(session.id, None)
+        # They may hold large globals, and only the garbage collector frees the session.
+        session.known = KnownDefinitions()
         if session.engine is not None:
             self.by_engine.pop(session.engine.engine_id, None)
         if may_return:
