@@ -201,7 +201,7 @@ BUGS = [
     ),
     Bug(
         "a result that arrives before its task is kept",
-        "controller/rejoining",
+        "controller/restart/rejoining",
         "for stray in self._strays.get(client, {}).pop(task_id, ()):",
         "for stray in [*self._strays.get(client, {}).pop(task_id, ())][:0]:",
     ),
@@ -219,7 +219,7 @@ BUGS = [
     ),
     Bug(
         "everything that is acknowledged has been recorded",
-        "controller/recording",
+        "controller/history/recording",
         "        if not self._is_holding_back:\n            self._pending_acks.release_all()",
         "        if link is not None:\n            self._pending_acks.release_all()",
     ),

@@ -17,7 +17,7 @@ from helpers_controller import TIMEOUT_S
 from parallelz import AsyncResult, Client
 from parallelz.client.results.async_result import PICKLE_WAIT_S
 from parallelz.controller.controller import Controller
-from parallelz.controller.recording import Recording
+from parallelz.controller.history.recording import Recording
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX
 from parallelz.transport.security import ClusterSecrets, new_secrets

@@ -18,7 +18,7 @@ import pytest
 import zmq
 from helpers_controller import TIMEOUT_S, RawPeer, running_controller
 
-from parallelz.controller.throttled_log import LINES_MAX
+from parallelz.controller.links.throttled_log import LINES_MAX
 from parallelz.ids import Digest, TaskId
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.envelope import pack

@@ -20,7 +20,7 @@ import pytest
 from helpers_controller import TIMEOUT_S, RawPeer
 
 from parallelz.controller.controller import Controller
-from parallelz.controller.recording import Recording
+from parallelz.controller.history.recording import Recording
 from parallelz.ids import Digest, TaskId, task_id_of
 from parallelz.protocol.messages import (
     AskHistory,

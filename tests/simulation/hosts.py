@@ -16,10 +16,10 @@ from random import Random
 
 import msgspec
 
-from parallelz.controller.recording import Recording
-from parallelz.controller.sessions import Sessions
+from parallelz.controller.history.recording import Recording
+from parallelz.controller.links.sessions import Sessions
+from parallelz.controller.links.throttled_log import ThrottledLog
 from parallelz.controller.tasks import Tasks
-from parallelz.controller.throttled_log import ThrottledLog
 from parallelz.core.events import EngineArrived, EngineLost, Tick
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import number_of, session_of

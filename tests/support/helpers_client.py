@@ -14,7 +14,7 @@ from pathlib import Path
 from helpers_idle_engines import engine_links
 
 from parallelz.controller.controller import Controller
-from parallelz.controller.recording import Recording
+from parallelz.controller.history.recording import Recording
 from parallelz.ids import task_id_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import (

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import ClassVar, TypeVar
 
 from parallelz.controller.controller import Controller
-from parallelz.controller.liveness import Verdict, judge
-from parallelz.controller.recording import Recording
+from parallelz.controller.history.recording import Recording
+from parallelz.controller.links.liveness import Verdict, judge
 from parallelz.protocol.messages import Message, PeerInfo, Role
 from parallelz.protocol.roles import ToClient, ToEngine, ToSupervisor
 from parallelz.transport.network import NetworkOptions

@@ -8,7 +8,7 @@ import socket
 from parallelz import settings
 from parallelz.cli import common
 from parallelz.client.showing import counted
-from parallelz.controller.history_keys import history_keys
+from parallelz.controller.history.keys import history_keys
 from parallelz.errors import ClusterError
 from parallelz.launch.config.files import read_configuration
 from parallelz.store.choice import conninfo_of, is_postgresql

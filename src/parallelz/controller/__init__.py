@@ -1,6 +1,7 @@
 """The controller process: sockets, a clock and a recorder around the core.
 
-Read `controller` first. Its loop receives messages from `sessions`, lets `tasks` and `requests`
-pass them to the core, sends what the core has decided, and ends with `recording`. After a
-restart, `restoring` reads the history and `rejoining` takes the peers back.
+Read `controller` first. Its loop receives messages from `links.sessions`, lets `tasks` and
+`requests` pass them to the core, sends what the core has decided, and ends with
+`history.recording`. After a restart, `restart.restoring` reads the history and
+`restart.rejoining` takes the peers back.
 """

@@ -17,20 +17,20 @@ import msgspec
 
 from parallelz.controller.deadlock import DeadlockDetector
 from parallelz.controller.expected_engines import ExpectedEngines
+from parallelz.controller.history.recording import Recording
+from parallelz.controller.host_data.transfers import TransferMessage
 from parallelz.controller.limits import USUAL_LIMITS, ControllerLimits
-from parallelz.controller.liveness import Verdict, judge
+from parallelz.controller.links.liveness import Verdict, judge
+from parallelz.controller.links.sessions import Link, Session, Sessions
+from parallelz.controller.links.throttled_log import ThrottledLog
 from parallelz.controller.membership import Membership
 from parallelz.controller.memory import MemoryReturn
 from parallelz.controller.outbox import Outbox
-from parallelz.controller.recording import Recording
-from parallelz.controller.rejoining import Rejoining
 from parallelz.controller.requests import Requests
-from parallelz.controller.restoring import Restoring
-from parallelz.controller.sessions import Link, Session, Sessions
+from parallelz.controller.restart.rejoining import Rejoining
+from parallelz.controller.restart.restoring import Restoring
 from parallelz.controller.shared_memory import SharedMemory
 from parallelz.controller.tasks import Tasks
-from parallelz.controller.throttled_log import ThrottledLog
-from parallelz.controller.transfers import TransferMessage
 from parallelz.core.events import Tick
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import SessionId

@@ -6,7 +6,7 @@ another way, such as in a coroutine, cannot. If every engine runs such a task, n
 
 from __future__ import annotations
 
-from parallelz.controller.sessions import Session, Sessions
+from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.core.scheduler import Scheduler
 from parallelz.protocol.messages import Notice
 

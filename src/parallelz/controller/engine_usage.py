@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 
-from parallelz.controller.sessions import Session, Sessions
+from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.ids import EngineId, SessionId
 from parallelz.protocol.messages import MeasureEngines, Usage
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from parallelz.controller.sessions import Sessions
+from parallelz.controller.links.sessions import Sessions
 from parallelz.controller.tasks import Tasks
 from parallelz.core.events import EnginesMissed
 from parallelz.core.scheduler import Scheduler

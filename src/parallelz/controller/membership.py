@@ -13,13 +13,13 @@ from collections.abc import Callable
 
 import msgspec
 
+from parallelz.controller.history.recording import Recording
 from parallelz.controller.limits import USUAL_LIMITS, ControllerLimits
-from parallelz.controller.liveness import Verdict
-from parallelz.controller.recording import Recording
+from parallelz.controller.links.liveness import Verdict
+from parallelz.controller.links.sessions import Link, Session, Sessions
+from parallelz.controller.links.throttled_log import ThrottledLog
 from parallelz.controller.requests import Requests
-from parallelz.controller.sessions import Link, Session, Sessions
 from parallelz.controller.tasks import Tasks
-from parallelz.controller.throttled_log import ThrottledLog
 from parallelz.core.events import ClientForgotten, EngineArrived, EngineLost, EngineReachability
 from parallelz.ids import NOWHERE, SessionId, TaskId
 from parallelz.protocol.envelope import DECODE_ERRORS, Envelope, decode_raw, pack

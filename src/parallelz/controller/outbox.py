@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from parallelz.controller.recording import Recording
-from parallelz.controller.sessions import Sessions
+from parallelz.controller.history.recording import Recording
+from parallelz.controller.links.sessions import Sessions
 from parallelz.protocol.envelope import pack
 from parallelz.transport.link import ACK_DELAY_S, UNSENT_ACKS_MAX
 from parallelz.transport.zmq_server import MessageRouter

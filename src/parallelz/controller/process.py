@@ -21,8 +21,8 @@ import msgspec
 
 from parallelz import settings
 from parallelz.controller.controller import Controller
+from parallelz.controller.history.recording import Recording
 from parallelz.controller.options import ControllerOptions
-from parallelz.controller.recording import Recording
 from parallelz.core.placement import Room, UnknownScheme, scheme_named
 from parallelz.core.scheduler import Scheduler
 from parallelz.errors import ClusterError

@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 
 from parallelz import settings
-from parallelz.controller.history_keys import history_keys, home_host
+from parallelz.controller.history.keys import history_keys, home_host
 from parallelz.options.option import from_json
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.connection import ConnectionInfo

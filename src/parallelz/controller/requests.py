@@ -10,8 +10,8 @@ import msgspec
 from msgspec import structs
 
 from parallelz.controller.engine_usage import EngineUsage
-from parallelz.controller.recording import Recording
-from parallelz.controller.sessions import Session, Sessions
+from parallelz.controller.history.recording import Recording
+from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.controller.stack_requests import StackRequests
 from parallelz.controller.tasks import Tasks
 from parallelz.core.events import EnginesDismissed, EnginesMissed

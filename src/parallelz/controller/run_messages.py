@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from parallelz.controller.staging import Stage
+from parallelz.controller.host_data.staging import Stage
 from parallelz.controller.work import KeptResult, Work
 from parallelz.core.events import PlaceBatch
 from parallelz.ids import Digest, task_id_of

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from parallelz.controller.sessions import Session, Sessions
+from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import AskStacks, ErrorInfo, Reply, StacksTaken, TakeStacks
 

@@ -9,14 +9,14 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import assert_never
 
-from parallelz.controller.host_data import HostData
+from parallelz.controller.history.lookups import LookUps
+from parallelz.controller.history.recording import Recording
+from parallelz.controller.host_data.coordinator import HostData
+from parallelz.controller.host_data.staging import Stage
 from parallelz.controller.limits import USUAL_LIMITS, ControllerLimits
-from parallelz.controller.lookups import LookUps
-from parallelz.controller.recording import Recording
+from parallelz.controller.links.sessions import Definition, Session, Sessions
+from parallelz.controller.links.throttled_log import ThrottledLog
 from parallelz.controller.run_messages import Runs
-from parallelz.controller.sessions import Definition, Session, Sessions
-from parallelz.controller.staging import Stage
-from parallelz.controller.throttled_log import ThrottledLog
 from parallelz.controller.work import KeptResult, Work
 from parallelz.core.batch import Batch
 from parallelz.core.events import (

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from parallelz.controller.sessions import Definition
+from parallelz.controller.links.sessions import Definition
 from parallelz.core.progress import Tally
 from parallelz.ids import Digest, TaskId
 from parallelz.protocol.buffers import size_of

@@ -13,9 +13,9 @@ from collections.abc import Callable, Sequence
 
 from msgspec import structs
 
-from parallelz.controller.inputs import Inputs
-from parallelz.controller.sessions import Session, Sessions
-from parallelz.controller.transfers import Transfers
+from parallelz.controller.host_data.inputs import Inputs
+from parallelz.controller.host_data.transfers import Transfers
+from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.controller.work import KeptResult, Work
 from parallelz.core.events import ClientForgotten, EndBatch
 from parallelz.core.locality import Locality

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from parallelz.controller.sessions import Definition
-from parallelz.controller.spill import SpilledArguments
+from parallelz.controller.history.spill import SpilledArguments
+from parallelz.controller.links.sessions import Definition
 from parallelz.controller.work import KeptResult, Work
 from parallelz.ids import Digest, SessionId, TaskId, task_id_of
 from parallelz.protocol.messages import TaskOptions

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 
 import msgspec
 
+from parallelz.controller.history.recording import Recording
+from parallelz.controller.links.sessions import Definition, Sessions
 from parallelz.controller.membership import Membership
-from parallelz.controller.recording import Recording
-from parallelz.controller.rejoining import Rejoining
-from parallelz.controller.sessions import Definition, Sessions
+from parallelz.controller.restart.rejoining import Rejoining
 from parallelz.controller.tasks import Tasks
 from parallelz.core.events import RecoveryBegan, RecoveryLoaded, RecoveryMayEnd
 from parallelz.ids import Digest, SessionId

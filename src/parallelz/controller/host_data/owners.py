@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 
-from parallelz.controller.sessions import PAST_COUNT_MAX, Sessions
+from parallelz.controller.links.sessions import PAST_COUNT_MAX, Sessions
 from parallelz.core.locations import Locations, Site, Value
 from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.held import owner_of, task_of

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from parallelz.controller.sessions import Definition
+from parallelz.controller.links.sessions import Definition
 from parallelz.controller.work import KeptResult, Work
 from parallelz.ids import Digest, SessionId, TaskId, number_of
 from parallelz.options.values import size_text

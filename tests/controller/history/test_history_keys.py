@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from parallelz import settings
-from parallelz.controller.history_keys import history_keys, home_host
+from parallelz.controller.history.keys import history_keys, home_host
 from parallelz.store.interface import StoreError
 
 

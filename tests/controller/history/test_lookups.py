@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from parallelz.controller.lookups import ASK_AGAIN_PERIOD_S, ON_ITS_WAY_S, LookUps
-from parallelz.controller.recording import Recording
-from parallelz.controller.sessions import UNKNOWN_PEER, Session, Sessions
+from parallelz.controller.history.lookups import ASK_AGAIN_PERIOD_S, ON_ITS_WAY_S, LookUps
+from parallelz.controller.history.recording import Recording
+from parallelz.controller.links.sessions import UNKNOWN_PEER, Session, Sessions
 from parallelz.core.events import EndsFound, LookUpTasks
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import Digest, SessionId, TaskId

@@ -10,14 +10,14 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable
 
-from parallelz.controller.hand_over import HandOver
-from parallelz.controller.inputs import Inputs
+from parallelz.controller.history.recording import Recording
+from parallelz.controller.host_data.hand_over import HandOver
+from parallelz.controller.host_data.inputs import Inputs
+from parallelz.controller.host_data.lineage import Lineage
+from parallelz.controller.host_data.staging import Stage, Staging
+from parallelz.controller.host_data.transfers import TransferMessage, Transfers
 from parallelz.controller.limits import ControllerLimits
-from parallelz.controller.lineage import Lineage
-from parallelz.controller.recording import Recording
-from parallelz.controller.sessions import Session, Sessions
-from parallelz.controller.staging import Stage, Staging
-from parallelz.controller.transfers import TransferMessage, Transfers
+from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.controller.work import Work
 from parallelz.core.events import Event, PlaceBatch
 from parallelz.core.scheduler import Scheduler

@@ -20,9 +20,9 @@ from typing import NamedTuple
 
 import msgspec
 
+from parallelz.controller.history.recording import Recording
+from parallelz.controller.links.sessions import Definition, Link, Session, Sessions
 from parallelz.controller.membership import Membership
-from parallelz.controller.recording import Recording
-from parallelz.controller.sessions import Definition, Link, Session, Sessions
 from parallelz.controller.tasks import Tasks, ids_of
 from parallelz.core.events import (
     ClientReturned,

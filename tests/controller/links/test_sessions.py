@@ -7,7 +7,7 @@ import weakref
 import pytest
 from msgspec import structs
 
-from parallelz.controller.sessions import Definition, Session, Sessions
+from parallelz.controller.links.sessions import Definition, Session, Sessions
 from parallelz.ids import SessionId
 from parallelz.protocol.messages import PROTOCOL_VERSION, Hello, LinkName, PeerInfo, Role
 from parallelz.transport.security import ClusterSecrets

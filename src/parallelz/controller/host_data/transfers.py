@@ -12,9 +12,9 @@ from collections.abc import Callable, Hashable, Sequence
 
 import msgspec
 
+from parallelz.controller.host_data.owners import Owners
 from parallelz.controller.limits import ControllerLimits
-from parallelz.controller.owners import Owners
-from parallelz.controller.sessions import Session, Sessions
+from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.core.locations import CONTROLLER, Changed, Drop, Fetch, Locations, Site, Value
 from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.buffers import Buffer, is_gone, new_block, size_of

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from parallelz.controller import recording as recording_module
-from parallelz.controller.limits import ControllerLimits
-from parallelz.controller.recording import (
+from parallelz.controller.history import recording as recording_module
+from parallelz.controller.history.recording import (
     RECORD_PERIOD_S,
     RECORDS_COUNT_MAX,
     STUCK_S,
     Recording,
 )
-from parallelz.controller.sessions import UNKNOWN_PEER, Session
+from parallelz.controller.limits import ControllerLimits
+from parallelz.controller.links.sessions import UNKNOWN_PEER, Session
 from parallelz.ids import Digest, EngineId, SessionId, TaskId
 from parallelz.protocol.messages import (
     AskHistory,

@@ -18,8 +18,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from parallelz.controller.record_items import RecordItem
-from parallelz.controller.sessions import Link, Session
+from parallelz.controller.links.record_items import RecordItem
+from parallelz.controller.links.sessions import Link, Session
 from parallelz.ids import TaskId
 
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import logging
 
-from parallelz.controller.sessions import Session, Sessions
-from parallelz.controller.transfers import Transfers
+from parallelz.controller.host_data.transfers import Transfers
+from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.core.locations import Site
 from parallelz.core.roster import Roster
 from parallelz.ids import EngineId

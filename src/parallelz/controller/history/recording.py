@@ -24,13 +24,13 @@ from typing import Protocol
 
 import msgspec
 
+from parallelz.controller.history.retention_warning import RetentionWarning
+from parallelz.controller.history.spill import SpilledArguments
+from parallelz.controller.history.unclaimed import Unclaimed
 from parallelz.controller.limits import USUAL_LIMITS, ControllerLimits
-from parallelz.controller.pending_acks import PendingAcks
-from parallelz.controller.record_items import RecordItem, Unencoded, message_for
-from parallelz.controller.retention_warning import RetentionWarning
-from parallelz.controller.sessions import Link, Session
-from parallelz.controller.spill import SpilledArguments
-from parallelz.controller.unclaimed import Unclaimed
+from parallelz.controller.links.pending_acks import PendingAcks
+from parallelz.controller.links.record_items import RecordItem, Unencoded, message_for
+from parallelz.controller.links.sessions import Link, Session
 from parallelz.ids import Digest, SessionId, TaskId, session_of, task_id_of
 from parallelz.lru import LRU
 from parallelz.options.values import size_text

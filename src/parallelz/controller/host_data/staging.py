@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Sequence
 
-from parallelz.controller.sessions import Session, Sessions
-from parallelz.controller.transfers import Transfers
+from parallelz.controller.host_data.transfers import Transfers
+from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.core.events import InputLost
 from parallelz.core.locations import Site, Value
 from parallelz.ids import TaskId

@@ -11,8 +11,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from parallelz.controller.pending_acks import Hold, PendingAcks
-from parallelz.controller.record_items import RecordItem
+from parallelz.controller.links.pending_acks import Hold, PendingAcks
+from parallelz.controller.links.record_items import RecordItem
 from parallelz.ids import TaskId
 
 

@@ -11,9 +11,9 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from parallelz.controller.recording import Recording
-from parallelz.controller.sessions import Sessions
-from parallelz.controller.transfers import Transfers
+from parallelz.controller.history.recording import Recording
+from parallelz.controller.host_data.transfers import Transfers
+from parallelz.controller.links.sessions import Sessions
 from parallelz.controller.work import KeptResult
 from parallelz.core.events import AskValues, Event, ValueProvided
 from parallelz.core.locations import Value

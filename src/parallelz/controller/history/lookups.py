@@ -13,8 +13,8 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
-from parallelz.controller.recording import Recording
-from parallelz.controller.sessions import Sessions
+from parallelz.controller.history.recording import Recording
+from parallelz.controller.links.sessions import Sessions
 from parallelz.core.board import HOW
 from parallelz.core.events import EndsFound, PastEnd
 from parallelz.core.scheduler import Scheduler

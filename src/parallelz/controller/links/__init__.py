@@ -1,0 +1,1 @@
+"""The controller's end of its links: `sessions`, their acknowledgements, and who is alive."""
