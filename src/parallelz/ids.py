@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import NewType
 
 TaskId = NewType("TaskId", str)
@@ -85,3 +85,14 @@ def ranges(numbers: Iterable[int]) -> list[tuple[int, int]]:
         else:
             found.append((number, number))
     return found
+
+
+def series_end(numbers: Sequence[int], place: int, count_max: int) -> int:
+    """Return the place behind the consecutive numbers from `place` on."""
+    end_max = min(place + count_max, len(numbers))
+    if isinstance(numbers, range):
+        return end_max
+    number, end = numbers[place], place + 1
+    while end < end_max and numbers[end] == number + end - place:
+        end += 1
+    return end

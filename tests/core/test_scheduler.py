@@ -26,10 +26,12 @@ from parallelz.core.events import (
     EndsFound,
     EnginesDismissed,
     Event,
+    InputsAwaited,
     KillEngine,
     LookUpTasks,
     PastEnd,
     RecallTasks,
+    StopTask,
     Tick,
     Warn,
 )
@@ -616,3 +618,14 @@ def test_story_tells_what_happened() -> None:
         (TaskState.READY, TaskState.PLACED),
         (TaskState.PLACED, TaskState.ENDED),
     ]
+
+
+def test_max_runtime_does_not_count_the_wait_for_data() -> None:
+    play = Play(1)
+    play(msgspec.structs.replace(submit(0), options=TaskOptions(max_runtime_s=2.0)))
+    for play.now_s in (1.0, 2.5, 4.0):
+        assert play(Tick()) == play(InputsAwaited(task(0), 0.2)) == []
+    play.now_s = 6.1
+    assert play(Tick()) == []
+    play.now_s = 6.3
+    assert [type(action) for action in play(Tick())].count(StopTask) == 1

@@ -446,6 +446,16 @@ class Board:
             if task.id not in self.alarms.by_task:
                 self.alarms.set(task.id, Alarm.OVERRUN, due_s)
 
+    def postpone_limit(self, task_id: TaskId, delay_s: float) -> None:
+        """Count the `max_runtime` of a task that cannot start yet from `delay_s` ahead."""
+        task = self.tasks.find(task_id)
+        if task is None or task.engine_id is None or task.options is None:
+            return
+        limit_s = task.options.max_runtime_s
+        is_current = self.roster.engines[task.engine_id].current is task
+        if limit_s > 0 and is_current and task.stop is Stop.NO:
+            self.alarms.set(task.id, Alarm.OVERRUN, self.now_s + delay_s + limit_s)
+
     def recall_waiting(self, engine: Engine, *, is_direct: bool = True) -> None:
         """Recall the tasks queued behind the one that an engine is running.
 

@@ -148,6 +148,13 @@ class ValueProvided(Item, frozen=True):
     loss: str = ""  # what has happened to a value that was held on a host
 
 
+class InputsAwaited(Item, frozen=True):
+    """A placed task waits for data, and may do so for `next_s` until this is reported again."""
+
+    task_id: TaskId
+    next_s: float
+
+
 class InputLost(Item, frozen=True):
     """A placed task was not sent to its engine, because one of its inputs is lost."""
 
@@ -172,6 +179,7 @@ Event = (
     | RunMeanwhile
     | EndsFound
     | ValueProvided
+    | InputsAwaited
     | InputLost
     | EngineArrived
     | EngineReachability

@@ -13,7 +13,6 @@ an engine, then the others by priority and by which client's turn it is.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import assert_never
 
 from parallelz.core.alarms import Alarm
@@ -35,6 +34,7 @@ from parallelz.core.events import (
     EnginesMissed,
     Event,
     InputLost,
+    InputsAwaited,
     KillEngine,
     RecoveryBegan,
     RecoveryLoaded,
@@ -59,7 +59,7 @@ from parallelz.core.roster import (
 from parallelz.core.shortage import Shortage
 from parallelz.core.task import ENDED, READY, WAITING, Stop, Transition
 from parallelz.errors import InitializerFailed
-from parallelz.ids import EngineId, SessionId, TaskId
+from parallelz.ids import EngineId, SessionId, TaskId, series_end
 from parallelz.protocol.messages import (
     AbortTasks,
     BatchFinished,
@@ -177,6 +177,8 @@ class Scheduler:
                 self._intake.take_ends(event)
             case ValueProvided():
                 self._intake.take_value(event)
+            case InputsAwaited():
+                self.board.postpone_limit(event.task_id, event.next_s)
             case InputLost():
                 self._intake.await_inputs(event)
             case ClientForgotten():
@@ -267,7 +269,7 @@ class Scheduler:
                 ran_s = completed_s[place] - started_s[place]
                 place += 1
             else:
-                end = _series_end(numbers, place, batch.end - number)
+                end = series_end(numbers, place, batch.end - number)
                 batch = self.tasks.cut(batch, number, number + end - place)
                 ran_s = sum(completed_s[place:end]) - sum(started_s[place:end])
                 place = end
@@ -674,17 +676,6 @@ class Scheduler:
             what = "ran too long" if task.stop is Stop.OVERRUN else "was cancelled"
             reason = f"killed, as its task {task.name} {what} and did not stop"
             self.board.actions.append(KillEngine(engine.id, reason))
-
-
-def _series_end(numbers: Sequence[int], place: int, count_max: int) -> int:
-    """Return the place behind the consecutive numbers from `place` on."""
-    end_max = min(place + count_max, len(numbers))
-    if isinstance(numbers, range):
-        return end_max
-    number, end = numbers[place], place + 1
-    while end < end_max and numbers[end] == number + end - place:
-        end += 1
-    return end
 
 
 def _bound_for(batch: Batch, engine_ids: list[EngineId]) -> bool:

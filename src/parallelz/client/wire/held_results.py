@@ -8,6 +8,7 @@ the result or asked for ``keep=True``. The hosts hold a result until its answer 
 from __future__ import annotations
 
 import contextlib
+import logging
 import math
 import os
 import time
@@ -22,6 +23,7 @@ from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.pump import Pump
 from parallelz.errors import ClusterError
 from parallelz.ids import TaskId, number_of
+from parallelz.options.values import size_text
 from parallelz.protocol.buffers import Buffer, new_block
 from parallelz.protocol.held import first_marker, task_of
 from parallelz.protocol.messages import TaskEnded
@@ -46,7 +48,16 @@ from parallelz.protocol.transfers import (
 DELAY_S = 0.25  # most results that other tasks need are dropped sooner
 URGENT_COUNT_MAX = 4  # copies at a time for which the program waits
 
+FINISH_NOTICE_S = 3.0
+FINISH_STALL_S = 60.0  # a lost result may wait for ever for an engine that computes it again
+
+logger = logging.getLogger(__name__)
+
 HeldMessage = ToReader | CheckResults | ResultLost | ResultReplaced
+
+
+def _missing(results: Iterable[HeldResult]) -> str:
+    return size_text(sum(held.nbytes for held in results if not held.is_settled))
 
 
 class _Copy:
@@ -160,8 +171,21 @@ class HeldResults:
     def finish(self) -> None:
         """Wait for the copies that the program expects to have, before it loses the cluster."""
         results = [ref() for ref in self._by_task.valuerefs()]
+        wanted = [r for r in filter(None, results) if not r.is_kept and r.is_wanted()]
         with contextlib.suppress(ClusterError):
-            self.wait(r for r in filter(None, results) if not r.is_kept and r.is_wanted())
+            if self.wait(wanted, FINISH_NOTICE_S):
+                return
+            logger.warning("Waiting for %s of results from other hosts", _missing(wanted))
+            piece_count = -1
+            while piece_count != self.piece_count:
+                piece_count = self.piece_count
+                if self.wait(wanted, FINISH_STALL_S):
+                    return
+            logger.warning(
+                "Giving up %s of results: nothing has arrived for %g s",
+                _missing(wanted),
+                FINISH_STALL_S,
+            )
 
     # -- for the driver ------------------------------------------------------------------------
 

@@ -19,7 +19,7 @@ from parallelz.controller.host_data.transfers import TransferMessage, Transfers
 from parallelz.controller.limits import ControllerLimits
 from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.controller.work import Work
-from parallelz.core.events import Event, PlaceBatch
+from parallelz.core.events import Event, InputsAwaited, PlaceBatch
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import SessionId, TaskId, number_of, session_of
 from parallelz.protocol.answers import DataLog, HostLoad, PastTransfer
@@ -53,6 +53,7 @@ class HostData:
     ) -> None:
         self._scheduler = scheduler
         self._sessions = sessions
+        self._later = later
         self._timers_s = 0.0
         self._unix_time_s = recording.unix_time_s
         self._past: deque[PastTransfer] = deque(maxlen=LOG_LENGTH_MAX)
@@ -130,6 +131,8 @@ class HostData:
         if not is_restoring:
             self.transfers.owners.check_timers(now_s, self._is_needed)
         self.staging.check_timers()
+        for task_id in self.staging.waiting_tasks():
+            self._later.append((InputsAwaited(task_id, TIMERS_PERIOD_S), SessionId("")))
         self.hand_over.advance()
 
     def _is_needed(self, task_id: TaskId) -> bool:

@@ -132,9 +132,8 @@ class Staging:
                 del self.stages[engine]
 
     def _advance(self, stage: Stage, changed: Sequence[str]) -> None:
-        for (
-            staged
-        ) in stage.waiting:  # a task may have thousands of inputs, so not all each time
+        for staged in stage.waiting:
+            # A task may have thousands of inputs, so only those that changed are checked.
             keys = (
                 staged.keys
                 if staged.missing is None
@@ -195,6 +194,13 @@ class Staging:
     def _release(self, staged: _Staged) -> None:
         for value in staged.held:
             self._locations.release(value, staged)
+
+    def waiting_tasks(self) -> Iterable[TaskId]:
+        """Yield the first task of each engine that is held back."""
+        for stage in self.stages.values():
+            messages = (staged.message for staged in stage.waiting)
+            if task := next((each for each in messages if isinstance(each, RunTask)), None):
+                yield task.task_id
 
     def check_timers(self) -> None:
         """Release what engines have received, and the controller's spare copies."""
