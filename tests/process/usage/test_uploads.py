@@ -30,7 +30,7 @@ def _forget_uploads() -> Iterator[None]:
     yield
     watch = user_modules._watch
     watch._uploads, watch._uploaded = {}, {}
-    watch._look()
+    watch._refresh()
 
 
 def test_the_path_of_an_upload_is_valid_on_engines(

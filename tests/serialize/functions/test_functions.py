@@ -194,7 +194,7 @@ def test_what_another_program_has_set_replaces_no_value_of_this_one(engine: Engi
     client.run("x = threading.Lock()")
     with pytest.raises(NameError, match="'x'"):
         engine.take(client, "f")()
-    injected_globals.uncover()  # as before a pull
+    injected_globals.unshadow()  # as before a pull
     assert engine.namespace["x"] == 1
     client.run("x = 4")
     assert engine.take(client, "f")() == 4
@@ -230,7 +230,7 @@ def test_the_last_output_at_a_prompt_is_that_of_the_client(engine: Engine) -> No
     engine.namespace.update(_=1, Out={1: 1})
     client = Client("_ = 2; Out = {1: 3}\ndef f(): return _, Out[1]")
     assert engine.take(client, "f")() == (2, 3)
-    current_injected_globals().uncover()
+    current_injected_globals().unshadow()
     assert engine.namespace["_"] == 1
 
 
