@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import importlib
 import logging
 import math
@@ -112,6 +113,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Run engines until they are told to end; return the exit status."""
     args = build_parser().parse_args(argv)
     _log_own_events()
+    gc.freeze()  # imported objects live as long as the process, so never search them
     try:
         if not args.orders:
             return _run(args, read_connection(args.file, args.wait_s), None)
