@@ -170,6 +170,7 @@ def serve(
             controller.wait_ready()
             _await_end(controller, owner)
         finally:
+            _ignore_signals()  # `release` may cancel this very job, which must still clean up
             controller.stop()
         if not controller.has_failed:
             cluster_file.release(
@@ -206,9 +207,13 @@ def _await_end(controller: LocalController, owner: OwnerFile | None) -> None:
                 return
 
 
-def _stop(number: int, frame: object) -> None:
+def _ignore_signals() -> None:
     for each in STOPPED_BY:
         signal.signal(each, signal.SIG_IGN)
+
+
+def _stop(number: int, frame: object) -> None:
+    _ignore_signals()
     raise KeyboardInterrupt
 
 
