@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import decimal
 import doctest
 import os
 import re
@@ -52,7 +53,8 @@ def _run(
     names = {"__name__": "__main__", **names}
     test = doctest.DocTest(examples, names, name, str(page), 0, None)
     report: list[str] = []
-    outcome = doctest.DocTestRunner(optionflags=OPTIONS).run(test, out=report.append)
+    with decimal.localcontext():  # a page sets the precision, which later tests must not have
+        outcome = doctest.DocTestRunner(optionflags=OPTIONS).run(test, out=report.append)
     assert outcome.attempted == len(examples) > 0
     assert outcome.failed == 0, "".join(report)
 
