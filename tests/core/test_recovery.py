@@ -160,6 +160,19 @@ def test_a_failure_on_a_dead_engine_uses_up_a_retry_of_a_task_that_comes_again()
     assert ended(cluster.do(finish(7, ok=False), engine_session(1))) == [(7, "error")]
 
 
+@pytest.mark.parametrize("awaited", [[], [(7, 7)]])
+def test_a_task_that_failed_on_a_dead_engine_waits_for_the_report_of_its_retry(awaited):
+    cluster = Restarted()  # the history knows no engine
+    cluster.do(RecoveryLoaded())
+    cluster.returns(2)
+    cluster.do(ResultKept(task(7), 1, "error"), engine_session(0))
+    cluster.do(died(0, 7))
+    cluster.do(ClientReturns(ME, awaited))
+    actions = cluster.do(submit(7, retries=1), ME)
+    assert placed(actions) == ended(actions) == []
+    assert ended(cluster.do(finish(7), engine_session(1))) == [(7, "ok")]
+
+
 def test_if_nobody_knows_what_a_dead_engine_had_started_all_that_it_may_have_had_has():
     cluster = Restarted(0, 1)
     cluster.do(submit(0), ME)

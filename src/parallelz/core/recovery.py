@@ -149,9 +149,10 @@ class Recovery:
         """Handle a new task from before the restart; return False if it should simply run."""
         claims = self._claims.get(task.session_id)
         claim = None if claims is None else claims.pop(task.id, None)
-        if claim is not None:
-            return self._settle(task, claim) or self._end_if_answered(task)
-        is_old = self._is_loading or task.session_id in self._returning
+        if claim is not None and self._settle(task, claim):
+            return True
+        # After a lost or failed run, an engine that has not reported yet may have the retry.
+        is_old = claim is not None or self._is_loading or task.session_id in self._returning
         if self.is_holding:
             return self._hold(task, is_old=is_old)
         return is_old and self._is_over_for(task)
