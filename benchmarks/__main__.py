@@ -11,7 +11,7 @@ from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
 
-from benchmarks.figures import OURS, Cell, Figures, render
+from benchmarks.figures import OURS, ROWS, Cell, Figures, render
 from benchmarks.install import DEFAULT_VENVS
 from benchmarks.machine import (
     NOISE_MAX,
@@ -20,7 +20,6 @@ from benchmarks.machine import (
     measure_speed,
     noise,
 )
-from benchmarks.rows import ROW_BY_KEY, ROWS, Row
 from benchmarks.runner import PEERS, ROOT, Outcome, interpreter_of, run_peer
 
 RESULTS_DIR = Path(__file__).parent / "results"
@@ -31,12 +30,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     peers = []
     for peer in args.peers:
         if interpreter_of(args.venvs, peer) is None:
-            say(
-                f"{peer}: skipped, for it is not installed: python -m benchmarks.install {peer}"
-            )
+            say(f"{peer} is skipped; install it with python -m benchmarks.install {peer}")
         else:
             peers.append(peer)
-    figures: Figures = {row.key: {} for row in args.only}
+    figures: Figures = {key: {} for key in args.only}
     versions: dict[str, dict[str, str]] = {}
     speeds: list[Speed] = []
     begun = datetime.now(UTC)
@@ -45,30 +42,29 @@ def main(argv: Sequence[str] | None = None) -> int:
         say(f"round {number + 1}: copies {speeds[-1].copy_gb_s:.1f} GB/s,", end=" ")
         say(f"{speeds[-1].loop_ns:.1f} ns per turn of a loop")
         for peer in (OURS, *peers):
-            for keys in _batches(args.only, is_first=number == 0):
-                say(f"  {peer}: {', '.join(keys)}")
-                outcome = run_peer(peer, keys, args.venvs, quick=args.quick)
-                versions[peer] = outcome.versions or versions.get(peer, {})
-                take_in(figures, peer, keys, outcome)
-    print(render(figures, peers))
+            say(f"  {peer}")
+            outcome = run_peer(peer, args.only, args.venvs, quick=args.quick)
+            versions[peer] = outcome.versions or versions.get(peer, {})
+            take_in(figures, peer, args.only, outcome)
+    print(render(figures, [OURS, *peers]))
     if noise(speeds) > NOISE_MAX:
         say(f"noisy: the machine's own speed changed by a factor of {noise(speeds):.2f}")
     if args.json:
         entry = ledger_entry(begun, args, figures, versions, speeds)
         say(f"written: {write_entry(entry)}")
-    return 0 if all(OURS in figures[row.key] for row in args.only) else 1
+    return 1 if any(cells[OURS].failure for cells in figures.values()) else 0
 
 
 def build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
     parser.add_argument(
-        "--only", type=_rows, default=list(ROWS), metavar="ROWS", help=", ".join(ROW_BY_KEY)
+        "--only", type=_rows, default=list(ROWS), metavar="ROWS", help=", ".join(ROWS)
     )
     parser.add_argument(
         "--peers", type=_peers, default=list(PEERS), help=f"{', '.join(PEERS)}; or none"
     )
     parser.add_argument("--repeat", type=int, default=3, help="rounds; default 3")
-    parser.add_argument("--json", action="store_true", help="write a ledger entry, too")
+    parser.add_argument("--json", action="store_true", help="also write results/")
     parser.add_argument("--quick", action="store_true", help="less of everything, for a look")
     parser.add_argument("--venvs", type=Path, default=DEFAULT_VENVS, metavar="DIR")
     return parser
@@ -83,11 +79,8 @@ def take_in(figures: Figures, peer: str, keys: Sequence[str], outcome: Outcome) 
             value = fact["value"]
             assert isinstance(value, int | float)
             cell.samples.append(float(value))
-            cell.note = str(fact.get("note", ""))
         elif "unsupported" not in fact:
-            reason = str(fact.get("error") or outcome.failure or "no figure")
-            cell.note = f"FAILED: {reason}"
-            say(f"    {key}: {cell.note}")
+            cell.failure = str(fact.get("error") or outcome.failure or "no figure")
 
 
 def ledger_entry(
@@ -107,8 +100,7 @@ def ledger_entry(
         "speeds": [speed._asdict() for speed in speeds],
         "versions": versions,
         "figures": {
-            key: {"unit": ROW_BY_KEY[key].unit, "must_reach": ROW_BY_KEY[key].must_reach}
-            | {"peers": {peer: asdict(cell) for peer, cell in cells.items()}}
+            key: {peer: asdict(cell) for peer, cell in cells.items()}
             for key, cells in figures.items()
         },
     }
@@ -126,13 +118,6 @@ def say(text: str, end: str = "\n") -> None:
     print(text, end=end, file=sys.stderr, flush=True)
 
 
-def _batches(rows: Sequence[Row], *, is_first: bool) -> list[list[str]]:
-    """Return what is measured in one process each: most together, some apart."""
-    together = [row.key for row in rows if not row.is_apart]
-    apart = [[row.key] for row in rows if row.is_apart and is_first]
-    return ([together] if together else []) + apart
-
-
 def _commit() -> str:
     command = ["git", "-C", str(ROOT), "describe", "--always", "--dirty"]
     try:
@@ -142,11 +127,11 @@ def _commit() -> str:
     return done.stdout.strip()
 
 
-def _rows(text: str) -> list[Row]:
-    unknown = [key for key in text.split(",") if key not in ROW_BY_KEY]
+def _rows(text: str) -> list[str]:
+    unknown = [key for key in text.split(",") if key not in ROWS]
     if unknown:
         raise argparse.ArgumentTypeError(f"there is no row {unknown[0]!r}")
-    return [row for row in ROWS if row.key in text.split(",")]
+    return [key for key in ROWS if key in text.split(",")]
 
 
 def _peers(text: str) -> list[str]:

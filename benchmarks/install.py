@@ -17,8 +17,6 @@ DEFAULT_VENVS = Path(__file__).parent / ".venvs"
 
 _COMMON = ("numpy", "psutil")
 REQUIREMENTS: dict[str, tuple[str, ...]] = {
-    "loky": ("loky", *_COMMON),
-    "mpi4py": ("mpi4py", "mpich", *_COMMON),
     "ray": ("ray", *_COMMON),
     "parsl": ("parsl", *_COMMON),
     "dask": ("distributed", *_COMMON),

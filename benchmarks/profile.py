@@ -24,7 +24,7 @@ from pathlib import Path
 
 import psutil
 
-from benchmarks.peers.peer import Peer, with_children
+from benchmarks.peers.peer import Peer
 
 DEFAULT_VENVS = Path(__file__).parent / ".venvs"
 SAMPLES_PER_S = 250
@@ -84,7 +84,7 @@ def processes_of(controller_pid: int) -> dict[str, int]:
     """Return the processes of this process's cluster, by what they are to a reader."""
     named = {"client": os.getpid()}
     engine_count = 0
-    for pid in with_children([os.getpid()]):
+    for pid in [os.getpid(), *(each.pid for each in psutil.Process().children(recursive=True))]:
         command = " ".join(psutil.Process(pid).cmdline())
         if pid == controller_pid:
             named["controller"] = pid
@@ -99,7 +99,7 @@ def processes_of(controller_pid: int) -> dict[str, int]:
 def _profile(peer: Peer, args: argparse.Namespace, spy: Path, directory: Path) -> None:
     run = WORKS[args.work]
     run(peer)  # what only the first tasks do is not what is asked
-    processes = processes_of(peer.controller_pids()[0])
+    processes = processes_of(peer.cluster.controller.pid)
     with _watched(spy, processes, directory):
         before_s = {name: _cpu_s(pid) for name, pid in processes.items()}
         count, begin_s = 0, time.perf_counter()

@@ -15,11 +15,11 @@ from typing import NamedTuple
 
 import psutil
 
+from benchmarks.figures import OURS
 from benchmarks.install import python_of, script_dir
 
 ROOT = Path(__file__).parents[1]
-PEERS = ("pool", "loky", "mpi4py", "ray", "parsl", "dask", "ipyparallel")
-IN_OUR_ENVIRONMENT = ("parallelz", "pool")
+PEERS = ("ipyparallel", "dask", "ray", "parsl")
 TIME_LIMIT_S = 240.0
 STOP_GRACE_S = 15.0
 LOG_LENGTH_SHOWN = 300
@@ -35,7 +35,7 @@ class Outcome(NamedTuple):
 
 def interpreter_of(venvs: Path, peer: str) -> Path | None:
     """Return what runs a peer, None if it is not installed."""
-    if peer in IN_OUR_ENVIRONMENT:
+    if peer == OURS:
         return Path(sys.executable)
     python = python_of(venvs, peer)
     return python if python.exists() else None
@@ -59,6 +59,7 @@ def run_peer(peer: str, rows: Sequence[str], venvs: Path, *, quick: bool) -> Out
             "PATH": f"{script_dir(venvs, peer)}{os.pathsep}{os.environ['PATH']}",
             "IPYTHONDIR": str(Path(directory, "ipython")),
             "OMP_NUM_THREADS": "1",
+            "RAY_USAGE_STATS_ENABLED": "0",
         }
         failure = _run(command, directory, environment, log)
         if failure:

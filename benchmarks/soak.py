@@ -9,22 +9,17 @@ is a leak, or something that should have a limit.
 from __future__ import annotations
 
 import argparse
-import json
 import sys
 import tempfile
 import threading
 import time
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
-from pathlib import Path
 from typing import NamedTuple
 
 import psutil
 
-from benchmarks.__main__ import RESULTS_DIR
-from benchmarks.machine import describe_machine
 from benchmarks.profile import processes_of
 from parallelz import Client, Cluster
 
@@ -96,17 +91,8 @@ class Soak:
 def main(argv: Sequence[str] | None = None) -> int:
     """Run it, print the table; return 1 if the memory of a process is not flat."""
     args = build_parser().parse_args(argv)
-    begun = datetime.now(UTC)
     soak = run(args.tasks, args.window, store=args.store, period_s=args.period)
     print(render(soak))
-    if args.plot:
-        plot(soak, args.plot)
-        print(args.plot)
-    if args.json:
-        RESULTS_DIR.mkdir(exist_ok=True)
-        path = RESULTS_DIR / "soak.json"
-        path.write_text(json.dumps(entry(soak, begun), indent=1) + "\n")
-        print(path)
     return 1 if soak.growing() else 0
 
 
@@ -116,8 +102,6 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument("--window", type=int, default=WINDOW_COUNT, help="outstanding at most")
     parser.add_argument("--store", default="sqlite", help="sqlite (default), memory, none ...")
     parser.add_argument("--period", type=float, default=PERIOD_S, help="s between samples")
-    parser.add_argument("--plot", type=Path, metavar="FILE.png", help="also draw it")
-    parser.add_argument("--json", action="store_true", help="also write results/")
     return parser
 
 
@@ -220,78 +204,6 @@ def render(soak: Soak) -> str:
         else f"flat: nothing grew by more than {GROWTH_MAX_MB:g} MB"
     )
     return "\n".join([*lines, "", f"{verdict} in the second half"])
-
-
-def entry(soak: Soak, begun: datetime) -> Mapping[str, object]:
-    """Return all that somebody needs to compare this run with a later one."""
-    return {
-        "date": begun.isoformat(timespec="seconds"),
-        "machine": describe_machine(),
-        "tasks": soak.tasks_count,
-        "window": soak.window_count,
-        "store": soak.store,
-        "tasks_per_s": soak.tasks_per_s,
-        "resident_mb": {n: [soak.resident_mb(n, mark) for mark in MARKS] for n in soak.names},
-        "second_half_mb": {name: soak.growth_mb(name) for name in soak.names},
-    }
-
-
-def plot(soak: Soak, path: Path) -> None:
-    """Draw the memory of each process over the number of tasks that had ended."""
-    from matplotlib.figure import Figure  # only who draws must have it
-
-    figure = Figure(figsize=(9, 6), layout="constrained")
-    top, bottom = figure.subplots(2, 1, sharex=True, height_ratios=(3, 1))
-    million = [sample.done_count / 1e6 for sample in soak.samples]
-    last_mb = {name: soak.samples[-1].resident_mb[name] for name in soak.names}
-    heights = _apart(last_mb, gap=max(last_mb.values()) / 18)
-    for index, name in enumerate(soak.names):
-        colour = f"C{index}"
-        values = [sample.resident_mb[name] for sample in soak.samples]
-        top.plot(million, values, color=colour, linewidth=1.6)
-        top.annotate(
-            f"{name}  {soak.growth_mb(name):+.1f} MB",
-            (million[-1], heights[name]),
-            xytext=(8, 0),
-            textcoords="offset points",
-            color=colour,
-            va="center",
-            annotation_clip=False,
-        )
-    top.axvline(soak.tasks_count / 2e6, color="0.8", linewidth=1, zorder=0)
-    top.set_ylim(0, 1.1 * max(max(s.resident_mb.values()) for s in soak.samples))
-    top.set_ylabel("resident memory, MB")
-    top.set_title(
-        f"{soak.tasks_count:,} no-ops, at most {soak.window_count:,} outstanding, store"
-        f" {soak.store}\nbeside each process: its growth in the second half",
-        loc="left",
-        fontsize=11,
-    )
-    pairs = list(zip(soak.samples, soak.samples[1:], strict=False))
-    rates = [
-        (b.done_count - a.done_count) / max(b.elapsed_s - a.elapsed_s, 1e-9) / 1e3
-        for a, b in pairs
-    ]
-    bottom.plot([b.done_count / 1e6 for _, b in pairs], rates, color="0.35", linewidth=1.2)
-    bottom.set_ylim(0, 1.15 * max(rates))
-    bottom.set_ylabel("1,000 tasks/s")
-    bottom.set_xlabel("million tasks that have ended")
-    for axes in (top, bottom):
-        axes.spines[["top", "right"]].set_visible(False)
-        axes.grid(axis="y", color="0.92")
-        axes.set_axisbelow(True)
-        axes.set_xlim(0, million[-1])
-    figure.savefig(path, dpi=130)
-
-
-def _apart(values: Mapping[str, float], gap: float) -> dict[str, float]:
-    """Return heights for labels near these values, which do not cover each other."""
-    heights: dict[str, float] = {}
-    lowest = float("-inf")
-    for name in sorted(values, key=values.__getitem__):
-        lowest = max(values[name], lowest + gap)
-        heights[name] = lowest
-    return heights
 
 
 if __name__ == "__main__":

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 
 import numpy as np
-import psutil
 from distributed import Client, Future, LocalCluster, wait
 
 from benchmarks.peers.peer import WORKER_COUNT, Peer, versions_of
@@ -37,9 +36,6 @@ class DaskPeer(Peer):
     def collect(self, handles: Sequence) -> list:
         return self.client.gather(handles)
 
-    def call_direct(self, x: int) -> object:
-        return self.client.submit(noop, x, pure=False, workers=self.workers[:1]).result()
-
     def map_single(self, items: Sequence[int]) -> Sequence:
         return self.client.gather(self.client.map(noop, items, pure=False))
 
@@ -61,12 +57,6 @@ class DaskPeer(Peer):
             ]
             wait(self.made)
         return self.client.gather(self.made)
-
-    def controller_pids(self) -> list[int]:
-        return [psutil.Process().pid]
-
-    def controller_note(self) -> str:
-        return "with the client, in one process"
 
 
 PEER = DaskPeer

@@ -17,8 +17,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn
 
-import numpy as np
-
 from benchmarks.peers.measure import FULL, MEASURES, QUICK, Effort
 from benchmarks.peers.peer import Peer, Unsupported
 
@@ -33,13 +31,6 @@ class Reading:
 
 def value_of(reading: Reading) -> int:
     return reading.value
-
-
-LEVELS = np.arange(100_000)
-
-
-def level_of(number: int) -> int:
-    return int(LEVELS[number])
 
 
 def main() -> None:
@@ -64,13 +55,13 @@ def _measure(
         write(json.dumps(fact) + "\n")
 
     try:
-        tell({"row": "start", **MEASURES["start"](peer, effort)._asdict()})
+        tell({"row": "start", "value": MEASURES["start"](peer, effort)})
         tell({"versions": peer.versions()})
         for row in rows:
             if row == "start":
                 continue
             try:
-                tell({"row": row, **MEASURES[row](peer, effort)._asdict()})
+                tell({"row": row, "value": MEASURES[row](peer, effort)})
             except Unsupported as reason:
                 tell({"row": row, "unsupported": str(reason)})
             except Exception as error:  # noqa: BLE001 - one row of a peer fails, others need not

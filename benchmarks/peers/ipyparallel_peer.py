@@ -1,4 +1,4 @@
-"""ipyparallel: its hub and its schedulers are several processes."""
+"""ipyparallel, with its default scheduler."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 import ipyparallel
 import numpy as np
 
-from benchmarks.peers.peer import WORKER_COUNT, Peer, versions_of, with_children
+from benchmarks.peers.peer import WORKER_COUNT, Peer, versions_of
 from benchmarks.peers.workload import make_array, noop, number_after
 
 
@@ -17,7 +17,6 @@ class IpyparallelPeer(Peer):
         self.client = self.cluster.start_and_connect_sync()
         self.balanced = self.client.load_balanced_view()
         self.direct = self.client[:]
-        self.first = self.client[0]
         self.is_made = False
         self.direct.apply_sync(noop, 0)
 
@@ -38,17 +37,8 @@ class IpyparallelPeer(Peer):
     def call(self, x: int) -> object:
         return self.balanced.apply_sync(noop, x)
 
-    def call_direct(self, x: int) -> object:
-        return self.first.apply_sync(noop, x)
-
     def map_single(self, items: Sequence[int]) -> Sequence:
         return self.balanced.map_sync(noop, items)
-
-    def map_chunked(self, items: Sequence[int], chunk_length: int) -> Sequence:
-        return self.balanced.map_sync(noop, items, chunksize=chunk_length)
-
-    def direct_map(self, items: Sequence[int]) -> Sequence:
-        return self.direct.map_sync(noop, items)
 
     def dag(self, graph: Sequence[tuple[int, ...]]) -> list:
         view = self.balanced
@@ -67,9 +57,6 @@ class IpyparallelPeer(Peer):
             self.direct.execute(f"made = make_array({byte_count})", block=True)
             self.is_made = True
         return self.direct.pull("made", block=True)
-
-    def controller_pids(self) -> list[int]:
-        return with_children([self.cluster.controller.pid])
 
 
 PEER = IpyparallelPeer

@@ -1,11 +1,10 @@
-"""Parsl's high-throughput executor. Its kernel in the client keeps the tasks."""
+"""Parsl's high-throughput executor."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 
 import parsl
-import psutil
 from parsl.app.python import PythonApp
 from parsl.config import Config
 from parsl.executors import HighThroughputExecutor
@@ -49,18 +48,6 @@ class ParslPeer(Peer):
         for node, earlier in enumerate(graph):
             results.append(app(node, *[results[each] for each in earlier]))
         return self.collect(results)
-
-    def controller_pids(self) -> list[int]:
-        own = psutil.Process()
-        interchange = [
-            child.pid
-            for child in own.children(recursive=True)
-            if "interchange" in " ".join(child.cmdline())
-        ]
-        return [own.pid, *interchange]
-
-    def controller_note(self) -> str:
-        return "with the client, which keeps the tasks"
 
     def _app(self, function: Callable[..., object]) -> PythonApp:
         if function not in self.apps:

@@ -1,11 +1,10 @@
-"""Ray. Whoever submits a task keeps it, so its controller is also the client."""
+"""Ray, with actors where the others name a worker."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 
 import numpy as np
-import psutil
 import ray
 
 from benchmarks.peers.peer import WORKER_COUNT, Peer, versions_of
@@ -58,9 +57,6 @@ class RayPeer(Peer):
     def collect(self, handles: Sequence) -> list:
         return ray.get(list(handles))
 
-    def call_direct(self, x: int) -> object:
-        return ray.get(self._named()[0].noop.remote(x))
-
     def dag(self, graph: Sequence[tuple[int, ...]]) -> list:
         run = ray.remote(number_after)
         results: list = []
@@ -74,18 +70,6 @@ class RayPeer(Peer):
 
     def pull(self, byte_count: int) -> Sequence[np.ndarray]:
         return ray.get([holder.fetch.remote(byte_count) for holder in self._named()])
-
-    def controller_pids(self) -> list[int]:
-        own = psutil.Process()
-        servers = [
-            child.pid
-            for child in own.children(recursive=True)
-            if child.name() in ("raylet", "gcs_server")
-        ]
-        return [own.pid, *servers]
-
-    def controller_note(self) -> str:
-        return "with the client, which keeps the tasks"
 
     def _named(self) -> list:
         if not self.holders:

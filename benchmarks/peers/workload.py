@@ -6,7 +6,6 @@ import os
 import random
 import tempfile
 import time
-from pathlib import Path
 
 import numpy as np
 
@@ -29,13 +28,6 @@ def meet(meeting: tuple[str, int]) -> None:
     os.close(handle)
     while len(os.listdir(directory)) < count:
         time.sleep(0.001)
-
-
-def hold(gate: str) -> None:
-    """Occupy a worker until the file `gate` is gone."""
-    path = Path(gate)
-    while path.exists():
-        time.sleep(0.01)
 
 
 def make_array(byte_count: int) -> np.ndarray:
