@@ -66,6 +66,12 @@ def numbers_text(numbers: Iterable[range]) -> str:
     return ", ".join(parts) + ", ..." * (len(merged) > NUMBERS_SHOWN_MAX)
 
 
+def failed_items(answer: Answer | None, first: int, count: int) -> range:
+    """Return the items that the failure of a task concerns, given those that the task has."""
+    item = answer.error.item if count > 1 and answer and answer.error else -1
+    return range(first, first + count) if item < 0 else range(first + item, first + item + 1)
+
+
 def note_on(items: range) -> str:
     """Return the note that says which items of a map an error concerns."""
     which = f"item{'s' if len(items) > 1 else ''} {numbers_text([items])}"

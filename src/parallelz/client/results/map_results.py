@@ -11,7 +11,7 @@ from functools import partial
 
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.detached import DetachedResult
-from parallelz.client.results.failure_table import note_on, numbers_text
+from parallelz.client.results.failure_table import failed_items, note_on, numbers_text
 from parallelz.client.results.held import held_among, is_as_sent, is_read_only, warn_of_download
 from parallelz.client.results.outcomes import Failed, is_parallelz_error
 from parallelz.client.results.task_group import (
@@ -55,7 +55,6 @@ class AsyncMapResult(AsyncResult):
     __slots__ = (
         "_chunk_lengths",
         "_fails_fast",
-        "_first_item",
         "_is_ordered",
         "_returns_exceptions",
         "_starts",
@@ -71,7 +70,6 @@ class AsyncMapResult(AsyncResult):
         ordered: bool = True,
         return_exceptions: bool = False,
         fail_fast: bool = False,
-        first_item: int = 0,
     ) -> None:
         if fail_fast and return_exceptions:
             raise ValueError(
@@ -79,7 +77,6 @@ class AsyncMapResult(AsyncResult):
                 " all of them: choose one"
             )
         super().__init__(connection, tasks, name, is_single=False)
-        self._first_item = first_item  # its number in the input
         self._starts: list[int] | None = None  # of chunks: the numbers of their first items
         self._fails_fast = fail_fast
         if fail_fast:
@@ -193,16 +190,11 @@ class AsyncMapResult(AsyncResult):
         failure.error.add_note(note_on(failure.items))
 
     def _failed_items(self, index: int) -> range:
+        if self._chunk_lengths is None:
+            return range(index, index + 1)
         submission, place = self._places[index]
-        answer = submission.answers[place]
-        number, count = index, 1
-        if self._chunk_lengths is not None:
-            number, count = self._first_items()[index], self._chunk_lengths[index]
-            info = None if answer is None else answer.error
-            if info is not None and info.item >= 0:
-                number, count = number + info.item, 1
-        number += self._first_item
-        return range(number, number + count)
+        first, count = self._first_items()[index], self._chunk_lengths[index]
+        return failed_items(submission.answers[place], first, count)
 
     def _first_items(self) -> list[int]:
         """Return the number of the first item of each chunk, and the number of all items."""

@@ -119,9 +119,9 @@ class Failed:
 
     __slots__ = ("error", "items")
 
-    def __init__(self, error: Exception) -> None:
+    def __init__(self, error: Exception, items: range | None = None) -> None:
         self.error = error
-        self.items: range | None = None
+        self.items = items
 
 
 def outcome_of(ledger: Ledger, submission: Submission, index: int, method: str = "") -> object:

@@ -36,12 +36,12 @@ from parallelz.client.views.partition import (
     check_chunksize,
     check_iterable,
     chunks_of_columns,
+    numbering_items,
     partition,
 )
 from parallelz.client.views.saving import submit_saved
 from parallelz.client.views.seeds import Seed
 from parallelz.client.views.task_option import TaskOption
-from parallelz.client.views.unsendable import numbering_items
 from parallelz.client.views.view import Owner, View
 from parallelz.client.wire.open_map import PreparedTask
 from parallelz.client.wire.outgoing.definitions import (

@@ -16,7 +16,6 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from types import FunctionType, ModuleType
 from typing import NamedTuple, Protocol, cast
 
-from parallelz.client import tasks
 from parallelz.client.initializers import state_of_step
 from parallelz.client.results.cached import (
     CachedMapResult,
@@ -30,9 +29,9 @@ from parallelz.client.results.cached import (
 )
 from parallelz.client.results.task_group import Place, cancel_soon, places_of
 from parallelz.client.views.cache_entries import Entries, FormerEntries
-from parallelz.client.views.imap import Chunk, LazyMapIterator, call_for, chunks_of, rows_of
+from parallelz.client.views.imap import Feed, LazyMapIterator
+from parallelz.client.views.partition import items_named
 from parallelz.client.views.seeds import Streams
-from parallelz.client.views.unsendable import items_named
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import dump_waiting, pickling
 from parallelz.client.wire.outgoing.definitions import Fixed, UserFunction
@@ -194,30 +193,30 @@ class CachedCalls:
         self,
         sequences: Sequence[Iterable[object]],
         limit: Callable[[int], float],
-        **options: bool,
+        *,
+        ordered: bool,
+        return_exceptions: bool,
     ) -> LazyMapIterator:
         """Look up or submit each item when it is read; see `LazyMapIterator`."""
         self._read_function()
         self._fix()
 
-        def submit(chunk: Chunk) -> Submission:
+        def submit(call: Call) -> Submission:
             self._keys.look_again()
             if self._former is not None:
                 self._former.keys.look_again()
-            call = call_for(
-                chunk, is_bound=False, return_exceptions=False, streams=self._streams
-            )
             return self._place(call)[0]
 
+        ledger, columns = self._connection.ledger, map(iter, sequences)
         return LazyMapIterator(
             self._connection,
-            submit,
-            chunks_of(rows_of(map(iter, sequences), self._streams), None),
+            Feed(
+                ledger, submit, columns, 1, self._streams, return_exceptions=return_exceptions
+            ),
             limit,
-            functools.partial(tasks.abort, self._connection),
+            ordered=ordered,
             at_result=self._keeper.store_now,
             at_end=self._report,
-            **options,
         )
 
     def _report(self) -> None:

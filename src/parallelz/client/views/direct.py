@@ -29,11 +29,11 @@ from parallelz.client.views.partition import (
     Sliceable,
     as_sliceable,
     columns,
+    items_named,
     partition,
     slices,
 )
 from parallelz.client.views.seeds import Seed
-from parallelz.client.views.unsendable import items_named
 from parallelz.client.views.view import Owner, View, builtin_task
 from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
 from parallelz.client.wire.pending.submission import Submission

@@ -9,7 +9,6 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sized
 from concurrent.futures import BrokenExecutor, Executor, Future
 from functools import partial
-from itertools import islice
 from types import TracebackType
 from typing import Any, Generic, SupportsIndex, TypeVar, cast
 
@@ -17,19 +16,11 @@ from parallelz.client.results.outcomes import Failed, outcome_of
 from parallelz.client.results.output.echo import OutputEcho, echo_outputs
 from parallelz.client.results.task_group import cancel_soon
 from parallelz.client.state import are_running
-from parallelz.client.views.executor_maps import ExecutorMaps, Group, group_size_for
-from parallelz.client.views.imap import (
-    Chunk,
-    are_in_memory,
-    call_for,
-    chunks_of,
-    rows_of,
-    submitter_of,
-)
+from parallelz.client.tasks import abort
+from parallelz.client.views.executor_maps import ExecutorMaps, UnreadOutput, group_size_for
+from parallelz.client.views.imap import Feed, are_in_memory, submitter_of
 from parallelz.client.views.partition import check_iterable
 from parallelz.client.views.seeds import Streams
-from parallelz.client.views.unread_output import UnreadOutput
-from parallelz.client.views.unsendable import numbering_items
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Function
 from parallelz.client.wire.pending.submission import Submission
@@ -241,11 +232,9 @@ class ViewExecutor(Executor, Generic[V]):
     ----------
     submit
         Submits a task for each call.
-    abort
-        Aborts tasks that have not started.
     streams
         The random streams of the view, if it has a seed.
-    takes_several
+    may_group
         Whether `submit` accepts more than one call.
 
     Attributes
@@ -264,11 +253,10 @@ class ViewExecutor(Executor, Generic[V]):
         self,
         connection: Connection,
         submit: Callable[..., Submission],
-        abort: Callable[[list[TaskId]], None],
         view: V,
         streams: Streams | None = None,
         *,
-        takes_several: bool = False,
+        may_group: bool = False,
     ) -> None:
         self.connection = connection
         self.view = view
@@ -276,10 +264,9 @@ class ViewExecutor(Executor, Generic[V]):
         self.is_shut_down = False
         self.unread = UnreadOutput()
         self._submit = submit
-        self._abort = abort
         self._streams = streams
-        self._takes_several = takes_several
-        self._maps = ExecutorMaps(connection, abort, self.unread, self.lock)
+        self._may_group = may_group
+        self._maps = ExecutorMaps(connection, self.unread, self.lock)
         # Futures without a result, by task id. One that has its result is removed, so that the
         # result can be freed as soon as the user drops the future.
         self._pending: dict[TaskId, TaskFuture[Any]] = {}
@@ -383,28 +370,13 @@ class ViewExecutor(Executor, Generic[V]):
         check_iterable(iterables)
         until_s = None if timeout is None else time.monotonic() + timeout
         count = 1
-        if self._takes_several and size is None and chunksize == 1 and are_in_memory(iterables):
+        if self._may_group and size is None and chunksize == 1 and are_in_memory(iterables):
             count = group_size_for(min(map(len, cast("list[Sized]", iterables)), default=0))
         streams = self._streams if iterables else None
-        chunks = chunks_of(rows_of(iterables, streams), chunksize)
-        return self._maps.results(self._groups(fn, chunks, count, streams), size, until_s)
-
-    def _groups(
-        self, fn: Function, chunks: Iterator[Chunk], count: int, streams: Streams | None
-    ) -> Iterator[Group]:
-        """Submit `count` tasks whenever the next group is asked for."""
         submit = submitter_of(self.connection, fn, self._submit_calls)
-        first = 0  # the number of the next item
-        while taken := [*islice(chunks, count)]:
-            size = len(taken[0])
-            calls = (
-                call_for(chunk, is_bound=False, return_exceptions=False, streams=streams)
-                for chunk in taken
-            )
-            with numbering_items(size, first):
-                submitted = [submit(*calls)]
-            first += size * len(taken)
-            yield self._maps.add(submitted.pop(), is_chunk=size > 1)  # keeps no results alive
+        ledger = self.connection.ledger
+        feed = Feed(ledger, submit, iterables, chunksize, streams, may_group=True)
+        return self._maps.results(feed, count, size, until_s)
 
     def __exit__(
         self,
@@ -459,7 +431,7 @@ class ViewExecutor(Executor, Generic[V]):
         waiting = [future for future in futures if not future.done()]
         if not waiting or self.connection.is_closed:
             return
-        self._abort([future.msg_id for future in waiting])
+        abort(self.connection, [future.msg_id for future in waiting])
         self.wait_for(waiting, CANCEL_WAIT_S)
         for future in waiting:
             if not future.done():

@@ -1,4 +1,4 @@
-"""The tasks of `ViewExecutor.map`, which need no future because nobody could see it."""
+"""The tasks of `ViewExecutor.map`, which need no futures, and output that nobody has read."""
 
 from __future__ import annotations
 
@@ -6,21 +6,22 @@ import contextlib
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import BrokenExecutor, CancelledError
 from functools import partial
 from itertools import islice
-from typing import Any
+from typing import Any, cast
 
-from parallelz.client.results.outcomes import Failed, outcome_of
-from parallelz.client.results.output.echo import OutputEcho
-from parallelz.client.results.slice_values import SliceValues
-from parallelz.client.results.task_group import cancel_soon, pending_ids, places_of
-from parallelz.client.views.unread_output import UnreadOutput
+from parallelz.client.results.outcomes import Failed
+from parallelz.client.results.output.echo import LINES_MAX, OutputEcho
+from parallelz.client.results.task_group import cancel_soon, pending_ids, places_of, was_aborted
+from parallelz.client.tasks import abort
+from parallelz.client.views.imap import Feed, Group, Show
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import ClientClosed, ClusterError
-from parallelz.ids import TaskId
+from parallelz.ids import EngineId, TaskId
+from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.slices import SLICE_COUNT_MAX
 from parallelz.serialize.writable_arrays import with_writable_arrays
 
@@ -28,28 +29,57 @@ GROUPS_COUNT_MIN = 64
 """A group keeps its pickled results until the last is taken, so it is a small part of a map."""
 
 
+class UnreadOutput:
+    """Keeps the output of finished tasks until their results are read.
+
+    It keeps as many outputs as `OutputEcho` would write, and counts the others.
+    """
+
+    def __init__(self) -> None:
+        self._kept: dict[TaskId, tuple[EngineId, Outputs]] = {}
+        self._left_out: TaskId | None = None  # the latest one that was only counted
+        self._left_out_count = 0
+
+    def add(self, submission: Submission, index: int = 0) -> None:
+        """Keep the output of a task, if it has printed anything."""
+        outputs = _printed(submission, index)
+        answer = submission.answers[index]
+        if outputs is None or answer is None:
+            return
+        if len(self._kept) < LINES_MAX:
+            self._kept[submission.task_id(index)] = (answer.engine_id, outputs)
+        else:
+            self._left_out = submission.task_id(index)
+            self._left_out_count += 1
+
+    def drop(self, submission: Submission, index: int = 0) -> None:
+        """Forget the output of a task, because its reader shows it."""
+        if self._kept.pop(submission.task_id(index), None) is None and _printed(
+            submission, index
+        ):
+            self._left_out_count -= 1
+
+    def show(self) -> None:
+        """Write everything to `sys.stdout` and `sys.stderr`, and forget it."""
+        kept, self._kept = self._kept, {}
+        count, self._left_out_count = self._left_out_count, 0
+        echo = OutputEcho(has_headings=True)
+        for task_id, (engine_id, outputs) in kept.items():
+            echo.add_outputs(task_id, engine_id, outputs)
+        if self._left_out is not None and count > 0:
+            echo.leave_out(self._left_out, count)
+        echo.finish()
+
+
+def _printed(submission: Submission, index: int) -> Outputs | None:
+    answer = submission.answers[index]
+    outputs = None if answer is None else answer.outputs
+    return outputs if outputs is not None and (outputs.stdout or outputs.stderr) else None
+
+
 def group_size_for(item_count: int) -> int:
     """Return how many tasks of a map to submit together."""
     return min(max(item_count // GROUPS_COUNT_MIN, 1), SLICE_COUNT_MAX)
-
-
-class Group:
-    """Tasks that were submitted together.
-
-    Attributes
-    ----------
-    is_chunk
-        Whether it is one task that returns the values of several items.
-    shown_count
-        The reader has shown the output of the tasks before this index.
-    """
-
-    __slots__ = ("is_chunk", "shown_count", "submission")
-
-    def __init__(self, submission: Submission, *, is_chunk: bool) -> None:
-        self.submission = submission
-        self.is_chunk = is_chunk
-        self.shown_count = 0
 
 
 class ExecutorMaps:
@@ -57,8 +87,6 @@ class ExecutorMaps:
 
     Parameters
     ----------
-    abort
-        Aborts tasks that have not started.
     unread
         Gets the output of finished tasks whose results nobody has taken yet.
     lock
@@ -66,22 +94,21 @@ class ExecutorMaps:
     """
 
     def __init__(
-        self,
-        connection: Connection,
-        abort: Callable[[list[TaskId]], None],
-        unread: UnreadOutput,
-        lock: threading.Lock,
+        self, connection: Connection, unread: UnreadOutput, lock: threading.Lock
     ) -> None:
         self._connection = connection
-        self._abort = abort
         self._unread = unread
         self._lock = lock
         self._unfinished: dict[int, Group] = {}  # by the number of the first task
+        self._shown_counts: dict[int, int] = {}  # of their tasks whose output was shown
 
-    def add(self, submission: Submission, *, is_chunk: bool) -> Group:
+    def _add(self, group: Group | Failed) -> Group:
         """Track new tasks until they have ended, even if nobody reads their results."""
+        if isinstance(group, Failed):
+            raise group.error
+        submission = group.submission
         submission.mark_failures_seen()  # an executor does not log them
-        group = self._unfinished[submission.first_number] = Group(submission, is_chunk=is_chunk)
+        self._unfinished[submission.first_number] = group
         submission.watch(partial(self._answered, submission.first_number))
         self._answered(submission.first_number, 0)
         return group
@@ -99,8 +126,9 @@ class ExecutorMaps:
     def _keep_output(self, first: int) -> None:
         with self._lock:
             if (group := self._unfinished.pop(first, None)) is not None:
+                shown_count = self._shown_counts.pop(first, 0)
                 for index, _ in group.submission.notable_answers():
-                    if index >= group.shown_count:
+                    if index >= shown_count:
                         self._unread.add(group.submission, index)
 
     def wait(self) -> None:
@@ -115,7 +143,7 @@ class ExecutorMaps:
         task_ids = pending_ids(self._places_of(groups))
         if task_ids and not self._connection.is_closed:
             with contextlib.suppress(ClientClosed, ClusterError):  # then they never start
-                self._abort(task_ids)
+                abort(self._connection, task_ids)
 
     def cancel_soon(self) -> None:
         """Cancel all tasks, including those that run, without waiting until they end."""
@@ -126,22 +154,23 @@ class ExecutorMaps:
             yield from places_of(group.submission)
 
     def results(
-        self, groups: Iterator[Group], buffersize: int | None, until_s: float | None
+        self, feed: Feed, count: int, buffersize: int | None, until_s: float | None
     ) -> Iterator[Any]:
-        """Submit `buffersize` groups, and return an iterator that submits the others."""
+        """Submit `buffersize` groups of `count` tasks; the iterator submits the others."""
+        groups = map(self._add, iter(partial(feed.submit_next, count), None))
         pending = deque(islice(groups, buffersize))
         echo = OutputEcho(has_headings=True)
+        show = partial(self._show, echo)
 
         def results() -> Iterator[Any]:
-            index, sliced = 0, None
+            index = 0
             try:
                 while pending:
-                    sliced = sliced or SliceValues(pending[0].submission)
                     self._wait_for(pending[0].submission, index, until_s)
-                    values, count = self._take(pending[0], index, sliced, echo)
-                    index += count
+                    values, taken_count = _take(pending[0], index, show)
+                    index += taken_count
                     if index == pending[0].submission.count:
-                        index, sliced = 0, None
+                        index = 0
                         pending.popleft()
                         pending.extend(islice(groups, 1))
                     values.reverse()
@@ -164,30 +193,24 @@ class ExecutorMaps:
         if not has_ended:
             raise TimeoutError("the task has not ended in time; it continues")
 
-    def _take(
-        self, group: Group, index: int, sliced: SliceValues, echo: OutputEcho
-    ) -> tuple[list[Any], int]:
-        """Return the values of the next tasks that have ended, and how many tasks these are."""
-        if (values := sliced.starting_at(index)) is not None:
-            values[:] = map(with_writable_arrays, values)
-            return values, len(values)
-        submission = group.submission
-        answer = submission.answers[index]
-        assert answer is not None
-        if answer.outputs is not None:
-            with self._lock:
-                group.shown_count = index + 1
-                if submission.first_number not in self._unfinished:
-                    self._unread.drop(submission, index)
-            echo.add(submission, index)
-        if answer.status == "aborted":
-            raise CancelledError
-        value: Any = with_writable_arrays(
-            outcome_of(self._connection.ledger, submission, index)
-        )
-        if isinstance(value, Failed):
-            raise value.error
-        return value if group.is_chunk else [value], 1
+    def _show(self, echo: OutputEcho, submission: Submission, index: int) -> None:
+        with self._lock:
+            if submission.first_number in self._unfinished:
+                self._shown_counts[submission.first_number] = index + 1
+            else:
+                self._unread.drop(submission, index)
+        echo.add(submission, index)
+
+
+def _take(group: Group, index: int, show: Show) -> tuple[list[Any], int]:
+    """Return the values of the next tasks that have ended, and how many tasks these are."""
+    if group.lengths[index] == 1 and (values := group.sliced.starting_at(index)) is not None:
+        values[:] = map(with_writable_arrays, values)
+        return values, len(values)
+    items = group.items(index, show)
+    if isinstance(items, Failed):
+        raise CancelledError if was_aborted((group.submission, index)) else items.error
+    return cast("list[Any]", with_writable_arrays(items)), 1
 
 
 def _has_ended(group: Group) -> bool:

@@ -1,29 +1,34 @@
-"""A map that reads its input while results are taken."""
+"""Lazy maps, which read their input while their tasks run.
+
+A `Feed` reads the input and submits it in groups, and each `Group` reads the results of its
+tasks. The three fronts decide when, and what an error does: `LazyMapIterator` here,
+`pool_jobs.PoolIterator`, and `executor_maps.ExecutorMaps`.
+"""
 
 from __future__ import annotations
 
 import math
 import time
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import chain, islice
-from types import TracebackType
-from typing import Literal, NamedTuple, Self, SupportsIndex, TypeVar
+from itertools import islice
+from typing import Literal, Self, SupportsIndex, TypeVar
 
 from parallelz.client.results.async_result import ResultValue
-from parallelz.client.results.map_results import AsyncMapResult, as_arguments
-from parallelz.client.results.outcomes import is_parallelz_error
+from parallelz.client.results.failure_table import failed_items, note_on
+from parallelz.client.results.map_results import as_arguments
+from parallelz.client.results.outcomes import Failed, is_parallelz_error, outcome_of
 from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.results.slice_values import SliceValues
-from parallelz.client.views.partition import check_chunksize
+from parallelz.client.tasks import abort
+from parallelz.client.views.partition import check_chunksize, numbering_items
 from parallelz.client.views.seeds import Streams
-from parallelz.client.views.unsendable import numbering_items
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import without_partial
 from parallelz.client.wire.outgoing.definitions import Fixed, Function
+from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.ids import TaskId
 from parallelz.options.values import integer_of
 from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, PLAIN, Call
 from parallelz.serialize.reducers.arrays import array_type
@@ -45,15 +50,117 @@ MaxOutstanding = SupportsIndex | Literal["auto"]
 Chunk = tuple[tuple[object, ...], ...]
 """The arguments for each item of one task."""
 
+Show = Callable[[Submission, int], object]
+"""Shows the output of the task with this index."""
 
-class _Pending(NamedTuple):
-    """A task whose result has not been taken."""
 
-    submission: Submission
-    place: int  # in the submission
-    sliced: SliceValues
-    item_count: int
-    first_item: int
+class Group:
+    """Reads the results of tasks that were submitted together.
+
+    Attributes
+    ----------
+    lengths, first_item
+        How many items each task has, and the number of the first item in the input.
+    """
+
+    __slots__ = ("_ledger", "first_item", "lengths", "sliced", "submission")
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        submission: Submission,
+        lengths: Sequence[int] = (),
+        first_item: int = 0,
+    ) -> None:
+        self._ledger = ledger
+        self.submission = submission
+        self.lengths = lengths
+        self.first_item = first_item
+        self.sliced = SliceValues(submission)
+
+    def value(self, place: int, show: Show) -> ResultValue:
+        """Return the value of a task that has ended, or `Failed`; show its output first."""
+        if (found := self.sliced.around(place)) is not None:
+            return found[1][place - found[0]]
+        value = outcome_of(self._ledger, self.submission, place)
+        if getattr(self.submission.answers[place], "outputs", None):
+            show(self.submission, place)
+        return value
+
+    def items(self, place: int, show: Show) -> list[ResultValue] | Failed:
+        """Return the same, with the results of the task's items in a list."""
+        value = self.value(place, show)
+        return value if self.lengths[place] > 1 or type(value) is Failed else [value]
+
+
+class Feed:
+    """Reads the input of a map as far as it is asked to, and submits it.
+
+    Parameters
+    ----------
+    submit
+        Submits a task for each of its arguments, which are calls; all or none.
+    may_group
+        Whether several tasks may be read and submitted together.
+    """
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        submit: Callable[..., Submission],
+        sequences: Iterable[Iterable[object]],
+        chunksize: SupportsIndex | None,
+        streams: Streams | None = None,
+        *,
+        is_bound: bool = False,
+        return_exceptions: bool = False,
+        may_group: bool = False,
+    ) -> None:
+        self.return_exceptions = return_exceptions
+        self.may_group = may_group
+        self._ledger = ledger
+        self._submit = submit
+        self._streams = streams
+        self._is_bound = is_bound
+        indices = () if streams is None else [streams.indices]
+        rows = zip(*as_arguments(sequences), *indices, strict=False)
+        self._chunks = _chunks_of(rows, 1 if chunksize is None else check_chunksize(chunksize))
+        self._alone: deque[Chunk] = deque()  # were read, and could not be submitted together
+        self._item_count = 0
+
+    def submit_next(self, count: int) -> Group | Failed | None:
+        """Submit up to `count` tasks; return None at the end of the input.
+
+        An error of the input is raised. If the items of a task cannot be submitted, the error
+        is returned with their numbers, and the next call goes on after them.
+        """
+        if self._alone:
+            chunks = [self._alone.popleft()]
+        elif not (chunks := [*islice(self._chunks, count if self.may_group else 1)]):
+            return None
+        first, lengths = self._item_count, [*map(len, chunks)]
+        try:
+            with numbering_items(lengths[0], first):
+                submission = self._submit(*map(self._call_for, chunks))
+        except Exception as error:  # noqa: BLE001 - pickling runs the user's code
+            if len(chunks) == 1:
+                self._item_count += lengths[0]
+                return Failed(error, range(first, self._item_count))
+            self._alone += chunks  # only the bad ones fail
+            return self.submit_next(1)
+        self._item_count += sum(lengths)
+        return Group(self._ledger, submission, lengths, first)
+
+    def _call_for(self, chunk: Chunk) -> Call:
+        call: Call
+        if len(chunk) == 1:
+            call = (BOUND if self._is_bound else PLAIN, chunk[0], {})
+        else:
+            kind = BOUND_CHUNK if self._is_bound else CHUNK
+            call = (kind, tuple(zip(*chunk, strict=True)), {})
+            if self.return_exceptions:
+                call[2]["return_exceptions"] = True
+        return call if self._streams is None else self._streams.seeded_by_last(call)
 
 
 class LazyMapIterator(Iterator[ResultValue]):
@@ -67,17 +174,11 @@ class LazyMapIterator(Iterator[ResultValue]):
 
     Parameters
     ----------
-    submit
-        Submits a task for each of its arguments, all or none.
-    chunks
-        The input, divided into tasks.
+    feed
+        The input.
     limit
         Returns how many tasks may be unfinished or have unread results, given how many are
         submitted together.
-    abort
-        Aborts tasks that have not started.
-    may_group
-        Whether several quick tasks may be read and submitted together.
     at_result, at_end
         Called with each task before its result is returned, and at the end.
     """
@@ -85,35 +186,25 @@ class LazyMapIterator(Iterator[ResultValue]):
     def __init__(
         self,
         connection: Connection,
-        submit: Callable[..., Submission],
-        chunks: Iterator[Chunk],
+        feed: Feed,
         limit: Callable[[int], float],
-        abort: Callable[[list[TaskId]], None],
         *,
         ordered: bool,
-        return_exceptions: bool,
-        may_group: bool = False,
         at_result: Callable[[Submission, int], object] | None = None,
         at_end: Callable[[], object] = lambda: None,
     ) -> None:
         self._connection = connection
-        self._submit = submit
-        self._chunks: Iterator[Chunk] | None = chunks  # None: reading has ended
+        self._feed: Feed | None = feed  # None: reading has ended
         self._limit = limit
-        self._abort = abort
         self._is_ordered = ordered
-        self._returns_exceptions = return_exceptions
-        self._may_group = may_group
+        self._returns_exceptions, self._may_group = feed.return_exceptions, feed.may_group
         self._at_result, self._at_end = at_result, at_end
         self._quick_count = 0  # tasks in a row
-        # By first item. A watcher must not hold its submission, because the result would then
-        # live until the next garbage collection.
-        self._pending: OrderedDict[int, _Pending] = OrderedDict()
-        self._item_count = 0  # items read so far
+        # The tasks whose results have not been taken. A watcher has only their keys, because a
+        # result to which it referred would live until the next garbage collection.
+        self._pending: OrderedDict[int, tuple[Group, int]] = OrderedDict()
         self._arrived: deque[int] = deque()  # those that ended, if not ordered
-        self._items: list[
-            ResultValue
-        ] = []  # left of the task that is being given, the last first
+        self._items: list[ResultValue] = []  # left of the latest task, the last first
         self._error: Exception | None = None  # raised when nothing is pending any more
         self._echo = OutputEcho(has_headings=True)
         self._read_ahead()
@@ -140,31 +231,26 @@ class LazyMapIterator(Iterator[ResultValue]):
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         self.close()
 
     def cancel(self) -> None:
         """Stop reading the input. Results of items that were read still follow."""
-        self._chunks = None
+        self._feed = None
 
     def close(self) -> None:
         """Stop reading the input, abort tasks that have not started, and end the iteration."""
         self.cancel()
-        task_ids = [task.submission.task_id(task.place) for task in self._pending.values()]
-        for task in self._pending.values():
-            task.submission.mark_failures_seen()  # nobody needs its result any more
+        task_ids = [group.submission.task_id(place) for group, place in self._pending.values()]
+        for group, _ in self._pending.values():
+            group.submission.mark_failures_seen()  # nobody needs its result any more
         self._pending.clear()
         self._items = []
         self._error = None
         self._echo.finish()
         self._at_end()
         if task_ids and not self._connection.is_closed:
-            self._abort(task_ids)
+            abort(self._connection, task_ids)
 
     # -- the input -------------------------------------------------------------------------
 
@@ -178,38 +264,28 @@ class LazyMapIterator(Iterator[ResultValue]):
         limit = self._limit(step)
         step = STEP_MAX if limit == math.inf else min(step, (int(limit) + 1) // 2)
         step = step if self._may_group else 1
-        while self._chunks is not None and len(self._pending) + step <= limit:
-            self._read(self._chunks, step if self._may_group else 1)
+        while self._feed is not None and len(self._pending) + step <= limit:
+            self._read(self._feed, step)
             if limit < math.inf and self._has_next():
                 return
 
-    def _read(self, unread: Iterator[Chunk], count: int) -> None:
-        chunks: list[Chunk] = []
+    def _read(self, feed: Feed, count: int) -> None:
+        began_s = time.monotonic()
         try:
-            chunks += islice(unread, count)
-            if not chunks:
-                self._chunks = None
-                return
-            size, began_s = len(chunks[0]), time.monotonic()
-            with numbering_items(size, self._item_count):
-                submission = self._submit(*chunks)
+            group = feed.submit_next(count)
         except Exception as error:  # noqa: BLE001 - the user's input may raise anything
-            if len(chunks) > 1:  # try them one by one, because those before the bad one count
-                self._chunks, self._may_group = chain(chunks, unread), False
-                self._quick_count = 0
-            else:
-                self._error, self._chunks = error, None
+            group = Failed(error)
+        if not isinstance(group, Group):
+            self._feed, self._error = None, None if group is None else group.error
             return
-        if time.monotonic() - began_s > QUICK_S * len(chunks):  # large arguments
+        first, places = group.first_item, range(len(group.lengths))
+        if time.monotonic() - began_s > QUICK_S * len(places):  # large arguments
             self._slow_down()
-        first, sliced = self._item_count, SliceValues(submission)
-        for place, chunk in enumerate(chunks):
-            task = _Pending(submission, place, sliced, len(chunk), self._item_count)
-            self._pending[first + place] = task
-            self._item_count += len(chunk)
+        for place in places:
+            self._pending[first + place] = (group, place)
         if not self._is_ordered:
-            submission.watch(lambda place: self._arrived.append(first + place))
-            ended = filter(submission.has_ended, range(len(chunks)))
+            group.submission.watch(lambda place: self._arrived.append(first + place))
+            ended = filter(group.submission.has_ended, places)
             self._arrived.extend(first + place for place in ended)  # some may come twice
 
     def _raise_error(self) -> None:
@@ -225,8 +301,8 @@ class LazyMapIterator(Iterator[ResultValue]):
             while self._arrived and self._arrived[0] not in self._pending:
                 self._arrived.popleft()
             return bool(self._arrived)
-        for task in self._pending.values():
-            return task.submission.has_ended(task.place)
+        for group, place in self._pending.values():
+            return group.submission.has_ended(place)
         return False
 
     def _take_next(self) -> None:
@@ -237,31 +313,22 @@ class LazyMapIterator(Iterator[ResultValue]):
         if not self._has_next():
             self._connection.wait(self._has_next)
         number = next(iter(self._pending)) if self._is_ordered else self._arrived[0]
-        submission, place, sliced, count, first_item = self._pending[number]
+        group, place = self._pending[number]
         if self._at_result is not None:
-            self._at_result(submission, place)
+            self._at_result(group.submission, place)
         if self._may_group:
-            self._note_pace(submission, place)
-        if count == 1 and (found := sliced.around(place)) is not None:
-            self._items = [found[1][place - found[0]]]
-            del self._pending[number]
-            return
-        result = AsyncMapResult(
-            self._connection,
-            submission if submission.count == 1 else [(submission, place)],
-            submission.name,
-            chunk_lengths=None if count == 1 else [count],
-            return_exceptions=self._returns_exceptions,
-            first_item=first_item,
-        )
-        try:
-            self._items = list(result)[::-1]
-        except Exception:
-            del self._pending[number]
-            self._echo.add(submission, place)
-            raise
+            self._note_pace(group.submission, place)
+        items = group.items(place, self._echo.add)
         del self._pending[number]
-        self._echo.add(submission, place)
+        if not isinstance(items, Failed):
+            self._items = items[::-1]
+            return
+        first, count = group.first_item + sum(group.lengths[:place]), group.lengths[place]
+        answer = group.submission.answers[place]
+        items.error.add_note(note_on(failed_items(answer, first, count)))
+        if not self._returns_exceptions:
+            raise items.error
+        self._items = [items.error] * count
 
     def _note_pace(self, submission: Submission, place: int) -> None:
         answer = submission.answers[place]
@@ -301,14 +368,8 @@ def limit_of(value: MaxOutstanding, count_engines: Callable[[], int]) -> Callabl
     return lambda _: limit or math.inf
 
 
-def chunks_of(
-    items: Iterable[tuple[object, ...]], chunksize: SupportsIndex | None
-) -> Iterator[Chunk]:
-    """Divide the input into tasks, including the items before an error of the input."""
-    return _chunks_of(items, 1 if chunksize is None else check_chunksize(chunksize))
-
-
 def _chunks_of(items: Iterable[tuple[object, ...]], size: int) -> Iterator[Chunk]:
+    """Divide the input into tasks, including the items before an error of the input."""
     chunk: list[tuple[object, ...]] = []
     iterator = iter(items)
     while True:
@@ -325,27 +386,6 @@ def _chunks_of(items: Iterable[tuple[object, ...]], size: int) -> Iterator[Chunk
             chunk = []
     if chunk:
         yield tuple(chunk)
-
-
-def rows_of(
-    sequences: Iterable[Iterable[object]], streams: Streams | None
-) -> Iterator[tuple[object, ...]]:
-    """Return the arguments for each item; with a seed, the last is the index of its stream."""
-    sequences = as_arguments(sequences)
-    return zip(*sequences, *(() if streams is None else [streams.indices]), strict=False)
-
-
-def call_for(
-    chunk: Chunk, *, is_bound: bool, return_exceptions: bool, streams: Streams | None = None
-) -> Call:
-    """Return the call for the task of a chunk of `rows_of`."""
-    if streams is not None:
-        call = call_for(chunk, is_bound=is_bound, return_exceptions=return_exceptions)
-        return streams.seeded_by_last(call)
-    if len(chunk) == 1:
-        return (BOUND if is_bound else PLAIN, chunk[0], {})
-    kwargs: dict[str, object] = {"return_exceptions": True} if return_exceptions else {}
-    return (BOUND_CHUNK if is_bound else CHUNK, tuple(zip(*chunk, strict=True)), kwargs)
 
 
 def submitter_of(

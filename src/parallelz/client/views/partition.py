@@ -1,17 +1,24 @@
-"""Divides sequences into parts, which `results.joining` joins again. Does no I/O."""
+"""Divides sequences into parts, and names the item of a part that cannot be pickled.
+
+`results.joining` joins the parts again. Nothing here does I/O.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
 from itertools import islice
 from typing import Protocol, SupportsIndex, TypeVar, cast
 
 from parallelz.client.results.joining import Item, check_dist
 from parallelz.client.results.tables import cut, kind_of
+from parallelz.errors import SerializationError
 from parallelz.options.values import integer_of
 from parallelz.protocol.safe_strings import brief_repr
+from parallelz.serialize.payload import describe_unpicklable
 
 T = TypeVar("T")
 
@@ -185,3 +192,37 @@ def _is_sliceable(candidate: object) -> bool:
     if isinstance(candidate, Mapping):
         return False
     return is_array and getattr(candidate, "ndim", 1) > 0
+
+
+# -- which item cannot be pickled ------------------------------------------------------
+
+
+@contextlib.contextmanager
+def items_named(depth: int, number_of: Callable[[int, int], int]) -> Iterator[None]:
+    """Add the number of the item to pickling errors that are raised in the block.
+
+    Parameters
+    ----------
+    depth
+        How deep the items are inside a call: 2 for an argument, 3 for an item of an argument.
+    number_of
+        Returns the number of an item, given the index of the call and the item's index in it.
+    """
+    try:
+        yield
+    except SerializationError as error:
+        if len(error.path) < depth:
+            raise
+        place = error.path[depth - 1].strip("[]")
+        number = number_of(error.call_index, int(place) if place.isdecimal() else 0)
+        path = (f"item {number}", *error.path[depth:])
+        named = SerializationError(describe_unpicklable(path, error.reason))
+        for note in getattr(error, "__notes__", ()):
+            named.add_note(note)
+        raise named from error.__cause__
+
+
+def numbering_items(chunksize: int, first: int = 0) -> AbstractContextManager[None]:
+    """Return `items_named` for calls of `chunksize` items each, numbered from `first` on."""
+    depth = 2 if chunksize == 1 else 3
+    return items_named(depth, lambda call, place: first + call * chunksize + place % chunksize)

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import chain
 from pickle import PickleError
-from types import TracebackType
 from typing import Any, NamedTuple, NoReturn, Self, SupportsIndex, TypeVar
 
 from parallelz.client.initializers import add_initializer
@@ -17,15 +16,14 @@ from parallelz.client.results.map_results import as_arguments
 from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.results.task_group import cancel_soon, note_cancellation, places_of
 from parallelz.client.views.balanced import LoadBalancedView
-from parallelz.client.views.imap import Chunk, are_in_memory, call_for, chunks_of
-from parallelz.client.views.partition import check_chunksize, chunks_of_columns
+from parallelz.client.views.imap import Feed, are_in_memory
+from parallelz.client.views.partition import check_chunksize, chunks_of_columns, numbering_items
 from parallelz.client.views.pool_jobs import Callback, Jobs, PoolIterator, PoolResult
-from parallelz.client.views.unsendable import numbering_items
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CompositeError, RemoteError, SerializationError, as_original
 from parallelz.serialize.functions.whole_script import with_script
-from parallelz.serialize.payload import CHUNK, PLAIN, SIMPLE_TYPES
+from parallelz.serialize.payload import CHUNK, PLAIN, SIMPLE_TYPES, Call
 from parallelz.serialize.reducers.unsendable import never_sent
 from parallelz.serialize.writable_arrays import wanting_writable
 from parallelz.system import log_relay
@@ -264,24 +262,22 @@ class ViewPool:
     ) -> PoolIterator[T]:
         self._check_running()
         connection, options = self._connection, self.view._options()
-        chunks = chunks_of(zip(*as_arguments([iterable]), strict=True), chunksize)
-        fixed = connection.fixed(
-            self._whole(func)
-        )  # as it is now, and not when the thread gets to it
+        fixed = connection.fixed(self._whole(func))  # now, and not when the thread gets to it
 
-        def submit(*group: Chunk) -> Submission:
-            calls = [
-                wanting_writable(call_for(each, is_bound=False, return_exceptions=True))
-                for each in group
-            ]
+        def submit(*calls: Call) -> Submission:
             if len(calls) == 1:
-                return connection.submit_task(fixed, calls[0], options)
-            return connection.submit_map(fixed, calls, options)
+                return connection.submit_task(fixed, wanting_writable(calls[0]), options)
+            return connection.submit_map(fixed, [*map(wanting_writable, calls)], options)
 
-        may_group = are_in_memory([iterable])
-        return PoolIterator(
-            self, self._jobs, submit, chunks, ordered=ordered, may_group=may_group
+        feed = Feed(
+            connection.ledger,
+            submit,
+            [iterable],
+            chunksize,
+            return_exceptions=True,
+            may_group=are_in_memory([iterable]),
         )
+        return PoolIterator(self, self._jobs, feed, ordered=ordered)
 
     # -- the end ---------------------------------------------------------------------------
 
@@ -306,12 +302,7 @@ class ViewPool:
         self._check_running()
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         """Call `terminate`."""
         self.terminate()
 

@@ -12,16 +12,14 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache, partial
-from itertools import islice
 from queue import Empty, SimpleQueue
-from typing import Any, Generic, NamedTuple, Protocol, Self, TypeVar, cast
+from typing import Any, Generic, Protocol, Self, TypeVar, cast
 
-from parallelz.client.results.outcomes import Failed, is_parallelz_error, outcome_of
+from parallelz.client.results.outcomes import Failed, is_parallelz_error
 from parallelz.client.results.output.headings import KINDS
 from parallelz.client.results.output.reader import OutputReader
-from parallelz.client.results.slice_values import SliceValues
 from parallelz.client.results.task_group import cancel_soon, places_of
-from parallelz.client.views.imap import OUTSTANDING_PER_ENGINE, Chunk
+from parallelz.client.views.imap import OUTSTANDING_PER_ENGINE, Feed, Group
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import ClientClosed, ClusterError, RemoteError, as_original
@@ -127,11 +125,10 @@ class Jobs:
 class _Tasks:
     """The tasks of one submission: reads their values, and prints their output as it comes."""
 
-    def __init__(self, connection: Connection, submission: Submission) -> None:
+    def __init__(self, connection: Connection, group: Group) -> None:
         self._connection = connection
-        self.submission = submission
+        self.group, self.submission = group, group.submission
         self.readers: dict[int, OutputReader] = {}  # of tasks that have printed
-        self._sliced = SliceValues(submission)
 
     def watch(self, on_news: Callable[[int], object]) -> None:
         """Call a function with the index of a task that may have ended, until `unwatch`."""
@@ -151,20 +148,13 @@ class _Tasks:
         with contextlib.suppress(ClientClosed, ClusterError):
             cancel_soon(self._connection, places_of(self.submission))
 
-    def value(self, index: int) -> object:
-        """Return the value of a task that has ended, or `Failed`."""
-        if (found := self._sliced.around(index)) is not None:
-            return found[1][index - found[0]]
-        if getattr(self.submission.answers[index], "outputs", None):
-            self._print(index)  # before the caller prints anything about the result
-        return outcome_of(self._connection.ledger, self.submission, index)
-
     def values(self) -> tuple[list[Any], list[Failed]]:
         """Return the values of all tasks, and the failures among them."""
         if self.submission.several is None:  # much faster for one task
-            value = self.value(0)
+            value = self.group.value(0, self.show)
             return [value], [value] if type(value) is Failed else []
-        return self._sliced.all(self.submission.count, self.value)
+        value_of = partial(self.group.value, show=self.show)
+        return self.group.sliced.all(self.submission.count, value_of)
 
     def _look(self, on_news: Callable[[int], object], index: int) -> None:
         submission = self.submission
@@ -175,12 +165,13 @@ class _Tasks:
 
     def _print_soon(self, index: int) -> None:
         self._reader(index)
-        self._connection.callbacks.call(partial(self._print, index))
+        self._connection.callbacks.call(partial(self.show, self.submission, index))
 
     def _reader(self, index: int) -> OutputReader:
         return self.readers.setdefault(index, OutputReader((self.submission, index)))
 
-    def _print(self, index: int) -> None:
+    def show(self, _: Submission, index: int) -> None:
+        """Print the new output of a task."""
         # The stream may be closed or unable to encode the text, but the results matter more.
         with _printing, contextlib.suppress(OSError, ValueError):
             new = self._reader(index).read()
@@ -218,7 +209,8 @@ class PoolResult(Generic[T]):
         if isinstance(submitted, Exception):
             self._outcome.append(Failed(submitted))
             submitted = ()
-        self._tasks = [_Tasks(jobs.connection, each) for each in submitted]
+        connection = jobs.connection
+        self._tasks = [_Tasks(connection, Group(connection.ledger, each)) for each in submitted]
         self._once = iter([True])  # several threads may see the end
         jobs.add(self, pool)
         for tasks in self._tasks:
@@ -327,12 +319,8 @@ class PoolResult(Generic[T]):
         return self._outcome[0]
 
 
-class _Entry(NamedTuple):
-    """A task of an imap."""
-
-    tasks: _Tasks
-    place: int
-    item_count: int
+_Entry = tuple[_Tasks, int]
+"""A task of an imap: its group, and its index there."""
 
 
 class PoolIterator(Iterator[T]):
@@ -340,24 +328,15 @@ class PoolIterator(Iterator[T]):
 
     A thread reads the input as fast as the workers need it. The error of an item is raised in
     place of its result, and you can go on iterating.
-
-    Parameters
-    ----------
-    submit
-        Submits a task for each of its arguments, all or none.
-    may_group
-        Whether reading the input never blocks, so that several tasks can leave together.
     """
 
     def __init__(
         self,
         pool: Any,  # noqa: ANN401 - a `ViewPool`
         jobs: Jobs,
-        submit: Callable[..., Submission],
-        chunks: Iterator[Chunk],
+        feed: Feed,
         *,
         ordered: bool,
-        may_group: bool,
     ) -> None:
         self._jobs = jobs
         self._is_ordered = ordered
@@ -370,8 +349,8 @@ class PoolIterator(Iterator[T]):
         self._unfinished_count = self._low_count = 0
         self._end = ""  # why the job was abandoned
         jobs.add(self, pool)
-        feed = partial(self._feed, submit, chunks, max(pool.size, 1), may_group=may_group)
-        threading.Thread(target=feed, name="parallelz-imap", daemon=True).start()
+        read = partial(self._read_input, feed, max(pool.size, 1))
+        threading.Thread(target=read, name="parallelz-imap", daemon=True).start()
 
     def __iter__(self) -> Self:
         return self
@@ -422,14 +401,15 @@ class PoolIterator(Iterator[T]):
         self._next.clear()
 
     def _items_of(self, entry: _Entry, until_s: float | None) -> list[object]:
-        tasks, place, count = entry
+        tasks, place = entry
+        count = tasks.group.lengths[place]
         has_ended = partial(tasks.submission.has_ended, place)
         try:
             if not self._jobs.connection.wait(has_ended, _left_s(until_s)):
                 raise _timeout_class()("the next result has not arrived in time")
         except (ClientClosed, ClusterError) as error:
             return [Failed(ClusterError(self._end or str(error)))] * count
-        value = with_writable_arrays(tasks.value(place))
+        value = with_writable_arrays(tasks.group.value(place, tasks.show))
         if count == 1 or type(value) is Failed:
             return [value] * count
         return [
@@ -438,14 +418,7 @@ class PoolIterator(Iterator[T]):
 
     # -- the thread that reads the input -----------------------------------------------------
 
-    def _feed(
-        self,
-        submit: Callable[..., Submission],
-        chunks: Iterator[Chunk],
-        engine_count: int,
-        *,
-        may_group: bool,
-    ) -> None:
+    def _read_input(self, feed: Feed, engine_count: int) -> None:
         ahead = OUTSTANDING_PER_ENGINE
         try:
             while not self._end:
@@ -454,19 +427,20 @@ class PoolIterator(Iterator[T]):
                     is_quick = self._wait_for(ahead * engine_count // 2) < AHEAD_S
                     ahead = ahead * 2 if is_quick else ahead // 2
                     ahead = min(max(ahead, OUTSTANDING_PER_ENGINE), AHEAD_PER_ENGINE_MAX)
-                elif group := list(islice(chunks, room if may_group else 1)):
-                    self._start(submit, group)
-                else:
+                elif (group := feed.submit_next(room)) is None:
                     break
+                elif isinstance(group, Failed):
+                    self._fail(group)
+                else:
+                    self._watch(_Tasks(self._jobs.connection, group))
         except BaseException as error:  # noqa: BLE001 - the user's input may raise anything
             self._wait_for(0)
             self._entries.put(Failed(cast("Exception", error)))
         self._wait_for(0)
         if not self._end:
             self._entries.put(None)
-            self._jobs.connection.callbacks.call(
-                partial(self._jobs.remove, self)
-            )  # after output
+            remove = partial(self._jobs.remove, self)
+            self._jobs.connection.callbacks.call(remove)  # after the output
 
     def _wait_for(self, count: int) -> float:
         """Wait until at most `count` tasks are unfinished; return how long that took."""
@@ -476,21 +450,16 @@ class PoolIterator(Iterator[T]):
             self._changed.wait_for(lambda: self._end or self._unfinished_count <= count)
         return time.monotonic() - began_s
 
-    def _start(self, submit: Callable[..., Submission], chunks: list[Chunk]) -> None:
-        try:
-            tasks = _Tasks(self._jobs.connection, submit(*chunks))
-        except (ClientClosed, ClusterError) as error:
-            self.abandon(TERMINATED if self._jobs.is_terminated else str(error))
+    def _fail(self, unsent: Failed) -> None:
+        if isinstance(unsent.error, ClientClosed | ClusterError):
+            self.abandon(TERMINATED if self._jobs.is_terminated else str(unsent.error))
             return
-        except Exception as error:  # noqa: BLE001 - pickling runs the user's code
-            if len(chunks) == 1:
-                for _ in chunks[0]:
-                    self._entries.put(Failed(error))
-            else:  # only the bad ones fail
-                for chunk in chunks:
-                    self._start(submit, [chunk])
-            return
-        entries = {place: _Entry(tasks, place, len(each)) for place, each in enumerate(chunks)}
+        for _ in unsent.items or ():
+            self._entries.put(unsent)
+
+    def _watch(self, tasks: _Tasks) -> None:
+        places = range(len(tasks.group.lengths))
+        entries = {place: (tasks, place) for place in places}
         with self._changed:
             self._unfinished[tasks] = entries
             self._unfinished_count += len(entries)
@@ -500,7 +469,7 @@ class PoolIterator(Iterator[T]):
         for entry in entries.values() if self._is_ordered else ():
             self._entries.put(entry)
         tasks.watch(partial(self._look, tasks))
-        for place in filter(tasks.submission.has_ended, range(len(chunks))):
+        for place in filter(tasks.submission.has_ended, places):
             self._look(tasks, place)
 
     def _look(self, tasks: _Tasks, place: int) -> None:

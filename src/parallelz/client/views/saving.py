@@ -16,7 +16,7 @@ from parallelz.client import history
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.saved import SavedHubResult, SavedMapResult, statuses_of, tasks_of
 from parallelz.client.results.task_group import Place
-from parallelz.client.views.unsendable import items_named
+from parallelz.client.views.partition import items_named
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.history_queries import IDS_COUNT_MAX, chunks
 from parallelz.client.wire.open_map import PreparedTask

@@ -28,13 +28,11 @@ from parallelz.client.views.caching import CacheChoice, CachedCalls, cache_of, r
 from parallelz.client.views.executor import ViewExecutor
 from parallelz.client.views.flags import TemporaryFlags, change_flags, flags_of
 from parallelz.client.views.imap import (
+    Feed,
     LazyMapIterator,
     MaxOutstanding,
     are_in_memory,
-    call_for,
-    chunks_of,
     limit_of,
-    rows_of,
     submitter_of,
 )
 from parallelz.client.views.keywords import refuse
@@ -651,23 +649,17 @@ class View(ABC):
         if view._cache is not None:
             how = {"ordered": ordered, "return_exceptions": return_exceptions}
             return CachedCalls(view, f, bound=bound).imap(sequences, limit, **how)
-        submit = submitter_of(self._connection, f, view._submitter())
-        call_of = functools.partial(
-            call_for,
+        feed = Feed(
+            self._connection.ledger,
+            submitter_of(self._connection, f, view._submitter()),
+            sequences,
+            chunksize,
+            view._streams,
             is_bound=is_bound,
             return_exceptions=return_exceptions,
-            streams=view._streams,
+            may_group=self.balanced and chunksize is None and are_in_memory(sequences),
         )
-        return LazyMapIterator(
-            self._connection,
-            lambda *chunks: submit(*map(call_of, chunks)),
-            chunks_of(rows_of(sequences, view._streams), chunksize),
-            limit,
-            functools.partial(tasks.abort, self._connection),
-            ordered=ordered,
-            return_exceptions=return_exceptions,
-            may_group=self._is_balanced() and chunksize is None and are_in_memory(sequences),
-        )
+        return LazyMapIterator(self._connection, feed, limit, ordered=ordered)
 
     @abstractmethod
     def _submitter(self) -> Callable[..., Submission]:
@@ -769,11 +761,8 @@ class View(ABC):
         Each call is one task on one engine. The engines of a DirectView take turns.
         """
         refuse_cache(self._cache, "an executor")
-        abort = functools.partial(tasks.abort, self._connection)
-        submit, several = self._submitter(), self._is_balanced()
-        return ViewExecutor(
-            self._connection, submit, abort, self, self._streams, takes_several=several
-        )
+        submit, several = self._submitter(), self.balanced
+        return ViewExecutor(self._connection, submit, self, self._streams, may_group=several)
 
     # -- tasks and control -----------------------------------------------------------------
 
