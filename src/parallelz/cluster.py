@@ -47,7 +47,7 @@ from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file
 from parallelz.launch.asynchronous import awaited
-from parallelz.launch.cluster_file import ClusterRunning, NoCluster
+from parallelz.launch.cluster_file import ClusterRunning, LaunchedFacts, NoCluster
 from parallelz.launch.config.files import read_configuration
 from parallelz.launch.config.options import (
     cluster_config,
@@ -60,7 +60,6 @@ from parallelz.launch.launcher import (
     EngineSet,
     Fork,
     LaunchedController,
-    LaunchedFacts,
     Launcher,
     Place,
     launcher_row,
@@ -490,7 +489,7 @@ class Cluster:
             launcher=name,
             launcher_options=launcher_options,
         )
-        runs_in_jobs = getattr(engine_launcher(name), "runs_in_jobs", False)
+        runs_in_jobs = engine_launcher(name).runs_in_jobs
         if runs_in_jobs and self._job_replacer is None and self._count_max is None:
             # With `n_max`, `Autoscaler` submits jobs for the tasks that wait.
             self._job_replacer = JobReplacer(self._engine_sets, place, self.connect_client_sync)
@@ -573,7 +572,7 @@ class Cluster:
             _started.pop(self._socket_dir, None)
             self._socket_dir = ""
         if watcher is not None and watcher.pid != os.getpid():
-            LocalWatcher.from_facts(watcher).wait_for_exit()
+            LocalWatcher(self._place(), "watcher", {}).wait_for_exit(watcher)
         atexit.unregister(self._at_exit)
 
     def _announce_stop(self) -> LaunchedFacts | None:

@@ -20,8 +20,7 @@ from parallelz import settings
 from parallelz.client.client import Client
 from parallelz.controller.options import ControllerOptions
 from parallelz.launch import cluster_file
-from parallelz.launch.cluster_file import ProcessId
-from parallelz.launch.launcher import LaunchedFacts
+from parallelz.launch.cluster_file import LaunchedFacts, ProcessId
 from parallelz.launch.local.engines import keep_previous
 from parallelz.settings import connection_file
 from parallelz.transport.network import NetworkOptions

@@ -20,7 +20,7 @@ def processes(shell: Shell, words: str) -> list[str]:
 
 
 def controller_of(shell: Shell) -> str:
-    (line,) = processes(shell, "ipcontrollerz --launched")
+    (line,) = processes(shell, "ipcontrollerz --profile-dir")
     return line
 
 

@@ -6,7 +6,7 @@ import pytest
 from helpers_profiles import changing, ids, kill, temporary_profile
 
 from parallelz.launch import cluster_file, clusters
-from parallelz.launch.launcher import LaunchedFacts
+from parallelz.launch.cluster_file import LaunchedFacts
 
 
 @pytest.fixture

@@ -10,19 +10,20 @@ from parallelz import Cluster
 from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.launcher import Place
-from parallelz.launch.mpi import MPIEngines, MPIOptions, mpi_command
+from parallelz.launch.mpi import MPIEngines
 
 PLACE = Place(Path("/p"), "7", 42)
 
 
-def test_each_rank_is_an_engine() -> None:
-    mpi = MPIOptions(mpiexec="srun", args=["--mpi=pmix"], python="/opt/python")
+def test_each_rank_is_an_engine(monkeypatch) -> None:
+    monkeypatch.setattr("shutil.which", str)
+    mpi = {"mpiexec": "srun", "args": ["--mpi=pmix"], "python": "/opt/python"}
     options = EngineOptions(labels=("big",), file_wait_s=90.0)
-    command = mpi_command(PLACE, 4, mpi, log_dir="/logs", engine_options=options)
+    command = MPIEngines(PLACE, 4, options=options, launcher_options=mpi)._command("/logs")
     assert command == [
         *["srun", "-n", "4", "--mpi=pmix", "/opt/python", "-m", "parallelz.engine.process"],
-        *["--mpi", "mpi4py", "--file", "/p/security/ipcontrollerz-7-engine.json"],
-        *["--wait-s", "90", "--log-dir", "/logs"],
+        *["--file", "/p/security/ipcontrollerz-7-engine.json"],
+        *["--mpi", "mpi4py", "--log-dir", "/logs"],
         *["--options", '{"labels":["big"],"file_wait_s":90.0}'],
     ]
 

@@ -24,8 +24,7 @@ from parallelz import settings
 from parallelz.controller.options import ControllerOptions
 from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file, clusters, file_locks, pids
-from parallelz.launch.cluster_file import ClusterRunning
-from parallelz.launch.launcher import LaunchedFacts
+from parallelz.launch.cluster_file import ClusterRunning, LaunchedFacts
 from parallelz.system.mounts import Mount
 from parallelz.transport.sockets import host_id, is_this_host
 

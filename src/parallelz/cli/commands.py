@@ -25,9 +25,9 @@ from parallelz.client.showing import counted
 from parallelz.cluster import Cluster
 from parallelz.errors import ClusterError, ParallelzError
 from parallelz.launch import cluster_file, clusters
-from parallelz.launch.cluster_file import ClusterFacts, ClusterRunning, NoCluster
+from parallelz.launch.cluster_file import ClusterFacts, ClusterRunning, LaunchedFacts, NoCluster
 from parallelz.launch.config.sections import COMMANDS
-from parallelz.launch.launcher import EngineSet, LaunchedFacts, Launcher
+from parallelz.launch.launcher import EngineSet, Launcher
 
 FOLLOW_PERIOD_S = 0.2  # polling, because some file systems do not announce changes
 STATUS_TIMEOUT_S = 5.0

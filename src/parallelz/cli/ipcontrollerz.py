@@ -1,6 +1,6 @@
 """``ipcontrollerz``: a controller in the foreground, alone or started by a launcher.
 
-A launcher has already created the files of the cluster (``--launched``). In both cases, this
+A launcher has already created the files of the cluster (``--socket-dir``). In both cases, this
 process removes them at its end, because the launcher may be gone by then.
 """
 
@@ -47,12 +47,12 @@ def build_parser() -> common.Parser:
     common.add_cluster_options(parser)
     common.add_controller_options(parser)
     configured.add_options(parser, "ipcontrollerz")
-    for name, kind in (("--ready-fd", int), ("--parent-pid", int), ("--log-file", str)):
+    for name, kind in (("--ready-fd", int), ("--parent-pid", int), ("--log-file", Path)):
         parser.add_argument(name, type=kind, help=argparse.SUPPRESS)
     # A launcher passes all options, because it has read the configuration.
     parser.add_argument("--options", default="{}", help=argparse.SUPPRESS)
     # Its files exist already. The directory of the socket identifies the cluster.
-    parser.add_argument("--launched", metavar="SOCKET_DIR", help=argparse.SUPPRESS)
+    parser.add_argument("--socket-dir", "--launched", help=argparse.SUPPRESS)
     parser.add_argument("--resume", action="store_true", help=argparse.SUPPRESS)
     return parser
 
@@ -60,16 +60,16 @@ def build_parser() -> common.Parser:
 def run(args: argparse.Namespace) -> int:
     """Run a controller until it is told to end."""
     from parallelz.launch import cluster_file
+    from parallelz.launch.cluster_file import LaunchedFacts
     from parallelz.launch.config.options import controller_options, with_arguments
-    from parallelz.launch.launcher import LaunchedFacts
     from parallelz.launch.local.engines import keep_previous
 
     profile_dir = common.chosen_profile_dir(args)
     if args.generate_config:
         return configured.generate(args)
     streams.outlive_readers()
-    if args.launched:
-        return _run_launched(args, profile_dir, args.options)
+    if args.socket_dir:
+        return _run_launched(args, profile_dir)
     configuration = with_arguments(configured.read(args), common.arguments(args))
     options = controller_options(configuration)
     common.end_on_signals()  # until the controller handles signals itself
@@ -80,15 +80,14 @@ def run(args: argparse.Namespace) -> int:
         print(f"ipcontrollerz: {error}", file=sys.stderr)
         return common.ALREADY_STARTED
     if not args.log_file:
-        log = settings.log_file(profile_dir, args.cluster_id, "controller")
-        keep_previous(log)
-        args.log_file = str(log)
+        args.log_file = settings.log_file(profile_dir, args.cluster_id, "controller")
+        keep_previous(args.log_file)
     try:
         with cluster_file.changing(
             profile_dir, args.cluster_id, socket_dir=socket_dir
         ) as facts:
             me = cluster_file.ProcessId.current()
-            facts.controller = LaunchedFacts("local", me.pid, me.started, args.log_file)
+            facts.controller = LaunchedFacts("local", me.pid, me.started, str(args.log_file))
             facts.store = options.history.store
         print(f"Engines join with: ipenginez{common.same_cluster(args)}", flush=True)
         return _serve(args, profile_dir, to_json(options))
@@ -96,16 +95,16 @@ def run(args: argparse.Namespace) -> int:
         cluster_file.release(profile_dir, args.cluster_id, socket_dir=socket_dir)
 
 
-def _run_launched(args: argparse.Namespace, profile_dir: Path, options: str) -> int:
+def _run_launched(args: argparse.Namespace, profile_dir: Path) -> int:
     """Run the controller, unless its cluster was stopped or replaced meanwhile."""
     from parallelz.launch import cluster_file
 
-    which = {"socket_dir": args.launched, "owner_pid": args.parent_pid}
+    which = {"socket_dir": args.socket_dir, "owner_pid": args.parent_pid}
     has_crashed = True
     try:
         if args.parent_pid in (None, os.getppid()):
             cluster_file.join_launched(profile_dir, args.cluster_id, **which)
-            status = _serve(args, profile_dir, options)
+            status = _serve(args, profile_dir, args.options)
         else:
             status = common.DONE
         has_crashed = False
@@ -120,18 +119,8 @@ def _run_launched(args: argparse.Namespace, profile_dir: Path, options: str) -> 
 def _serve(args: argparse.Namespace, profile_dir: Path, options: str) -> int:
     from parallelz.controller import process
 
-    argv = ["--profile-dir", str(profile_dir), "--options", options]
-    if args.launched:
-        argv += ["--socket-dir", args.launched]
-    if args.resume:
-        argv.append("--resume")
-    if args.cluster_id:
-        argv += ["--cluster-id", args.cluster_id]
-    for name in ("ready_fd", "parent_pid", "log_file"):
-        value = getattr(args, name)
-        if value is not None:
-            argv += [f"--{name.replace('_', '-')}", str(value)]
-    return process.main(argv)
+    args.profile_dir, args.options, args.file = profile_dir, options, None
+    return process.run(args)
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -15,7 +15,7 @@ from parallelz import settings
 from parallelz.cli import common, configured, streams
 from parallelz.engine.options import IpenginezOptions
 from parallelz.options.flags import add_flags
-from parallelz.options.option import changed, to_json
+from parallelz.options.option import as_flags, changed, to_json
 from parallelz.system.hash_seed import restart_with_hash_seed
 
 LOG_AGE_MAX_S = 30 * 24 * 3600
@@ -106,17 +106,11 @@ def run(args: argparse.Namespace) -> int:
     if not file.exists():
         wait = f"{options.file_wait_s:g} s"
         print(f"Waiting up to {wait} for {file}, which a controller writes", flush=True)
-    argv = ["-n", str(options.n), "--options", to_json(options)]
-    if args.mpi:
-        argv += ["--mpi", args.mpi]
-    if args.log_dir:
-        argv += ["--log-dir", str(args.log_dir)]
-    elif not args.file:  # the file may belong to a cluster whose profile is on another host
-        argv += ["--log-file", str(_log_file(args))]
+    argv = as_flags(n=options.n, options=to_json(options), mpi=args.mpi, log_dir=args.log_dir)
+    if not (args.log_dir or args.file):  # the file's profile may be on another host
+        argv += as_flags(log_file=_log_file(args))
     if args.ssh is None:
-        return process.main(
-            ["--file", str(file), "--wait-s", f"{options.file_wait_s:g}", *argv]
-        )
+        return process.main(["--file", str(file), *argv])
 
     from parallelz.engine.supervisor import tunnelled
     from parallelz.transport.tunnel import SSHServer

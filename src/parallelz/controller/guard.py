@@ -24,9 +24,10 @@ from pathlib import Path
 import msgspec
 
 from parallelz import settings
-from parallelz.controller.options import ControllerOptions
+from parallelz.controller.options import ControllerOptions, controller_command
 from parallelz.errors import ClusterError, ParallelzError
 from parallelz.options.option import from_json
+from parallelz.system.log_tee import LOG_FORMAT
 from parallelz.transport import remote_controller as remote
 from parallelz.transport.remote_controller import Lines, StartOrder
 from parallelz.transport.security import (
@@ -181,13 +182,16 @@ class Guard:
         file.touch(0o600)
         file.write_bytes(msgspec.json.encode(secrets))
         (runtime_dir / "controller.sock").unlink(missing_ok=True)
-        command = [sys.executable, "-P", "-m", "parallelz.controller.process"]
-        command += ["--profile-dir", str(profile_dir), "--cluster-id", order.cluster_id]
-        command += ["--file", str(file), "--ready-fd", str(ready_fd)]
-        command += ["--options", order.options]
-        command += ["--parent-pid", str(os.getpid())]
-        if order.resume:
-            command.append("--resume")
+        command = controller_command(
+            "parallelz.controller.process",
+            from_json(order.options, ControllerOptions),
+            profile_dir=profile_dir,
+            cluster_id=order.cluster_id,
+            file=file,
+            ready_fd=ready_fd,
+            parent_pid=os.getpid(),
+            resume=order.resume,
+        )
         process = subprocess.Popen(command, stdin=subprocess.DEVNULL, pass_fds=[ready_fd, lock])
         self._answer(msgspec.json.encode(secrets))
         return process
@@ -268,10 +272,7 @@ def main() -> int:
     """Guard one controller; return its exit status."""
     with contextlib.suppress(PermissionError):  # sshd has made this process a session leader
         os.setpgid(0, 0)
-    logging.basicConfig(
-        level=logging.INFO,
-        format="%(asctime)s %(process)d %(levelname).1s %(name)s: %(message)s",
-    )
+    logging.basicConfig(level=logging.INFO, format=LOG_FORMAT)
     orders, answers = _take_descriptors()
     try:
         return _run_first_order(orders, answers)

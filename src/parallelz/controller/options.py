@@ -1,11 +1,16 @@
-"""The options with which a controller starts."""
+"""The options with which a controller starts, and its command line."""
 
 from __future__ import annotations
+
+import argparse
+import sys
+from pathlib import Path
 
 import msgspec
 
 from parallelz.controller.limits import ControllerLimits
 from parallelz.core.placement import SchedulerOptions
+from parallelz.options.option import as_arguments, as_flags
 from parallelz.protocol.connection import Heartbeat
 from parallelz.store.choice import HistoryOptions
 from parallelz.transport.network import NetworkOptions
@@ -29,3 +34,35 @@ SECTIONS: dict[str, type[msgspec.Struct]] = {
     field.encode_name: field.type for field in msgspec.structs.fields(ControllerOptions)
 }
 """The structs by their section names in configuration files."""
+
+
+def controller_command(
+    module: str, options: ControllerOptions, python: str = "", **flags: object
+) -> list[str]:
+    """Return the command line of a controller, or of a program that starts one.
+
+    Parameters
+    ----------
+    python
+        The interpreter. "": that of this process.
+    flags
+        Those of `controller_parser`, and the program's own.
+    """
+    # -P prevents the controller from importing a random.py of the user.
+    program = [python or sys.executable, "-P", "-m", module]
+    return [*program, *as_flags(**flags), *as_arguments(options)]
+
+
+def controller_parser(module: str) -> argparse.ArgumentParser:
+    """Return the parser of the arguments that launchers give."""
+    parser = argparse.ArgumentParser(prog=module)
+    parser.add_argument("--profile-dir", type=Path, required=True)
+    parser.add_argument("--cluster-id", default="")
+    parser.add_argument("--socket-dir", help="identifies the cluster; end if it was replaced")
+    parser.add_argument("--options", default="{}", help="`ControllerOptions` as JSON")
+    parser.add_argument("--file", type=Path, help="the secrets, if they are not in the profile")
+    parser.add_argument("--log-file", type=Path, help="log to this file, too")
+    parser.add_argument("--ready-fd", type=int, help="gets a line when the controller listens")
+    parser.add_argument("--parent-pid", type=int, help="end when this process has ended")
+    parser.add_argument("--resume", action="store_true", help="replace a dead controller")
+    return parser

@@ -14,7 +14,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
@@ -22,7 +22,7 @@ import msgspec
 from parallelz import settings
 from parallelz.controller.controller import Controller
 from parallelz.controller.history.recording import Recording
-from parallelz.controller.options import ControllerOptions
+from parallelz.controller.options import ControllerOptions, controller_parser
 from parallelz.core.placement import Room, UnknownScheme, scheme_named
 from parallelz.core.scheduler import Scheduler
 from parallelz.errors import ClusterError
@@ -44,24 +44,8 @@ logger = logging.getLogger(__name__)
 GC_THRESHOLDS = (100_000, 50, 100)  # there are many live tasks, but no reference cycles
 
 
-def build_parser() -> argparse.ArgumentParser:
-    """Return the parser of the arguments that launchers give."""
-    parser = argparse.ArgumentParser(prog="parallelz.controller")
-    parser.add_argument("--profile-dir", type=Path, required=True)
-    parser.add_argument("--cluster-id", default="")
-    parser.add_argument("--options", default="{}", help="`ControllerOptions` as JSON")
-    parser.add_argument("--log-file", type=Path, help="log to this file, too")
-    parser.add_argument("--ready-fd", type=int, help="gets a line when the controller listens")
-    parser.add_argument("--parent-pid", type=int, help="end when this process has ended")
-    parser.add_argument("--file", type=Path, help="its own connection file, if elsewhere")
-    parser.add_argument("--socket-dir", help="end if that file is of another cluster by now")
-    parser.add_argument("--resume", action="store_true", help=argparse.SUPPRESS)
-    return parser
-
-
-def main(argv: Sequence[str] | None = None) -> int:
-    """Run a controller until it is told to end; return the exit status."""
-    args = build_parser().parse_args(argv)
+def run(args: argparse.Namespace) -> int:
+    """Run a controller with the arguments of `controller_parser`; return the exit status."""
     options = from_json(args.options, ControllerOptions)
     try:
         find_scheme(options.scheduler.scheme)
@@ -205,4 +189,4 @@ def _recorder_starter(
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run(controller_parser("parallelz.controller.process").parse_args()))

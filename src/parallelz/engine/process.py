@@ -14,7 +14,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TextIO
 
-from parallelz import settings
 from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.options import EngineOptions, check_engine_count
 from parallelz.engine.runtime.hints import note_replacement
@@ -53,12 +52,7 @@ def build_parser() -> argparse.ArgumentParser:
     parser.add_argument("--log-dir", type=Path, help="directory for a log file per engine")
     parser.add_argument("--log-file", type=Path, help="log events to this file, too")
     parser.add_argument("--parent-pid", type=int, help="end when this process has ended")
-    parser.add_argument(
-        "--wait-s",
-        type=float,
-        default=settings.FILE_WAIT_S,
-        help="how long to wait for the connection file",
-    )
+    parser.add_argument("--wait-s", type=float, help="for the file, in place of `file_wait_s`")
     parser.add_argument("--options", default="{}", help="`EngineOptions` as JSON")
     parser.add_argument(
         "--mpi", help="run one engine as a rank of an MPI program that uses this module"
@@ -130,11 +124,13 @@ def main(argv: Sequence[str] | None = None, log: TextIO | None = None) -> int:
     args.log_dir, args.captures = (None, False) if log else (args.log_dir, True)
     _log_own_events(log)
     gc.freeze()  # imported objects live as long as the process, so never search them
+    options = from_arguments(args.options, EngineOptions)
+    wait_s = options.file_wait_s if args.wait_s is None else args.wait_s
     try:
         if not args.orders:
-            return _run(args, read_connection(args.file, args.wait_s), None)
+            return _run(args, options, read_connection(args.file, wait_s), None)
         with from_stdin() as (orders, info):
-            return _run(args, info, orders)
+            return _run(args, options, info, orders)
     except ParallelzError as error:
         sys.stderr.write(f"ipenginez: {error}\n")
         return 1
@@ -153,8 +149,12 @@ def _log_own_events(log: TextIO | None) -> None:
         logger.propagate = False
 
 
-def _run(args: argparse.Namespace, info: ConnectionInfo, orders: Orders | None) -> int:
-    options = from_arguments(args.options, EngineOptions)
+def _run(
+    args: argparse.Namespace,
+    options: EngineOptions,
+    info: ConnectionInfo,
+    orders: Orders | None,
+) -> int:
     if args.log_file is not None:  # only now is it certain that the profile exists
         copy_log(args.log_file, *OWN_LOGGERS)
     if sys.path[0] != "":

@@ -21,19 +21,19 @@ import secrets
 import shutil
 import socket
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import get_args
+from typing import Any, get_args
 
 import msgspec
 
 from parallelz import settings
 from parallelz.controller.options import ControllerOptions
+from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch import file_locks
-from parallelz.launch.abandoned_jobs import cancel_jobs
-from parallelz.launch.launcher import LaunchedFacts
+from parallelz.launch.names import ENGINE_LAUNCHERS
 from parallelz.launch.pids import is_alive, process_started
 from parallelz.system.mounts import mount_of
 from parallelz.transport.security import (
@@ -77,6 +77,19 @@ class ProcessId(msgspec.Struct, frozen=True):
     def current(cls) -> ProcessId:
         """Return the identity of this process."""
         return cls(os.getpid(), process_started(os.getpid()))
+
+
+class LaunchedFacts(msgspec.Struct, frozen=True):
+    """The entry of a launcher in the cluster file."""
+
+    launcher: str
+    pid: int  # 0: it has no process on this host
+    started: str  # distinguishes it from a later process with the same pid
+    log: str
+    n: int = 1
+    options: EngineOptions = EngineOptions()  # of engines
+    launcher_options: dict[str, Any] = {}  # options of the launcher, as in JSON
+    details: dict[str, str] = {}  # what the launcher needs to find it, such as the id of a job
 
 
 class _Versioned(msgspec.Struct):
@@ -640,3 +653,17 @@ def remove_files(profile_dir: Path, facts: ClusterFacts) -> None:
 def _remove_connection_files(profile_dir: Path, cluster_id: str) -> None:
     for role in get_args(settings.ConnectionRole):
         settings.connection_file(profile_dir, cluster_id, role).unlink(missing_ok=True)
+
+
+def cancel_jobs(launched: Iterable[LaunchedFacts | None], host: str) -> None:
+    """Cancel the jobs that these launchers have submitted on `host`; warn if that fails.
+
+    The jobs of a dead cluster would use up an allocation, or join the next cluster with the
+    same id, which neither knows nor stops them.
+    """
+    for facts in launched:
+        if facts and "jobs" in facts.details and facts.launcher in ENGINE_LAUNCHERS:
+            import pkgutil  # most clusters have no jobs
+
+            # By name, because the launchers import the module of cluster files.
+            pkgutil.resolve_name(ENGINE_LAUNCHERS[facts.launcher]).cancel_abandoned(facts, host)

@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import contextlib
+import logging
+from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
 from parallelz import settings
 from parallelz.errors import ClusterError
-from parallelz.launch.abandoned_jobs import name_jobs
 from parallelz.launch.cluster_file import (
     ClusterFacts,
+    LaunchedFacts,
     clean_up_after,
     locked,
     read,
     remove_files,
 )
+
+logger = logging.getLogger(__name__)
 
 
 class Found(NamedTuple):
@@ -85,9 +89,20 @@ def clean(profile_dir: Path, *, force: bool = False) -> Cleaned:
                 )
                 continue
             if facts.is_running:  # it was not proved dead, so its jobs may be at work
-                name_jobs([*facts.engine_sets.values(), facts.controller], facts.host)
+                _name_jobs([*facts.engine_sets.values(), facts.controller], facts.host)
                 remove_files(profile_dir, facts)
             else:
                 clean_up_after(profile_dir, facts)
             removed.append(cluster_id)
     return Cleaned(removed, errors)
+
+
+def _name_jobs(launched: Iterable[LaunchedFacts | None], host: str) -> None:
+    """Warn of the jobs of these launchers, which stay although no file names them any more."""
+    for facts in launched:
+        if facts and facts.details.get("jobs"):
+            logger.warning(
+                "! the %s jobs %s were not cancelled, because their cluster may be running on"
+                " %s. If it has ended, cancel them there",
+                *(facts.launcher, facts.details["jobs"], host),
+            )

@@ -7,12 +7,11 @@ from collections.abc import Collection, Iterator, Mapping
 from itertools import count
 from typing import Any
 
-from parallelz import settings
 from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts
+from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts, LaunchedFacts
 from parallelz.launch.engine_request import check_request
-from parallelz.launch.launcher import EngineSet, LaunchedFacts, Place
+from parallelz.launch.launcher import EngineSet, Place
 from parallelz.launch.local.engines import LocalEngines
 from parallelz.launch.registry import engine_launcher
 from parallelz.launch.retry_limit import Resubmitting
@@ -243,8 +242,7 @@ def _check_is_reachable(
 ) -> None:
     if not engine_launcher(launcher).needs_network(launcher_options):
         return
-    path = settings.connection_file(place.profile_dir, place.cluster_id, "engine")
-    if not read_connection_file(path, "engine").tcp_urls:
+    if not read_connection_file(place.connection_file("engine"), "engine").tcp_urls:
         raise ClusterError(
             f"engines of the launcher {launcher} run on other hosts, but the controller"
             " accepts connections from its own host only: start the cluster with --ip='*'"

@@ -1,4 +1,4 @@
-"""The interface of all launchers.
+"""The base classes of all launchers.
 
 A launcher is one controller or one set of engines. It passes once through its states::
 
@@ -7,25 +7,41 @@ A launcher is one controller or one set of engines. It passes once through its s
 While a dead controller is being restarted, its launcher is still running. The cluster file
 stores a launcher as `LaunchedFacts`, from which another process can create it again. Users know
 it by a short name, such as ``local``.
+
+Each launcher combines what it starts, `LaunchedController` or `EngineSet`, with how that runs:
+as a `local.engines.LocalProcess` or as `batch.engines.BatchJobs`.
 """
 
 from __future__ import annotations
 
+import contextlib
 import signal
+import sys
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future, InvalidStateError
 from pathlib import Path
-from typing import Any, Literal, NamedTuple, Protocol
+from typing import Any, ClassVar, Literal, NamedTuple, Self, TypeVar
 
 import msgspec
 
 from parallelz import settings
-from parallelz.engine.options import EngineOptions
+from parallelz.controller.options import ControllerOptions
+from parallelz.engine.options import NO_OPTIONS, EngineOptions
+from parallelz.errors import ClusterError
+from parallelz.launch.cluster_file import USUAL_OPTIONS, ChangingFacts, LaunchedFacts
+from parallelz.options.option import as_arguments, as_flags
+from parallelz.options.values import nearest
+
+NO_LAUNCHER_OPTIONS: Mapping[str, Any] = {}
 
 LaunchState = Literal["before", "running", "after"]
 
 Fork = Callable[[Sequence[str], Mapping[str, str], int, Sequence[int]], int | None]
 """Runs a command in a fork of this process, given its variables, its log and the descriptors to
 pass. Returns the pid, or None if the command must be started as a program."""
+
+T = TypeVar("T", bound=msgspec.Struct)
 
 
 class Place(NamedTuple):
@@ -37,33 +53,69 @@ class Place(NamedTuple):
     socket_dir: str = ""  # identifies the cluster, for its controller
     fork: Fork | None = None  # None: all local processes are started as programs
 
-
-class LaunchedFacts(msgspec.Struct, frozen=True):
-    """The entry of a launcher in the cluster file."""
-
-    launcher: str
-    pid: int  # 0: it has no process on this host
-    started: str  # distinguishes it from a later process with the same pid
-    log: str
-    n: int = 1
-    options: EngineOptions = EngineOptions()  # of engines
-    launcher_options: dict[str, Any] = {}  # options of the launcher, as in JSON
-    details: dict[str, str] = {}  # what the launcher needs to find it, such as the id of a job
+    def connection_file(self, role: settings.ConnectionRole) -> Path:
+        """Return the path of the cluster's connection file for a role."""
+        return settings.connection_file(self.profile_dir, self.cluster_id, role)
 
 
-class Launcher(Protocol):
-    """Starts one controller or one set of engines, monitors it, and stops it."""
+class Launcher(ABC):
+    """Starts one controller or one set of engines, monitors it, and stops it.
+
+    Creating a launcher checks its options, and starts nothing.
+
+    Attributes
+    ----------
+    log
+        The file with its output. For jobs, it names them, and their output is in the directory
+        next to it.
+    pid
+        The pid of its latest process on this host, or 0 if there is none.
+    launcher_options
+        Its options, which are enough to start an equal one.
+    """
+
+    name = "local"
+    Options: ClassVar[type[msgspec.Struct] | None] = None
+
+    def __init__(self, place: Place, part: str, launcher_options: Mapping[str, Any]) -> None:
+        self._config = self.check(launcher_options)
+        self.launcher_options = dict(launcher_options)
+        self.log = settings.log_file(place.profile_dir, place.cluster_id, part)
+        self.pid = 0
+        self._started = ""  # distinguishes it from a later process with the same pid
+        self._place = place
+        self._terminated = False
+        self._ended: Future[None] = Future()
+
+    @classmethod
+    def check(cls, launcher_options: Mapping[str, Any]) -> Any:  # noqa: ANN401 - `Options`
+        """Return these options as `Options`; raise ClusterError if they are invalid."""
+        if cls.Options is not None:
+            return to_options(cls.Options, launcher_options, cls.name)
+        if launcher_options:
+            raise ClusterError(
+                f"the launcher {cls.name} has no options, but was given {[*launcher_options]}"
+            )
+        return None
+
+    @classmethod
+    def needs_network(cls, launcher_options: Mapping[str, Any]) -> bool:
+        """Return whether the controller must listen for other hosts."""
+        return False
 
     @property
     def state(self) -> LaunchState:
-        """Whether it has not started, is running, or has ended."""
-        ...
+        """Whether it has not started, is queued or running, or has ended."""
+        if not self._has_started():
+            return "before"
+        return "after" if self._ended.done() else "running"
 
     @property
-    def log(self) -> Path:
-        """The file with its output."""
-        ...
+    def is_stopping(self) -> bool:
+        """Whether it was asked to end."""
+        return self._terminated
 
+    @abstractmethod
     def start(self) -> None:
         """Start it without waiting until it is ready.
 
@@ -72,68 +124,115 @@ class Launcher(Protocol):
         ClusterError
             If it cannot be started. Then nothing is left running.
         """
-        ...
 
+    @abstractmethod
     def poll(self) -> int | None:
         """Return the exit code (negative: a signal), or None while it is running.
 
         If another process started it, the exit code is 0, because only a parent learns the real
         one.
         """
-        ...
 
     def wait(self, timeout_s: float | None = None) -> bool:
-        """Wait for its end; return whether it has ended."""
-        ...
+        """Wait for its end; return whether it has ended or was never started."""
+        if self._has_started():
+            with contextlib.suppress(TimeoutError):
+                self._ended.result(timeout_s)
+        return self.state != "running"
 
     def on_stop(self, callback: Callable[[], None]) -> None:
         """Call `callback` after its end: in another thread, or now if it has ended."""
-        ...
+        self._ended.add_done_callback(lambda _: callback())
 
+    @abstractmethod
     def signal(self, signum: int) -> None:
         """Send a signal to it, or to each engine of a set. After its end, do nothing."""
-        ...
 
+    @abstractmethod
     def terminate(self) -> None:
         """Ask it to end without waiting. Asking again has no further effect."""
-        ...
 
+    @abstractmethod
     def stop(self, grace_s: float = settings.STOP_GRACE_S) -> None:
         """Ask it to end and wait; after `grace_s`, kill it."""
-        ...
 
+    @abstractmethod
     def explain_end(self) -> str:
         """Describe how it ended, with the end of its log, for an error message."""
-        ...
+
+    def why_waiting(self) -> str:
+        """Return why some of its processes have not started yet, or ""."""
+        return ""
 
     def to_facts(self) -> LaunchedFacts:
         """Return what another process needs to control it."""
-        ...
+        facts = LaunchedFacts(self.name, self.pid, self._started, str(self.log))
+        return msgspec.structs.replace(facts, launcher_options=dict(self.launcher_options))
+
+    @abstractmethod
+    def _attach(self, facts: LaunchedFacts) -> None:
+        """Follow what another process has started, even if it has ended."""
+
+    def _has_started(self) -> bool:
+        return self.pid != 0
+
+    def _note_end(self) -> None:
+        """Wake all waiters and call all callbacks, unless that has happened."""
+        with contextlib.suppress(InvalidStateError):
+            self._ended.set_result(None)
 
 
-class LaunchedController(Launcher, Protocol):
-    """A controller, including the processes that replace it when it dies."""
+class LaunchedController(Launcher):
+    """A controller, including the processes that replace it when it dies.
 
-    @property
-    def pid(self) -> int:
-        """The pid of its process on this host, or 0 if there is none."""
-        ...
+    Parameters
+    ----------
+    place, options
+        The cluster, and the options for every start.
+    changing_facts
+        Locks the cluster file, to record a replacement. None: another process has started the
+        controller, and replaces it if it dies.
+    """
 
-    @property
-    def makes_files(self) -> bool:
-        """Whether the connection files exist only when it is ready."""
-        ...
+    makes_files = True
+    """Whether the connection files exist only when it is ready. If not, they exist before."""
+
+    def __init__(
+        self,
+        place: Place,
+        options: ControllerOptions = USUAL_OPTIONS,
+        *,
+        launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
+        changing_facts: ChangingFacts | None = None,
+    ) -> None:
+        super().__init__(place, "controller", launcher_options)
+        self._options = options
+        self._changing_facts = changing_facts
+        self._was_ready = False
+        self._configure()
+
+    @abstractmethod
+    def _configure(self) -> None:
+        """Set the attributes of a subclass; raise ClusterError if the options do not fit."""
+
+    @classmethod
+    def from_facts(cls, facts: LaunchedFacts, place: Place) -> Self:
+        """Return a controller that another process has started, even if it has ended."""
+        controller = cls(place, launcher_options=facts.launcher_options)
+        controller._attach(facts)
+        return controller
 
     @property
     def is_attached(self) -> bool:
         """Whether another process started it."""
-        ...
+        return self.state != "before" and self._changing_facts is None
 
     @property
+    @abstractmethod
     def has_failed(self) -> bool:
         """Whether it died unexpectedly and was not restarted."""
-        ...
 
+    @abstractmethod
     def wait_ready(self, timeout_s: float = settings.START_TIMEOUT_S) -> None:
         """Wait until it listens.
 
@@ -142,40 +241,77 @@ class LaunchedController(Launcher, Protocol):
         ClusterError
             If it ended instead, with the end of its log, or needs longer than `timeout_s`.
         """
-        ...
 
     def leave(self) -> None:
         """Leave it running, but stop restarting it, because this process is about to exit."""
-        ...
 
 
-class EngineSet(Launcher, Protocol):
+class EngineSet(Launcher):
     """Engines that were started together and are stopped together."""
 
-    n: int
-    options: EngineOptions
+    runs_in_jobs = False
+    """Whether a batch system may end them, so that `scaling.job_replacement` must watch."""
 
-    @property
-    def is_stopping(self) -> bool:
-        """Whether it was asked to end."""
-        ...
+    def __init__(
+        self,
+        place: Place,
+        n: int,
+        *,
+        set_id: str = "1",
+        options: EngineOptions = NO_OPTIONS,
+        launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
+    ) -> None:
+        super().__init__(place, f"engines-{set_id}", launcher_options)
+        self.n = n
+        self.options = options
+        self._set_id = set_id
+        self._configure()
+
+    @abstractmethod
+    def _configure(self) -> None:
+        """Set the attributes of a subclass; raise ClusterError if the options do not fit."""
+
+    @classmethod
+    @abstractmethod
+    def default_count(cls, launcher_options: Mapping[str, Any]) -> int:
+        """Return the default number of engines."""
+
+    @classmethod
+    def from_facts(cls, facts: LaunchedFacts, place: Place, *, set_id: str) -> Self:
+        """Return the engines that another process has started, even if they have ended."""
+        engines = cls(
+            place,
+            facts.n,
+            set_id=set_id,
+            options=facts.options,
+            launcher_options=facts.launcher_options,
+        )
+        engines._attach(facts)
+        return engines
+
+    def to_facts(self) -> LaunchedFacts:
+        """Return what another process needs to control them."""
+        return msgspec.structs.replace(super().to_facts(), n=self.n, options=self.options)
 
     def shortfall(self) -> str:
         """Return why some engines will never join while others run, or ""."""
-        ...
-
-    def why_waiting(self) -> str:
-        """Return why some engines have not started yet, or ""."""
-        ...
+        return ""
 
     def why_silent(self) -> str:
         """Return why engines that run may not join, or "". This may take some seconds."""
-        ...
+        return ""
 
-    @property
-    def launcher_options(self) -> Mapping[str, Any]:
-        """Its options, which are enough to start an equal set."""
-        ...
+
+def engines_command(
+    place: Place, options: EngineOptions, python: str = "", **flags: object
+) -> list[str]:
+    """Return the command line of `engine.process` with these flags, for the cluster's engines.
+
+    `python` is the interpreter; "": that of this process.
+    """
+    program = [python or sys.executable, "-m", "parallelz.engine.process"]
+    file = place.connection_file("engine")
+    return [*program, *as_flags(file=file, **flags), *as_arguments(options)]
 
 
 def launcher_row(part: str, launcher: Launcher) -> dict[str, object]:
@@ -241,3 +377,30 @@ def describe_end(
     lines = last_lines(log, line_count=line_count)
     shown = f"Its last words:\n\n{lines}\n\n" if lines else "It logged nothing. "
     return f"{what} {how}. {more and f'{more} '}{shown}The whole log: {log}"
+
+
+def to_options(options_type: type[T], given: Mapping[str, Any], launcher: str) -> T:
+    """Convert options to the struct of a launcher.
+
+    Numbers may be strings, as on a command line.
+
+    Raises
+    ------
+    ClusterError
+        If an option does not exist or its value is invalid. The message names it.
+    """
+    known = options_type.__struct_fields__
+    for name in given:
+        if name not in known:
+            raise ClusterError(
+                f"the launcher {launcher} has no option {name!r}; {nearest(name, known)}"
+            )
+    try:
+        return msgspec.convert(dict(given), options_type, strict=False)
+    except msgspec.ValidationError as error:
+        why, _, where = str(error).partition(" - at `$.")
+        name = where.rstrip("`")
+        shown = f"={given[name]!r}" if name in given else ""
+        raise ClusterError(
+            f"the launcher {launcher} cannot use its option {name}{shown}: {why}"
+        ) from None

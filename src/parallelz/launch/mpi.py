@@ -8,21 +8,15 @@ from __future__ import annotations
 
 import shutil
 import signal
-import sys
-from collections.abc import Mapping
-from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import msgspec
 
-from parallelz import settings
-from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.environment import private_file, with_variables, write_private
-from parallelz.launch.launcher import Place
-from parallelz.launch.launcher_options import to_options
+from parallelz.launch.launcher import engines_command
 from parallelz.launch.local.engines import LocalEngines
-from parallelz.options.option import Option, as_arguments, as_variables
+from parallelz.options.option import Option, as_variables
 
 CRASHES = (
     signal.SIGILL,
@@ -53,51 +47,17 @@ class MPIOptions(msgspec.Struct, frozen=True):
     ] = ""
 
 
-def mpi_command(
-    place: Place,
-    n: int,
-    mpi: MPIOptions,
-    *,
-    log_dir: str,
-    engine_options: EngineOptions,
-    variables: Path | None = None,
-) -> list[str]:
-    """Return the command line that starts `n` ranks, each of which is an engine.
-
-    Parameters
-    ----------
-    variables
-        A private file with environment variables for the ranks, which may be on other hosts.
-    """
-    file = settings.connection_file(place.profile_dir, place.cluster_id, "engine")
-    rank = [
-        mpi.python or sys.executable,
-        "-m",
-        "parallelz.engine.process",
-        "--mpi",
-        mpi.mpi,
-        "--file",
-        str(file),
-        "--wait-s",
-        f"{engine_options.file_wait_s:g}",
-        "--log-dir",
-        log_dir,
-        *as_arguments(engine_options),
-    ]
-    ranks = with_variables(rank, variables) if variables else rank
-    return [mpi.mpiexec, "-n", str(n), *mpi.args, *ranks]
-
-
 class MPIEngines(LocalEngines):
     """A set of engines that are the ranks of one MPI program."""
 
     name = "mpi"
     linger_s = 0.0
     Options = MPIOptions
+    _config: MPIOptions
     _log_lines_shown = 40  # mpiexec names the cause first, and then explains it at length
 
-    def _configure(self, launcher_options: Mapping[str, Any]) -> None:
-        self._mpi = to_options(MPIOptions, launcher_options, "mpi")
+    def _configure(self) -> None:
+        super()._configure()
         if self.options.memory_limit:
             raise ClusterError(
                 "engines of the launcher mpi cannot have a memory limit, because MPI ends all"
@@ -110,24 +70,18 @@ class MPIEngines(LocalEngines):
         return returncode < 0 or returncode % 128 in CRASHES
 
     def _command(self, log_dir: str) -> list[str]:
-        program = self._mpi.mpiexec
-        if shutil.which(program) is None:
+        place, mpi = self._place, self._config
+        if shutil.which(mpi.mpiexec) is None:
             raise ClusterError(
-                f"there is no program {program!r}: install an MPI, or name its mpiexec in the"
-                " option mpiexec of the launcher mpi"
+                f"there is no program {mpi.mpiexec!r}: install an MPI, or name its mpiexec in"
+                " the option mpiexec of the launcher mpi"
             )
-        place, file = self._place, None
-        if variables := as_variables(self.options):
+        rank = engines_command(place, self.options, mpi.python, mpi=mpi.mpi, log_dir=log_dir)
+        if variables := as_variables(self.options):  # the ranks may be on other hosts
             file = private_file(place.profile_dir, place.cluster_id, f"engines-{self._set_id}")
             write_private(file, variables)
-        return mpi_command(
-            place,
-            self.n,
-            self._mpi,
-            log_dir=log_dir,
-            engine_options=self.options,
-            variables=file,
-        )
+            rank = with_variables(rank, file)
+        return [mpi.mpiexec, "-n", str(self.n), *mpi.args, *rank]
 
     def _private_variables(self) -> dict[str, str]:
         return {}  # not every mpiexec forwards its environment

@@ -12,21 +12,18 @@ import re
 import shlex
 import shutil
 import signal
-import sys
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Any
 
 import msgspec
 
-from parallelz import settings
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.environment import chosen_variables, without_variables
 from parallelz.launch.batch.queue import QueueError
 from parallelz.launch.batch.slurm import SlurmEngines
-from parallelz.launch.launcher import last_lines
-from parallelz.launch.launcher_options import to_options
+from parallelz.launch.launcher import engines_command, last_lines
 from parallelz.launch.local.engines import ANOTHER_BEGINS, LocalEngines
-from parallelz.options.option import Option, as_arguments
+from parallelz.options.option import Option
 
 STEP_MARK = "= engines run in the job step "
 # srun reads most other SLURM_* variables as options, which were meant for other steps.
@@ -113,20 +110,23 @@ class SrunEngines(LocalEngines):
     linger_s = 0.0
     runs_in_jobs = True
     Options = SrunOptions
+    _config: SrunOptions
 
-    def _configure(self, launcher_options: Mapping[str, Any]) -> None:
-        self._srun = _to_options(launcher_options)
+    def _configure(self) -> None:
+        super()._configure()
+        if self._config.cores < 0:
+            raise ClusterError("the option cores must be 1 or more")
         self._name = f"srun of engine set {self._set_id}"
 
-    @staticmethod
-    def needs_network(launcher_options: Mapping[str, Any]) -> bool:
+    @classmethod
+    def needs_network(cls, launcher_options: Mapping[str, Any]) -> bool:
         """Return True: even with one node, salloc may run this process on another."""
         return True
 
-    @staticmethod
-    def default_count(launcher_options: Mapping[str, Any]) -> int:
+    @classmethod
+    def default_count(cls, launcher_options: Mapping[str, Any]) -> int:
         """Return how many engines fill the allocation."""
-        each = _to_options(launcher_options).cores or 1
+        each: int = cls.check(launcher_options).cores or 1
         return max(sum(cores // each for cores in allocated_cores(os.environ)), 1)
 
     def _command(self, log_dir: str) -> list[str]:
@@ -136,34 +136,28 @@ class SrunEngines(LocalEngines):
         gpus = allocated_gpus(os.environ)
         weights = (gpus or [1] * len(cores)) if self.options.gpus_per_engine else cores
         counts = " ".join(map(str, engines_by_node(self.n, weights)))
+        options = msgspec.structs.replace(self.options, core_share=self._config.cores)
+        command = engines_command(self._place, options, self._config.python, leave_signals=True)
         script = (
             f'[ "$SLURM_NODEID" = 0 ] && echo "{STEP_MARK}$SLURM_JOB_ID.$SLURM_STEP_ID"\n'
             f'set -- {counts}; shift "$SLURM_NODEID"; [ "$1" = 0 ] && exit\n'
             f'logs={shlex.quote(log_dir)}/node-$SLURM_NODEID; mkdir -p "$logs"\n'
-            f'exec {shlex.join(self._supervisor_command())} -n "$1" --log-dir "$logs"'
+            f'exec {shlex.join(command)} -n "$1" --log-dir "$logs"'
         )
         of_slurm = chosen_variables(os.environ, ("SLURM_*", "SRUN_*"))
         unset = [f"-u{name}" for name in without_variables(of_slurm, _KEPT_VARIABLES)]
         sizes = [f"--nodes={len(cores)}", f"--ntasks={len(cores)}"]
-        if gpus and not any(re.match("--gres|--gpus|-G", each) for each in self._srun.args):
+        if gpus and not any(re.match("--gres|--gpus|-G", each) for each in self._config.args):
             # Otherwise the step repeats the job's request, such as one GPU for each task.
             is_even = len(set(gpus)) == 1
             sizes.append(f"--gpus-per-node={gpus[0]}" if is_even else f"--gpus={sum(gpus)}")
-        srun = ["srun", *sizes, *_STEP_OPTIONS, *self._srun.args]
+        srun = ["srun", *sizes, *_STEP_OPTIONS, *self._config.args]
         return ["env", *unset, *srun, "sh", "-c", script]
-
-    def _supervisor_command(self) -> list[str]:
-        place = self._place
-        file = settings.connection_file(place.profile_dir, place.cluster_id, "engine")
-        options = msgspec.structs.replace(self.options, core_share=self._srun.cores)
-        command = [self._srun.python or sys.executable, "-m", "parallelz.engine.process"]
-        command += ["--file", str(file), "--wait-s", f"{options.file_wait_s:g}"]
-        return [*command, "--leave-signals", *as_arguments(options)]
 
     def _output(self) -> str:
         """Return what the latest srun has printed."""
         with contextlib.suppress(OSError):
-            return self._log.read_text(errors="replace").rpartition(ANOTHER_BEGINS)[2]
+            return self.log.read_text(errors="replace").rpartition(ANOTHER_BEGINS)[2]
         return ""
 
     def signal(self, signum: int) -> None:
@@ -191,17 +185,10 @@ class SrunEngines(LocalEngines):
             r"(?m)^srun: error: .*: tasks? \d", self._output()
         ):
             return ""
-        return f"{self._name} has lost a node:\n\n{last_lines(self._log)}"
+        return f"{self._name} has lost a node:\n\n{last_lines(self.log)}"
 
     def why_waiting(self) -> str:
         """Return why Slurm has not started the step, or ""."""
         if self.state != "running" or STEP_MARK in self._output():
             return ""
-        return f"srun has not started the engines yet. {last_lines(self._log)}"
-
-
-def _to_options(launcher_options: Mapping[str, Any]) -> SrunOptions:
-    options = to_options(SrunOptions, launcher_options, "srun")
-    if options.cores < 0:
-        raise ClusterError("the option cores must be 1 or more")
-    return options
+        return f"srun has not started the engines yet. {last_lines(self.log)}"

@@ -198,6 +198,20 @@ def as_arguments(options: msgspec.Struct) -> list[str]:
     return [] if text == "{}" else ["--options", text]
 
 
+def as_flags(**values: object) -> list[str]:
+    """Return the command line arguments for these values; None and False are left out.
+
+    >>> as_flags(n=2, log_dir="logs", resume=True, file=None)
+    ['-n', '2', '--log-dir', 'logs', '--resume']
+    """
+    flags = []
+    for name, value in values.items():
+        if value is not None and value is not False:
+            flag = f"-{name}" if len(name) == 1 else f"--{name.replace('_', '-')}"
+            flags += [flag] if value is True else [flag, str(value)]
+    return flags
+
+
 def as_variables(options: msgspec.Struct) -> dict[str, str]:
     """Return the environment variables that hand private options to a process."""
     text = to_json(_kept(options, private=True))

@@ -41,7 +41,7 @@ def script(system: BatchSystem, gpus_per_engine: float = 0.0, **options: Any) ->
 
 COMMAND = (
     "python3 -m parallelz.engine.process --file /p/security/ipcontrollerz-c-engine.json -n 4"
-    " --wait-s 90 --log-dir /p/log/engines-1/job-2 --pass-signals --drain-s 60"
+    " --log-dir /p/log/engines-1/job-2 --pass-signals --drain-s 60"
     """ --options '{"labels":["gpu"],"file_wait_s":90.0,"core_share":1,"job_drain_s":60}'"""
 )
 

@@ -16,9 +16,9 @@ import pytest
 from parallelz.controller.options import ControllerOptions
 from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.launch.launcher import Launcher, Place
-from parallelz.launch.local.controller import LocalController, controller_command
-from parallelz.launch.local.engines import LocalEngines, LocalProcess, engines_command
+from parallelz.launch.launcher import Launcher, Place, engines_command
+from parallelz.launch.local.controller import LocalController
+from parallelz.launch.local.engines import LocalEngines, LocalProcess
 from parallelz.launch.pids import is_alive, process_started
 from parallelz.store.choice import HistoryOptions
 from parallelz.system import calls
@@ -31,7 +31,8 @@ class Script(LocalProcess):
     """A process that runs a few lines of Python."""
 
     def __init__(self, tmp_path: Path, code: str) -> None:
-        super().__init__("the script", tmp_path / "script.log")
+        super().__init__(PLACE, "script", {})
+        self.log = tmp_path / "script.log"
         self.code = code
 
     def start(self) -> None:
@@ -64,41 +65,42 @@ STUBBORN = f"import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN); {SLEE
 
 
 def test_a_controller_is_told_who_it_is_and_whose() -> None:
-    command = controller_command(
-        PLACE,
-        ControllerOptions(NetworkOptions("*", 7), HistoryOptions("none")),
-        ready_fd=5,
-        resume=True,
-        python="py",
-    )
-    assert command == [
-        *("py", "-P", "-m", "parallelz.cli.ipcontrollerz"),
-        *("--launched", "/tmp/parallelz-x"),
-        *("--profile-dir", "/p", "--cluster-id", "big"),
+    options = ControllerOptions(NetworkOptions("*", 7), HistoryOptions("none"))
+    assert LocalController(PLACE, options)._command(ready_fd=5, resume=True) == [
+        *(sys.executable, "-P", "-m", "parallelz.cli.ipcontrollerz"),
+        *("--profile-dir", "/p", "--cluster-id", "big", "--socket-dir", "/tmp/parallelz-x"),
+        *("--parent-pid", "17", "--ready-fd", "5", "--resume"),
         *("--options", '{"Controller":{"ip":"*","port":7},"History":{"store":"none"}}'),
-        *("--ready-fd", "5", "--parent-pid", "17", "--resume"),
     ]
 
 
 def test_engines_are_told_where_their_controller_is() -> None:
-    assert engines_command(PLACE, 3, log_dir=Path("/p/log/x"), python="py") == [
-        *("py", "-m", "parallelz.engine.process"),
+    assert LocalEngines(PLACE, 3)._command("/p/log/x") == [
+        *(sys.executable, "-m", "parallelz.engine.process"),
         *("--file", "/p/security/ipcontrollerz-big-engine.json", "-n", "3"),
         *("--wait-s", "0", "--log-dir", "/p/log/x", "--parent-pid", "17"),
     ]
 
 
 def test_engines_are_told_their_options() -> None:
-    options = EngineOptions(labels=("gpu",), memory_limit=5)
-    command = engines_command(PLACE, 1, log_dir=Path("x"), options=options)
-    told = command[command.index("--options") + 1]
-    assert told == '{"labels":["gpu"],"memory_limit":5}'
+    command = engines_command(PLACE, EngineOptions(labels=("gpu",), memory_limit=5))
+    assert command[-2:] == ["--options", '{"labels":["gpu"],"memory_limit":5}']
 
 
 def test_what_is_to_outlive_us_knows_no_parent() -> None:
     place = PLACE._replace(parent_pid=None)
-    assert "--parent-pid" not in controller_command(place)
-    assert "--parent-pid" not in engines_command(place, 1, log_dir=Path("x"))
+    assert "--parent-pid" not in LocalController(place)._command()
+    assert "--parent-pid" not in LocalEngines(place, 1)._command("x")
+
+
+def test_a_callback_that_fails_keeps_no_other_from_being_called(caplog) -> None:
+    engines, called = LocalEngines(PLACE, 1), []
+    engines.on_stop(lambda: 1 / 0)
+    engines.on_stop(lambda: called.append("the second"))
+    engines._note_end()  # in the thread that looks after other jobs, too
+    engines.on_stop(lambda: 1 / 0)
+    assert called == ["the second"]
+    assert len(caplog.records) == 2
 
 
 def test_local_launchers_are_launchers() -> None:

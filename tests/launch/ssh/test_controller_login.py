@@ -9,14 +9,14 @@ from pathlib import Path
 KEEPER = """
 import logging, sys
 from pathlib import Path
-from parallelz.launch.ssh.controller import to_ssh_controller_options
+from parallelz.launch.ssh.controller import SSHController
 from parallelz.launch.ssh.controller_login import ControllerKeeper
 from parallelz.transport.remote_controller import StartOrder
 logging.basicConfig(format="%(message)s")
 directory = sys.argv[1]
 keeper = ControllerKeeper(
     StartOrder(directory, directory, "", "{}", resume=True),
-    to_ssh_controller_options({"host": "a"}),
+    SSHController.check({"host": "a"}),
     Path(directory),
     directory + "/controller.sock",
     ready_fd=None,

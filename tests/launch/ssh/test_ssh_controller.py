@@ -15,7 +15,6 @@ from parallelz.launch.launcher import Place
 from parallelz.launch.ssh.controller import (
     SSHController,
     profile_dir_there,
-    to_ssh_controller_options,
 )
 from parallelz.launch.ssh.controller_login import guard_command, seen_from_here
 from parallelz.transport.network import NetworkOptions
@@ -24,7 +23,7 @@ from parallelz.transport.sockets import host_id
 
 
 def test_the_guard_is_run_with_what_is_to_be_done_before() -> None:
-    options = to_ssh_controller_options(
+    options = SSHController.check(
         {"host": "a", "python": "py", "setup": "module load x", "environment": {"A": "b c"}}
     )
     command, first = guard_command(options)
@@ -37,10 +36,10 @@ def test_the_guard_is_run_with_what_is_to_be_done_before() -> None:
 
 
 def test_the_history_is_at_the_same_place_below_the_home_directory() -> None:
-    options = to_ssh_controller_options({"host": "a"})
+    options = SSHController.check({"host": "a"})
     assert profile_dir_there(options, Path.home() / "x" / "profile_y") == "~/x/profile_y"
     assert profile_dir_there(options, Path("/data/profile_y")) == "/data/profile_y"
-    options = to_ssh_controller_options({"host": "a", "profile_dir": "/far"})
+    options = SSHController.check({"host": "a", "profile_dir": "/far"})
     assert profile_dir_there(options, Path("/data/profile_y")) == "/far"
 
 
@@ -71,7 +70,7 @@ def test_another_process_knows_what_the_launcher_was_told(tmp_path: Path) -> Non
         ("ssh", {"host": "-oProxyCommand=rm"}, "is not a server to log in to"),
         ("ssh", {"host": "a", "key": "/no/such/key"}, "there is no private key /no/such/key"),
         ("ssh", {"hosts": "a"}, "did you mean host"),
-        ("local", {"host": "a"}, "has no launcher options"),
+        ("local", {"host": "a"}, "local has no options"),
     ],
 )
 def test_what_makes_no_sense_is_said_before_anything_starts(

@@ -19,7 +19,6 @@ from parallelz.launch.ssh.engines import (
     chosen_hosts,
     remote_command,
     server_of,
-    to_ssh_options,
 )
 from parallelz.options.option import PRIVATE_VARIABLE
 
@@ -28,7 +27,7 @@ HOSTS = {"a": 2, "me@b:2222": [3, ["--labels=gpu"]]}
 
 def script(socket_path: str = "", **options: Any) -> str:
     """Return what `sh -c` gets on a host."""
-    made = to_ssh_options({"hosts": HOSTS, "python": "python3", **options})
+    made = SSHEngines.check({"hosts": HOSTS, "python": "python3", **options})
     command, _ = remote_command(made, HostEngines("a", 2), EngineOptions(), socket_path)
     *before, text = shlex.split(command)
     assert before == ["exec", "sh", "-c"]
@@ -38,7 +37,7 @@ def script(socket_path: str = "", **options: Any) -> str:
 
 
 def test_hosts_are_filled_in_their_order() -> None:
-    options = to_ssh_options({"hosts": HOSTS})
+    options = SSHEngines.check({"hosts": HOSTS})
     assert chosen_hosts(options, 5) == [("a", 2, ()), ("me@b:2222", 3, ("--labels=gpu",))]
     assert chosen_hosts(options, 3) == [("a", 2, ()), ("me@b:2222", 1, ("--labels=gpu",))]
     assert chosen_hosts(options, 1) == [("a", 1, ())]
@@ -55,7 +54,7 @@ def test_all_that_is_needed_is_in_the_command() -> None:
 
 
 def test_options_of_engines_and_of_the_host_are_told() -> None:
-    options = to_ssh_options({"hosts": HOSTS, "python": "python3"})
+    options = SSHEngines.check({"hosts": HOSTS, "python": "python3"})
     host = chosen_hosts(options, 5)[1]
     command, _ = remote_command(options, host, EngineOptions(restart=False))
     told = shlex.split(shlex.split(command)[-1])
@@ -67,7 +66,7 @@ def test_variables_are_read_by_the_shell_and_are_in_no_command(tmp_path: Path) -
     program = tmp_path / "python"
     program.write_text("#!/bin/sh\nenv -0 > found; cat > rest")
     program.chmod(0o755)
-    options = to_ssh_options(
+    options = SSHEngines.check(
         {
             "hosts": HOSTS,
             "python": str(program),
@@ -90,7 +89,7 @@ def test_variables_are_read_by_the_shell_and_are_in_no_command(tmp_path: Path) -
 
 
 def test_a_host_may_name_user_and_port() -> None:
-    options = to_ssh_options({"hosts": HOSTS, "user": "you", "port": 22, "args": ["-J", "x"]})
+    options = SSHEngines.check({"hosts": HOSTS, "user": "you", "port": 22, "args": ["-J", "x"]})
     assert server_of(options, "a")[:2] == ("you@a", 22)
     assert server_of(options, "me@b:2222")[:2] == ("me@b", 2222)
     command = server_of(options, "a").command("-N")
@@ -101,7 +100,7 @@ def test_a_host_may_name_user_and_port() -> None:
 @pytest.mark.parametrize("user", ["LAB\\ada", "ada@lab.org", "a.b-c_d", "Ada Lovelace"])
 def test_usual_names_of_users_and_hosts_are_accepted(user: str) -> None:
     for host in ("node-1.lab.org", "fe80::1%eth0", "gate+node"):
-        options = to_ssh_options({"hosts": {host: 1}, "user": user})
+        options = SSHEngines.check({"hosts": {host: 1}, "user": user})
         assert server_of(options, host).host == f"{user}@{host}"
 
 
@@ -112,7 +111,7 @@ def test_an_old_ssh_gets_only_options_that_it_knows(
     (tmp_path / "ssh").write_text(f"#!/bin/sh\necho 'OpenSSH_{version}, OpenSSL 3.0' >&2\n")
     (tmp_path / "ssh").chmod(0o700)
     monkeypatch.setenv("PATH", str(tmp_path))
-    command = " ".join(server_of(to_ssh_options({"hosts": HOSTS}), "a").command())
+    command = " ".join(server_of(SSHEngines.check({"hosts": HOSTS}), "a").command())
     newer = ("RemoteCommand", "SessionType", "StdinNull", "ForkAfterAuthentication")
     assert [name for name in newer if name in command] == list(newer[:count])
 

@@ -14,8 +14,8 @@ from helpers_htcondor import HTCondor, running_htcondor
 from helpers_launchers import TIMEOUT_S, LauncherSuite, wait_until
 
 from parallelz import Cluster, ClusterError, EngineError
-from parallelz.launch.abandoned_jobs import cancel_jobs
 from parallelz.launch.batch.htcondor import HTCondorEngines
+from parallelz.launch.cluster_file import cancel_jobs
 from parallelz.launch.launcher import Place
 
 pytestmark = pytest.mark.service

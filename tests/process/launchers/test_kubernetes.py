@@ -241,7 +241,7 @@ def test_a_job_that_has_reached_its_walltime_is_replaced(
             engines, first = cluster.engine_set, job_of(cluster)
             assert engines.wait(TIMEOUT_S)
             # The next Job has time for a task, however slow this host is.
-            engines._batch = replace(engines._batch, drain_s=0)  # type: ignore[attr-defined]
+            engines._config = replace(engines._config, drain_s=0)  # type: ignore[attr-defined]
             assert rc.load_balanced_view().apply_async(abs, -1).get(TIMEOUT_S) == 1
             assert job_of(cluster) != first
     finally:

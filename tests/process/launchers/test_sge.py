@@ -14,7 +14,7 @@ from helpers_launchers import TIMEOUT_S, LauncherSuite
 from helpers_sge import SGE, running_sge
 
 from parallelz import Cluster, ClusterError, EngineError
-from parallelz.launch.abandoned_jobs import cancel_jobs
+from parallelz.launch.cluster_file import cancel_jobs
 
 pytestmark = pytest.mark.service
 

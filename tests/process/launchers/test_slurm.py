@@ -23,9 +23,9 @@ from parallelz import Cluster, ClusterError, EngineError, Pool
 from parallelz.cli.common import DONE, FAILED
 from parallelz.cli.ipclusterz import main
 from parallelz.cluster import ClusterRunning
-from parallelz.launch.abandoned_jobs import cancel_jobs
 from parallelz.launch.batch import queue
 from parallelz.launch.batch.slurm import SlurmEngines
+from parallelz.launch.cluster_file import cancel_jobs
 
 pytestmark = pytest.mark.service
 

@@ -33,7 +33,7 @@ from parallelz.engine.runtime.startup import EXIT_STARTUP, StartupFailed
 from parallelz.engine.slots import Slot, Slots
 from parallelz.errors import ClusterError
 from parallelz.ids import SessionId
-from parallelz.options.option import as_arguments, as_variables
+from parallelz.options.option import as_arguments, as_flags, as_variables
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.sidecars import start as sidecars
 from parallelz.system import processes
@@ -276,23 +276,12 @@ def spawn(plan: Plan, slot: Slot, alive_fd: int, *, is_replacement: bool = True)
         If the system refuses, for example because there are too many processes.
     """
     session_id = new_session_id()
-    command = [sys.executable, "-m", "parallelz.engine.process", "--orders"]
-    command += ["--session-id", session_id, "--alive-fd", str(alive_fd)]
-    command += ["-n", str(plan.engine_count), *(["--replacement"] if is_replacement else [])]
     started, files = CrashLog(), plan.output_files()
-    command += [
-        "--output-fds",
-        *map(str, files),
-        "--started-fd",
-        str(started.fd),
-        *as_arguments(plan.options),
-    ]
-    if plan.log_dir is not None:
-        command += ["--log-dir", str(plan.log_dir)]
-    if plan.depot_dir is not None:
-        command += ["--depot-dir", str(plan.depot_dir)]
-    if plan.log_file is not None:
-        command += ["--log-file", str(plan.log_file)]
+    command = [sys.executable, "-m", "parallelz.engine.process", "--orders"]
+    command += as_flags(session_id=session_id, n=plan.engine_count, replacement=is_replacement)
+    command += as_flags(log_dir=plan.log_dir, log_file=plan.log_file, depot_dir=plan.depot_dir)
+    command += as_flags(alive_fd=alive_fd, started_fd=started.fd)
+    command += ["--output-fds", *map(str, files), *as_arguments(plan.options)]
     try:
         process = subprocess.Popen(
             command,

@@ -7,25 +7,24 @@ is gone, the controller is stopped gracefully, and the files of the cluster are 
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import logging
 import os
 import signal
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from parallelz import settings
-from parallelz.controller.options import ControllerOptions
+from parallelz.controller.options import ControllerOptions, controller_parser
 from parallelz.errors import ClusterError, ParallelzError
 from parallelz.launch import cluster_file
 from parallelz.launch.cluster_file import ClusterFacts, NoCluster
 from parallelz.launch.launcher import Place
-from parallelz.launch.local.controller import LocalController, cluster_arguments
+from parallelz.launch.local.controller import LocalController
 from parallelz.options.option import from_json
 from parallelz.transport.security import (
     ClusterSecrets,
@@ -83,22 +82,18 @@ class OwnerFile:
 class JobController(LocalController):
     """A controller in a job, whose cluster file belongs to the submitting host."""
 
+    _module = "parallelz.controller.process"
+
     def __init__(
         self, place: Place, options: ControllerOptions, log: Path, runtime_dir: Path
     ) -> None:
-        super().__init__(place, options, changing_facts=self._reading_facts)
-        self._log = log
-        self._runtime_dir = runtime_dir
-
-    def _command(self, *, ready_fd: int | None = None, resume: bool = False) -> list[str]:
-        command = [sys.executable, "-P", "-m", "parallelz.controller.process"]
-        command += ["--socket-dir", str(self._runtime_dir)]
-        return command + cluster_arguments(self._place, self._options, ready_fd, resume=resume)
-
-    @contextlib.contextmanager
-    def _reading_facts(self) -> Iterator[ClusterFacts]:
-        # In the file, the controller is the job, whichever process runs in it.
-        yield facts_of(self._place)
+        super().__init__(
+            place._replace(socket_dir=str(runtime_dir)),
+            options,
+            # In the file, the controller is the job, whichever process runs in it.
+            changing_facts=lambda: contextlib.nullcontext(facts_of(place)),
+        )
+        self.log = log
 
 
 def facts_of(place: Place) -> ClusterFacts:
@@ -211,20 +206,13 @@ def _stop(number: int, frame: object) -> None:
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the job; return the exit status."""
-    parser = argparse.ArgumentParser(prog="parallelz.launch.batch.controller_job")
-    parser.add_argument("--profile-dir", type=Path, required=True)
-    parser.add_argument("--cluster-id", default="")
-    parser.add_argument("--socket-dir", required=True, help="identifies the cluster")
-    parser.add_argument("--options", default="{}", help="options of the controller, as JSON")
+    parser = controller_parser("parallelz.launch.batch.controller_job")
     parser.add_argument("--log", type=Path, required=True, help="log file of the controller")
     parser.add_argument(
         "--owner-file", type=Path, help="stop when this file is no longer touched"
     )
     parser.add_argument(
         "--owner-silence-s", type=float, help="how long the owner may be silent"
-    )
-    parser.add_argument(
-        "--file", type=Path, help="secrets of the cluster, if they exist already"
     )
     args = parser.parse_args(argv)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(process)d %(message)s")

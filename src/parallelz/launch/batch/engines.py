@@ -16,12 +16,14 @@ import socket
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
+from concurrent.futures import Future
 from pathlib import Path
-from typing import Any, ClassVar, Self
+from typing import Any, ClassVar
+
+import msgspec
 
 from parallelz import settings
-from parallelz.engine.options import NO_OPTIONS, EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.environment import (
     check_variables,
@@ -32,16 +34,16 @@ from parallelz.launch.batch.environment import (
 from parallelz.launch.batch.job import BatchOptions, JobNeeds, JobPlan, job_script, spread
 from parallelz.launch.batch.queue import UNSEEN, BatchQueue, QueueError
 from parallelz.launch.batch.system import BatchSystem, Job, JobSystem, to_walltime_s
-from parallelz.launch.exit_event import ExitEvent
+from parallelz.launch.cluster_file import LaunchedFacts
 from parallelz.launch.launcher import (
-    LaunchedFacts,
-    LaunchState,
+    EngineSet,
+    Launcher,
     Place,
     describe_code,
     last_lines,
+    to_options,
 )
-from parallelz.launch.launcher_options import to_options
-from parallelz.launch.local.engines import NO_LAUNCHER_OPTIONS, keep_previous
+from parallelz.launch.local.engines import keep_previous
 from parallelz.launch.registry import engine_launcher
 from parallelz.launch.retry_limit import Attempts
 from parallelz.options.option import as_variables
@@ -56,23 +58,37 @@ CLOCK_MARGIN_S = 5.0  # between our clock and that of a job
 NOT_OURS = "here these ids do not belong to this cluster"
 
 
-class BatchJobs:
+class BatchJobs(Launcher):
     """The base of launchers whose jobs run on one system, which a subclass names."""
 
     system: JobSystem
     queue: BatchQueue
-    _batch: JobNeeds
+    Options: ClassVar[type[JobNeeds]]
+    _config: JobNeeds
 
-    def __init__(self, place: Place, name: str) -> None:
-        self._place = place
-        self._log = settings.log_file(place.profile_dir, place.cluster_id, name)
-        self._log_dir = self._log.with_suffix("")
-        self._variables_file = private_file(place.profile_dir, place.cluster_id, name)
+    def __init__(self, place: Place, part: str, launcher_options: Mapping[str, Any]) -> None:
+        super().__init__(place, part, launcher_options)
+        self._log_dir = self.log.with_suffix("")
+        self._variables_file = private_file(place.profile_dir, place.cluster_id, part)
         self._jobs: dict[str, Job] = {}
         self._planned: list[tuple[JobPlan, str]] = []
         self._unseen: list[str] = []  # jobs that count as ended only because nothing lists them
-        self._terminated = False
-        self._ended = ExitEvent()
+
+    @classmethod
+    def check(cls, launcher_options: Mapping[str, Any]) -> Any:  # noqa: ANN401 - `Options`
+        """Return these options as `Options`; raise ClusterError if they are invalid."""
+        options = to_options(cls.Options, launcher_options, cls.system.name)
+        for name in ("nodes", "engines_per_pod", "cores"):
+            if getattr(options, name, 1) < 1:
+                raise ClusterError(f"the option {name} must be 1 or more")
+        if getattr(options, "resubmit_limit", 0) < 0:
+            raise ClusterError("the option resubmit_limit must be 0 or more")
+        return options
+
+    @classmethod
+    def needs_network(cls, launcher_options: Mapping[str, Any]) -> bool:
+        """Return True, because jobs run on other hosts."""
+        return True
 
     @classmethod
     def queue_for(cls, launcher_options: Mapping[str, Any]) -> BatchQueue:
@@ -126,7 +142,7 @@ class BatchJobs:
         # Invalid options are refused before anything is changed.
         check_variables(variables)
         self._planned = self._scripts(self._variables_file if variables else None)
-        if warning := self.system.walltime_warning(self._batch.walltime):
+        if warning := self.system.walltime_warning(self._config.walltime):
             logger.warning("! %s", warning)
         shutil.rmtree(self._log_dir, ignore_errors=True)
         self._hand_over(variables)
@@ -138,7 +154,7 @@ class BatchJobs:
             if job_ids:
                 self._cancel_after(error, job_ids)
             raise
-        self._log.write_text(f"{self.system.name} jobs: {' '.join(job_ids)}\n")
+        self.log.write_text(f"{self.system.name} jobs: {' '.join(job_ids)}\n")
         self._follow(job_ids)
 
     def _submit(self, plan: JobPlan, script: str) -> str:
@@ -166,6 +182,17 @@ class BatchJobs:
         self._jobs = {job_id: Job("waiting") for job_id in job_ids}
         self.queue.watch(self)
 
+    def _attach(self, facts: LaunchedFacts) -> None:
+        self._follow(facts.details["jobs"].split())
+
+    def _has_started(self) -> bool:
+        return bool(self._jobs)
+
+    def to_facts(self) -> LaunchedFacts:
+        """Return what another process needs to control the jobs."""
+        facts, jobs = super().to_facts(), {"jobs": " ".join(self._jobs)}
+        return msgspec.structs.replace(facts, launcher=self.system.name, details=jobs)
+
     @property
     def open_jobs(self) -> list[str]:
         """The jobs that are not known to have ended."""
@@ -179,37 +206,12 @@ class BatchJobs:
             self._unseen.append(job_id)
         self._jobs[job_id] = job
         if job.state == "ended" and not self.open_jobs:
-            self._ended.set()
-
-    @property
-    def state(self) -> LaunchState:
-        """Whether it has not started, is queued or running, or has ended."""
-        if not self._jobs:
-            return "before"
-        return "after" if self._ended.is_set else "running"
-
-    @property
-    def is_stopping(self) -> bool:
-        """Whether it was asked to end."""
-        return self._terminated
-
-    @property
-    def log(self) -> Path:
-        """The file that names the jobs; their output is in the directory next to it."""
-        return self._log
+            self._note_end()
 
     def poll(self) -> int | None:
         """Return the first nonzero exit code, or 0; None while a job is left."""
         codes = [job.exit_code for job in self._jobs.values() if job.exit_code]
-        return next(iter(codes), 0) if self._ended.is_set else None
-
-    def wait(self, timeout_s: float | None = None) -> bool:
-        """Wait until all jobs have ended; return whether they have."""
-        return self.state == "before" or self._ended.wait(timeout_s)
-
-    def on_stop(self, callback: Callable[[], None]) -> None:
-        """Call `callback` from another thread when all have ended, or now if they have."""
-        self._ended.add_callback(callback)
+        return next(iter(codes), 0) if self._ended.done() else None
 
     def signal(self, signum: int) -> None:
         """Send a signal to each engine; SIGTERM and SIGKILL cancel the jobs.
@@ -249,7 +251,7 @@ class BatchJobs:
             # All systems but Slurm also refuse to cancel jobs that have ended since the last
             # query.
             self.queue.hurry()
-            if not self._ended.wait(REFUSAL_WAIT_S) and self.open_jobs == job_ids:
+            if not self.wait(REFUSAL_WAIT_S) and self.open_jobs == job_ids:
                 self._terminated = False
                 raise ClusterError(
                     f"{self.system.name} has not cancelled the jobs {' '.join(job_ids)}:"
@@ -259,7 +261,7 @@ class BatchJobs:
 
     def _check_ids(self, job_ids: list[str]) -> None:
         """Raise ClusterError if the ids from another process name different jobs here."""
-        template: str = getattr(self._batch, "template", "")  # its job may not name our files
+        template: str = getattr(self._config, "template", "")  # its job may not name our files
         if self._planned or template or not self.system.numbers_by_host:
             return
         if any(self.queue.uses_directory(each, self._log_dir) is False for each in job_ids):
@@ -344,63 +346,25 @@ class _Slot:
         self.refusal = ""  # why the last replacement was refused
 
 
-class JobEngines(BatchJobs):
+class JobEngines(EngineSet, BatchJobs):
     """A set of engines in jobs; a subclass defines the jobs.
 
     The process that has submitted the jobs can replace those that end (`Resubmitting`).
     """
 
-    Options: ClassVar[type[JobNeeds]]
     runs_in_jobs = True
 
-    def __init__(
-        self,
-        place: Place,
-        n: int,
-        *,
-        set_id: str = "1",
-        options: EngineOptions = NO_OPTIONS,
-        launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
-    ) -> None:
-        super().__init__(place, f"engines-{set_id}")
-        self._batch = to_options(self.Options, launcher_options, self.system.name)
-        for name in ("nodes", "engines_per_pod", "cores"):
-            if getattr(self._batch, name, 1) < 1:
-                raise ClusterError(f"the option {name} must be 1 or more")
-        if self.resubmit_limit < 0:
-            raise ClusterError("the option resubmit_limit must be 0 or more")
+    def _configure(self) -> None:
         self._slots: list[_Slot] = []  # in the order of the jobs; none after `from_facts`
         self._is_unwanted = False
         self._changing = threading.RLock()  # held while a job ends or is replaced
-        self.n = n
-        self.options = options
-        self.launcher_options = dict(launcher_options)
-        self._set_id = set_id
-
-    @staticmethod
-    def needs_network(launcher_options: Mapping[str, Any]) -> bool:
-        """Whether the controller must listen for other hosts, where the jobs run."""
-        return True
-
-    @classmethod
-    def from_facts(cls, facts: LaunchedFacts, place: Place, *, set_id: str) -> Self:
-        """Attach to jobs that another process submitted; they may have ended."""
-        engines = cls(
-            place,
-            facts.n,
-            set_id=set_id,
-            options=facts.options,
-            launcher_options=facts.launcher_options,
-        )
-        engines._follow(facts.details["jobs"].split())
-        return engines
 
     def _private_variables(self) -> dict[str, str]:
         threads: dict[str, str] = {}
         if self.system.sets_threads:
-            threads = thread_variables(self._batch.cores, os.environ)
-        exported = chosen_variables(os.environ, self._batch.export)
-        return threads | exported | self._batch.environment | as_variables(self.options)
+            threads = thread_variables(self._config.cores, os.environ)
+        exported = chosen_variables(os.environ, self._config.export)
+        return threads | exported | self._config.environment | as_variables(self.options)
 
     # -- replacing jobs --------------------------------------------------------------------
 
@@ -435,8 +399,8 @@ class JobEngines(BatchJobs):
             return "restart is False"
         if any(text in job.why for text in self.system.cancelled):
             return "somebody has cancelled it"
-        walltime_s = to_walltime_s(self._batch.walltime)
-        drain_s = walltime_s - getattr(self._batch, "drain_s", 0)
+        walltime_s = to_walltime_s(self._config.walltime)
+        drain_s = walltime_s - getattr(self._config, "drain_s", 0)
         may_have_drained = drain_s > 0 and age_s >= drain_s - CLOCK_MARGIN_S
         if job.exit_code == 0 and not may_have_drained:
             return "its engines were shut down"
@@ -445,7 +409,7 @@ class JobEngines(BatchJobs):
     @property
     def resubmit_limit(self) -> int:
         """How many jobs in a row may be submitted without success."""
-        return getattr(self._batch, "resubmit_limit", 0)
+        return getattr(self._config, "resubmit_limit", 0)
 
     @property
     def may_resubmit(self) -> bool:
@@ -516,8 +480,8 @@ class JobEngines(BatchJobs):
         self.queue.watch(self)
 
     def _reopen(self) -> None:
-        if self._ended.is_set:
-            self._ended = ExitEvent()
+        if self._ended.done():
+            self._ended = Future()
 
     # -- what to tell ----------------------------------------------------------------------
 
@@ -542,35 +506,18 @@ class JobEngines(BatchJobs):
             over = [job_id for job_id, job in self._jobs.items() if job.state == "ended"]
             return "\n".join(self._explained(job_id) for job_id in over)
 
-    def why_silent(self) -> str:
-        """Return why running engines may be unable to join; "": unknown."""
-        return ""
-
-    def to_facts(self) -> LaunchedFacts:
-        """Return the facts that another process needs to attach to them."""
-        return LaunchedFacts(
-            self.system.name,
-            0,
-            "",
-            str(self._log),
-            self.n,
-            self.options,
-            dict(self.launcher_options),
-            {"jobs": " ".join(self._jobs)},
-        )
-
 
 class BatchEngines(JobEngines):
     """A set of engines that one batch system runs; a subclass names the system."""
 
     system: BatchSystem
     Options: ClassVar[type[BatchOptions]] = BatchOptions
-    _batch: BatchOptions
+    _config: BatchOptions
 
     @classmethod
     def default_count(cls, launcher_options: Mapping[str, Any]) -> int:
         """Return the default number of engines: one for each node."""
-        return to_options(cls.Options, launcher_options, cls.system.name).nodes
+        return int(cls.check(launcher_options).nodes)
 
     def _scripts(self, variables: Path | None = None) -> list[tuple[JobPlan, str]]:
         return [
@@ -578,7 +525,7 @@ class BatchEngines(JobEngines):
                 plan,
                 job_script(
                     self.system,
-                    self._batch,
+                    self._config,
                     self.options,
                     plan,
                     place=self._place,
@@ -587,7 +534,7 @@ class BatchEngines(JobEngines):
                     variables=variables,
                 ),
             )
-            for plan in spread(self.n, self._batch.nodes)
+            for plan in spread(self.n, self._config.nodes)
         ]
 
 
@@ -607,7 +554,6 @@ def state_of_jobs(facts: LaunchedFacts) -> str:
         such as ``1 ended, 3 running``.
     """
     launcher = engine_launcher(facts.launcher)
-    assert isinstance(launcher, type)
     assert issubclass(launcher, BatchJobs)
     try:
         jobs = launcher.queue_for(facts.launcher_options).ask(facts.details["jobs"].split())

@@ -4,21 +4,19 @@ from __future__ import annotations
 
 import re
 import shlex
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, NamedTuple
 
 import msgspec
 
-from parallelz import settings
 from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.environment import with_variables
 from parallelz.launch.batch.system import BatchSystem, Request, clock, to_walltime_s
 from parallelz.launch.batch.template import fill
-from parallelz.launch.launcher import Place
-from parallelz.options.option import Option, as_arguments
+from parallelz.launch.launcher import Place, engines_command
+from parallelz.options.option import Option
 from parallelz.options.values import to_size
 from parallelz.system.text_files import read_text
 
@@ -153,7 +151,18 @@ def job_script(
         engine = msgspec.structs.replace(engine, core_share=options.cores)
     if options.resubmit_limit and engine.restart:
         engine = msgspec.structs.replace(engine, job_drain_s=options.drain_s)
-    command = _command(system, options, engine, plan, place, log_dir, request.walltime_s)
+    drain_after_s = (_own_walltime_s(options) or request.walltime_s) - options.drain_s
+    command = engines_command(
+        place,
+        engine,
+        options.python,
+        n=plan.n,
+        log_dir=log_dir / f"job-{plan.number}",
+        leave_signals=system.passes_signals == "all",
+        pass_signals=system.passes_signals != "all",
+        drain_s=options.drain_s,
+        drain_after_s=drain_after_s if drain_after_s > 0 else None,
+    )
     fields: dict[str, str | int] = {
         "n": plan.n,
         "log_dir": str(log_dir),
@@ -264,24 +273,3 @@ def _own_walltime_s(options: BatchOptions) -> int:
     limit, hours, minutes, slurm = limits[-1]
     limit = limit or (f"{slurm}:00" if slurm.isdecimal() else slurm)  # Slurm counts minutes
     return to_walltime_s(limit) if limit else (int(hours or 0) * 60 + int(minutes)) * 60
-
-
-def _command(
-    system: BatchSystem,
-    options: BatchOptions,
-    engine: EngineOptions,
-    plan: JobPlan,
-    place: Place,
-    log_dir: Path,
-    walltime_s: int,
-) -> list[str]:
-    file = settings.connection_file(place.profile_dir, place.cluster_id, "engine")
-    command = [options.python or sys.executable, "-m", "parallelz.engine.process"]
-    command += ["--file", str(file), "-n", str(plan.n), "--wait-s", f"{engine.file_wait_s:g}"]
-    command += ["--log-dir", str(log_dir / f"job-{plan.number}")]
-    command.append("--leave-signals" if system.passes_signals == "all" else "--pass-signals")
-    command += ["--drain-s", str(options.drain_s)]
-    walltime_s = _own_walltime_s(options) or walltime_s
-    if walltime_s > options.drain_s:
-        command += ["--drain-after-s", str(walltime_s - options.drain_s)]
-    return [*command, *as_arguments(engine)]

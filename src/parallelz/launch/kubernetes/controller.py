@@ -17,20 +17,19 @@ import socket
 import subprocess
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, ClassVar, Self
+from typing import ClassVar, Self
 
 import msgspec
 from msgspec.structs import replace
 
 from parallelz import settings
-from parallelz.controller.options import ControllerOptions
 from parallelz.launch.batch import controller as batch_controller
 from parallelz.launch.batch.controller import PROBE_TIMEOUT_S, ControllerInJob
 from parallelz.launch.batch.job import JobPlan
 from parallelz.launch.batch.queue import QueueError
-from parallelz.launch.cluster_file import ChangingFacts
+from parallelz.launch.cluster_file import LaunchedFacts
 from parallelz.launch.kubernetes.engines import IN_POD_VARIABLE, KubernetesJob
 from parallelz.launch.kubernetes.manifests import (
     CLUSTER,
@@ -39,9 +38,7 @@ from parallelz.launch.kubernetes.manifests import (
     KubernetesControllerOptions,
     controller_manifest,
 )
-from parallelz.launch.launcher import LaunchedFacts, Place, last_lines
-from parallelz.launch.local.controller import DEFAULTS
-from parallelz.launch.local.engines import NO_LAUNCHER_OPTIONS
+from parallelz.launch.launcher import Place, last_lines
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.system.backoff import Backoff
 from parallelz.transport.addresses import LOOPBACK, Listening, listening, tcp_url
@@ -58,26 +55,16 @@ class KubernetesController(KubernetesJob, ControllerInJob):
     """A controller as a Job of Kubernetes."""
 
     Options: ClassVar[type[KubernetesControllerOptions]] = KubernetesControllerOptions
-    _batch: KubernetesControllerOptions
+    _config: KubernetesControllerOptions
     ready_check_period_s = 0.5  # `kubectl` takes much longer than checking a file
 
-    def __init__(
-        self,
-        place: Place,
-        options: ControllerOptions = DEFAULTS,
-        *,
-        launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
-        changing_facts: ChangingFacts | None = None,
-    ) -> None:
+    def _configure(self) -> None:
+        super()._configure()
+        place, options = self._place, self._options
         given = options.network
         port = given.port or randomness.choice(PORTS)
         network = replace(given, ip=ALL_ADDRESSES, port=port, location="")
-        super().__init__(
-            place,
-            replace(options, network=network),
-            launcher_options=launcher_options,
-            changing_facts=changing_facts,
-        )
+        self._options = replace(options, network=network)
         self._location = given.location
         # The pod makes this directory. Its path must be short, and fit any image.
         runtime_dir = Path(f"/tmp/parallelz-{randomness.token_hex(6)}")
@@ -102,7 +89,7 @@ class KubernetesController(KubernetesJob, ControllerInJob):
     def _scripts(self, variables: Path | None = None) -> list[tuple[JobPlan, str]]:
         is_owned = self._place.parent_pid is not None
         manifest = controller_manifest(
-            self._batch,
+            self._config,
             self._options,
             self._place,
             name=self._name,

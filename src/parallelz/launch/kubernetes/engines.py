@@ -23,7 +23,6 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from parallelz import settings
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.engines import BatchJobs, JobEngines, describe_job_end
 from parallelz.launch.batch.environment import exporting
@@ -42,7 +41,6 @@ from parallelz.launch.kubernetes.manifests import (
     secret_manifest,
 )
 from parallelz.launch.launcher import last_lines
-from parallelz.launch.launcher_options import to_options
 from parallelz.transport.security import read_connection_file, write_private
 
 LOG_LINES = 1000  # of each pod
@@ -61,8 +59,7 @@ class KubernetesJob(BatchJobs):
     system: Kubernetes = Kubernetes()
     queue = BatchQueue(system)
     Options: ClassVar[type[PodOptions]]
-    launcher_options: dict[str, Any]
-    _batch: PodOptions
+    _config: PodOptions
     _name = ""  # of the Job and the Secret
 
     @classmethod
@@ -100,7 +97,7 @@ class KubernetesJob(BatchJobs):
         """
         self._choose_defaults()
         self._use_queue()
-        self._name = job_name(self._log.stem, secrets.token_hex(3))
+        self._name = job_name(self.log.stem, secrets.token_hex(3))
         try:
             super().start()
             uid = self._kubectl("get", "job", self._name, "--output=jsonpath={.metadata.uid}")
@@ -110,13 +107,13 @@ class KubernetesJob(BatchJobs):
             with contextlib.suppress(QueueError):  # the first error says more
                 self.queue.run([*self.system.delete, "job,secret", self._name])
             raise
-        with self._log.open("a") as log:
+        with self.log.open("a") as log:
             follow = [*self._log_command(), "--follow", f"--max-log-requests={STREAMS_MAX}"]
             log.write(f"What its pods print: {shlex.join(follow)}\n")
 
     def _choose_defaults(self) -> None:
         """Pin the current defaults of `kubectl`, because users may change them at any time."""
-        given = self._batch
+        given = self._config
         if shutil.which("kubectl") is None:
             raise ClusterError("the launcher kubernetes needs the program kubectl: install it")
         chosen = {"context": given.context, "namespace": given.namespace}
@@ -128,7 +125,7 @@ class KubernetesJob(BatchJobs):
         if not given.image and not given.template:
             chosen["image"] = self._own_image()
         self.launcher_options |= {name: text for name, text in chosen.items() if text}
-        self._batch = to_options(self.Options, self.launcher_options, self.system.name)
+        self._config = self.check(self.launcher_options)
 
     def _own_image(self) -> str:
         """Return the image of the pod in which this process runs."""
@@ -206,16 +203,16 @@ class KubernetesEngines(KubernetesJob, JobEngines):
     """A set of engines as a Job of Kubernetes."""
 
     Options: ClassVar[type[KubernetesOptions]] = KubernetesOptions
-    _batch: KubernetesOptions
+    _config: KubernetesOptions
 
     @classmethod
     def default_count(cls, launcher_options: Mapping[str, Any]) -> int:
         """Return the default number of engines: one pod."""
-        return to_options(cls.Options, launcher_options, cls.system.name).engines_per_pod
+        return int(cls.check(launcher_options).engines_per_pod)
 
     def _scripts(self, variables: Path | None = None) -> list[tuple[JobPlan, str]]:
         manifest = engines_manifest(
-            self._batch, self.options, self.n, name=self._name, now_s=time.time()
+            self._config, self.options, self.n, name=self._name, now_s=time.time()
         )
         return [(JobPlan(1, self.n), manifest)]
 
@@ -234,9 +231,7 @@ class KubernetesEngines(KubernetesJob, JobEngines):
             self.queue.cancel([name])
 
     def _files(self) -> dict[str, str]:
-        place = self._place
-        file = settings.connection_file(place.profile_dir, place.cluster_id, "engine")
-        info = read_connection_file(file, "engine")
+        info = read_connection_file(self._place.connection_file("engine"), "engine")
         # A pod may look like the controller's host, but has other files.
         there = msgspec.structs.replace(info, ipc_url="", shared_memory="")
         return {CONNECTION: there.encode().decode()}

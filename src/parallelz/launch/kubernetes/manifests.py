@@ -14,7 +14,7 @@ from typing import Annotated, Any, NamedTuple
 import msgspec
 
 from parallelz import settings
-from parallelz.controller.options import ControllerOptions
+from parallelz.controller.options import ControllerOptions, controller_command
 from parallelz.engine.options import EngineOptions
 from parallelz.launch.batch.job import DrainPeriod, JobNeeds, ResubmitLimit, template_text
 from parallelz.launch.batch.system import to_walltime_s
@@ -217,12 +217,15 @@ def controller_manifest(
     ClusterError
         If the template or one of its values is invalid.
     """
-    command = [options.python, "-P", "-m", "parallelz.launch.batch.controller_job"]
-    command += ["--cluster-id", place.cluster_id, "--socket-dir", place.socket_dir]
-    command += as_arguments(controller)
-    if owner_silence_s is not None:
-        command += ["--owner-file", f"{FILES}/{OWNER}"]
-        command += ["--owner-silence-s", f"{owner_silence_s:g}"]
+    command = controller_command(
+        "parallelz.launch.batch.controller_job",
+        controller,
+        options.python,
+        cluster_id=place.cluster_id,
+        socket_dir=place.socket_dir,
+        owner_file=None if owner_silence_s is None else f"{FILES}/{OWNER}",
+        owner_silence_s=owner_silence_s,
+    )
     words = [shlex.join(command), '--file="$file" --profile-dir="$profile" --log="$log"']
     cluster_file = settings.cluster_file(place.profile_dir, place.cluster_id).name
     probe = {"tcpSocket": {"port": controller.network.port}, "periodSeconds": 1}

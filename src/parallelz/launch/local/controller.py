@@ -14,26 +14,21 @@ import math
 import os
 import select
 import signal
-import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
-from pathlib import Path
-from typing import Any, Self
 
 from parallelz import settings
-from parallelz.controller.options import ControllerOptions
+from parallelz.controller.options import controller_command
 from parallelz.errors import ClusterError
-from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts
+from parallelz.launch.cluster_file import ClusterFacts
 from parallelz.launch.launcher import (
-    LaunchedFacts,
-    Place,
+    LaunchedController,
     describe_code,
     describe_end,
 )
-from parallelz.launch.local.engines import NO_LAUNCHER_OPTIONS, LocalProcess
+from parallelz.launch.local.engines import LocalProcess
 from parallelz.launch.local.tombstone import Tombstone
-from parallelz.options.option import as_arguments
 from parallelz.transport.security import read_secrets
 
 logger = logging.getLogger(__name__)
@@ -42,40 +37,9 @@ SHORT_LIFE_S = 5.0
 KILLED_LIFE_S = 0.5  # the same for a killed one, which says little about the next
 SHORT_LIVES_MAX = 10  # in a row
 
-DEFAULTS = ControllerOptions()
 
 ENDS_WHEN_ASKED = (0, -signal.SIGTERM, -signal.SIGINT)
 """Exit codes of a controller that was told to end, perhaps before it could handle that."""
-
-
-def controller_command(
-    place: Place,
-    options: ControllerOptions = DEFAULTS,
-    *,
-    ready_fd: int | None = None,
-    resume: bool = False,
-    python: str = sys.executable,
-) -> list[str]:
-    """Return the command line of a controller that removes its files at its end."""
-    # -P prevents the controller from importing a random.py of the user.
-    command = [python, "-P", "-m", "parallelz.cli.ipcontrollerz"]
-    command += ["--launched", place.socket_dir]
-    return command + cluster_arguments(place, options, ready_fd, resume=resume)
-
-
-def cluster_arguments(
-    place: Place, options: ControllerOptions, ready_fd: int | None, *, resume: bool
-) -> list[str]:
-    """Return the arguments that a controller and its SSH keeper have in common."""
-    command = ["--profile-dir", str(place.profile_dir), "--cluster-id", place.cluster_id]
-    command += as_arguments(options)
-    if ready_fd is not None:
-        command += ["--ready-fd", str(ready_fd)]
-    if place.parent_pid is not None:
-        command += ["--parent-pid", str(place.parent_pid)]
-    if resume:
-        command.append("--resume")
-    return command
 
 
 class RestartLimit:
@@ -102,74 +66,20 @@ class RestartLimit:
         self._started_s = -math.inf
 
 
-class LocalController(LocalProcess):
+class LocalController(LaunchedController, LocalProcess):
     """A controller on this host. Its connection files must exist before it starts.
 
     Launchers of remote controllers that keep a local process inherit from this class.
-
-    Parameters
-    ----------
-    place, options
-        The cluster, and the options for every start.
-    launcher_options
-        Must be empty.
-    changing_facts
-        Locks the cluster file, to record a replacement. None: a dead controller is not
-        replaced.
     """
 
-    name = "local"
-    makes_files = False  # the connection files exist before it starts
+    makes_files = False
+    _module = "parallelz.cli.ipcontrollerz"  # which removes the cluster's files at its end
 
-    def __init__(
-        self,
-        place: Place,
-        options: ControllerOptions = DEFAULTS,
-        *,
-        launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
-        changing_facts: ChangingFacts | None = None,
-    ) -> None:
-        log = settings.log_file(place.profile_dir, place.cluster_id, "controller")
-        super().__init__("the controller", log, place.fork)
-        self.launcher_options = dict(launcher_options)
-        self._place = place
-        self._options = options
-        self._changing_facts = changing_facts
+    def _configure(self) -> None:
         self._ready_fd: int | None = None
-        self._was_ready = False
         self._limit = RestartLimit()
         self._verdict = ""  # why it was not restarted
         self._tombstone: Tombstone | None = None
-
-    @classmethod
-    def check(cls, launcher_options: Mapping[str, Any]) -> None:
-        """Raise ClusterError if it cannot use these options."""
-        if launcher_options:
-            raise ClusterError(
-                "a controller on this host has no launcher options, but was given"
-                f" {list(launcher_options)}"
-            )
-
-    @staticmethod
-    def needs_network(launcher_options: Mapping[str, Any]) -> bool:
-        """Whether it must listen for other hosts, wherever its engines are."""
-        return False
-
-    @classmethod
-    def from_facts(cls, facts: LaunchedFacts, place: Place) -> Self:
-        """Return a controller that another process has started, even if it has ended.
-
-        That process replaces the controller if it dies. This object does not.
-        """
-        controller = cls(place, launcher_options=facts.launcher_options)
-        controller._log = Path(facts.log)
-        controller._attach(facts)
-        return controller
-
-    @property
-    def is_attached(self) -> bool:
-        """Whether another process started it."""
-        return self.state != "before" and self._changing_facts is None
 
     @property
     def has_failed(self) -> bool:
@@ -188,7 +98,17 @@ class LocalController(LocalProcess):
             os.close(writer)
 
     def _command(self, *, ready_fd: int | None = None, resume: bool = False) -> list[str]:
-        return controller_command(self._place, self._options, ready_fd=ready_fd, resume=resume)
+        place = self._place
+        return controller_command(
+            self._module,
+            self._options,
+            profile_dir=place.profile_dir,
+            cluster_id=place.cluster_id,
+            socket_dir=place.socket_dir,
+            parent_pid=place.parent_pid,
+            ready_fd=ready_fd,
+            resume=resume,
+        )
 
     def wait_ready(self, timeout_s: float = settings.START_TIMEOUT_S) -> None:
         """Wait until the controller is ready. Only then is it restarted if it dies.
@@ -210,7 +130,7 @@ class LocalController(LocalProcess):
             return
         if ready:
             # The pipe is closed, so the exit code will be known soon.
-            self._ended.wait(settings.LINGER_S)
+            self.wait(settings.LINGER_S)
         raise ClusterError(self.explain_end())
 
     def _close_ready_fd(self) -> None:
@@ -231,19 +151,9 @@ class LocalController(LocalProcess):
             self._tombstone = None
         self._close_ready_fd()
 
-    def to_facts(self) -> LaunchedFacts:
-        """Return what another process needs to control it."""
-        return LaunchedFacts(
-            self.name,
-            self._pid,
-            self._started,
-            str(self._log),
-            launcher_options=self.launcher_options,
-        )
-
     def explain_end(self) -> str:
         """Describe how it ended and why it was not restarted, with the end of its log."""
-        return describe_end(self._name, self.poll(), self._log, more=self._verdict)
+        return describe_end(self._name, self.poll(), self.log, more=self._verdict)
 
     # -- in the thread that waits ------------------------------------------------------------
 
@@ -253,7 +163,7 @@ class LocalController(LocalProcess):
             returncode = wait_again()
         if self._verdict:
             logger.error(
-                "%s", describe_end(self._name, returncode, self._log, more=self._verdict)
+                "%s", describe_end(self._name, returncode, self.log, more=self._verdict)
             )
             self._leave_tombstone(f"it {describe_code(returncode)}. {self._verdict}")
         self._end(returncode)

@@ -20,71 +20,40 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, ClassVar, Protocol, Self, TypeVar
+from typing import Any, ClassVar
 
 from parallelz import settings
-from parallelz.engine.options import NO_OPTIONS, EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.launch.exit_event import ExitEvent
+from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts, LaunchedFacts
 from parallelz.launch.launcher import (
-    Fork,
-    LaunchedFacts,
-    LaunchState,
+    EngineSet,
+    Launcher,
     Place,
     describe_code,
     describe_end,
+    engines_command,
 )
 from parallelz.launch.pids import is_alive, process_started
-from parallelz.options.option import as_arguments, as_variables
+from parallelz.options.option import as_variables
 from parallelz.system.backoff import Backoff
 from parallelz.system.calls import open_pidfd
 from parallelz.system.cores import usable_core_count
 from parallelz.system.forking import wait_for
 from parallelz.system.hash_seed import hash_seed_variables
+from parallelz.system.signal_delay import signal_delay
 
 logger = logging.getLogger(__name__)
 
 RETRY_PAUSE_MIN_S = 0.5  # between attempts to restart while the system lacks resources
 RETRY_PAUSE_MAX_S = 10.0
 POLL_PERIOD_S = 0.1  # for a process whose exit the system does not announce
-NO_LAUNCHER_OPTIONS: Mapping[str, Any] = {}
 ANOTHER_BEGINS = "another one begins here"  # in a log that several processes have written
 
-_HELD_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
-
-def engines_command(
-    place: Place,
-    n: int,
-    *,
-    log_dir: Path,
-    options: EngineOptions = NO_OPTIONS,
-    python: str = sys.executable,
-) -> list[str]:
-    """Return the command line of a supervisor with `n` engines."""
-    file = settings.connection_file(place.profile_dir, place.cluster_id, "engine")
-    command = [python, "-m", "parallelz.engine.process", "--file", str(file), "-n", str(n)]
-    # The file exists, unless the cluster was stopped already.
-    command += ["--wait-s", "0", "--log-dir", str(log_dir), *as_arguments(options)]
-    if place.parent_pid is not None:
-        command += ["--parent-pid", str(place.parent_pid)]
-    return command
-
-
-class StoppingFacts(Protocol):
-    """The part of the cluster file that each of its processes needs."""
-
-    is_stopping: bool
-
-
-F = TypeVar("F", bound=StoppingFacts)
-
-
-class LocalProcess:
+class LocalProcess(Launcher):
     """One process and its group; the base of local controllers and sets of engines.
 
     It is either our child (`_spawn`) or was started by another process (`_attach`).
@@ -92,52 +61,22 @@ class LocalProcess:
 
     _log_lines_shown = settings.LOG_LINES_SHOWN
 
-    def __init__(self, name: str, log: Path, fork: Fork | None = None) -> None:
-        self._name = name
-        self._fork = fork
-        self._log = log
-        self._pid = 0
-        self._started = ""
+    def __init__(self, place: Place, part: str, launcher_options: Mapping[str, Any]) -> None:
+        super().__init__(place, part, launcher_options)
+        self._name = f"the {part}"  # in messages
         self._returncode: int | None = None
-        self._terminated = False
-        self._ended = ExitEvent()
         self._may_start = threading.RLock()  # held while a replacement is started
         self._is_unwanted = threading.Event()  # do not restart it
 
-    @property
-    def state(self) -> LaunchState:
-        """Whether it has not started, is running, or has ended."""
-        if not self._pid:
-            return "before"
-        return "after" if self._ended.is_set else "running"
-
-    @property
-    def log(self) -> Path:
-        """The file that receives its output."""
-        return self._log
-
-    @property
-    def pid(self) -> int:
-        """The process id, 0 before the start."""
-        return self._pid
-
     def poll(self) -> int | None:
         """Return the exit code (negative: the signal), None while it runs."""
-        return self._returncode if self._ended.is_set else None
-
-    def wait(self, timeout_s: float | None = None) -> bool:
-        """Wait until it has ended; return whether it has."""
-        return self.state == "before" or self._ended.wait(timeout_s)
-
-    def on_stop(self, callback: Callable[[], None]) -> None:
-        """Call `callback` from another thread when it has ended, or now if it has."""
-        self._ended.add_callback(callback)
+        return self._returncode if self._ended.done() else None
 
     def signal(self, signum: int) -> None:
         """Send a signal to the process alone."""
         if self.state == "running":
             with contextlib.suppress(ProcessLookupError):
-                os.kill(self._pid, signum)
+                os.kill(self.pid, signum)
 
     def terminate(self) -> None:
         """Ask it to exit, without waiting. Calling this again does nothing."""
@@ -152,54 +91,45 @@ class LocalProcess:
         if self.state != "running":
             return
         self.terminate()
-        if not self._ended.wait(grace_s):
+        if not self.wait(grace_s):
             self._kill_group()
             self.signal(signal.SIGKILL)  # in case it leads no group, like a command of a shell
-            self._ended.wait()
-
-    @property
-    def is_stopping(self) -> bool:
-        """Whether it was asked to end."""
-        return self._terminated
+            self.wait()
 
     def explain_end(self) -> str:
         """Return how it ended and its last output, for an error."""
-        return describe_end(
-            self._name, self.poll(), self._log, line_count=self._log_lines_shown
-        )
-
-    def to_facts(self) -> LaunchedFacts:
-        """Return the facts that another process needs to attach to it."""
-        return LaunchedFacts("local", self._pid, self._started, str(self._log))
+        return describe_end(self._name, self.poll(), self.log, line_count=self._log_lines_shown)
 
     def _private_variables(self) -> dict[str, str]:
         """Return variables for the process that other users must not read."""
         return {}
 
     def _spawn(self, command: Sequence[str], pass_fds: Sequence[int] = ()) -> None:
-        if self._pid:
+        if self.pid:
             raise ClusterError(f"{self._name} was started already")
-        keep_previous(self._log)
-        with _signals_held():
+        keep_previous(self.log)
+
+        def spawn() -> None:
             try:
                 wait = self._open(command, pass_fds)
             except OSError as error:
                 raise ClusterError(f"cannot start {self._name}: {error}") from error
             self._watch(wait)
 
+        signal_delay.call_whole(spawn)
+
     def _open(
         self, command: Sequence[str], pass_fds: Sequence[int] = (), *, heading: str = ""
     ) -> Callable[[], int]:
         """Start a child process; return a function that waits for it to exit."""
-        with open(self._log, "ab", opener=settings.open_private) as output:
+        with open(self.log, "ab", opener=settings.open_private) as output:
             with contextlib.suppress(OSError):  # the disk is full: it can run all the same
                 output.write(heading.encode())
                 output.flush()
             variables = self._private_variables()
-            if self._fork and (
-                pid := self._fork(command, variables, output.fileno(), pass_fds)
-            ):
-                self._pid, self._started = pid, process_started(pid)
+            fork = self._place.fork
+            if fork and (pid := fork(command, variables, output.fileno(), pass_fds)):
+                self.pid, self._started = pid, process_started(pid)
                 return partial(wait_for, pid)
             process = subprocess.Popen(
                 command,
@@ -211,7 +141,7 @@ class LocalProcess:
                 pass_fds=pass_fds,
             )
         try:
-            self._pid, self._started = process.pid, process_started(process.pid)
+            self.pid, self._started = process.pid, process_started(process.pid)
         except OSError:
             process.kill()
             process.wait()
@@ -219,7 +149,7 @@ class LocalProcess:
         return process.wait
 
     def _attach(self, facts: LaunchedFacts) -> None:
-        self._pid, self._started = facts.pid, facts.started
+        self.pid, self._started, self.log = facts.pid, facts.started, Path(facts.log)
         if is_alive(facts.pid, facts.started):
             self._watch(lambda: _wait_for_non_child(facts.pid, facts.started))
         else:
@@ -230,7 +160,7 @@ class LocalProcess:
             try:
                 self._follow(wait)
             finally:  # whatever fails here, no waiter may hang
-                self._ended.set()
+                self._note_end()
 
         threading.Thread(target=follow, name=f"waits for {self._name}", daemon=True).start()
 
@@ -240,8 +170,8 @@ class LocalProcess:
 
     def _replace(
         self,
-        changing: Callable[[], AbstractContextManager[F]],
-        start: Callable[[F, str], Callable[[], int] | None],
+        changing: ChangingFacts,
+        start: Callable[[ClusterFacts, str], Callable[[], int] | None],
         how: str,
     ) -> Callable[[], int] | None:
         """Start a replacement, as soon as the system has the resources.
@@ -272,18 +202,18 @@ class LocalProcess:
                 )
             else:
                 if wait is not None:
-                    logger.warning("%s %s; started again (pid %d)", self._name, how, self._pid)
+                    logger.warning("%s %s; started again (pid %d)", self._name, how, self.pid)
                 return wait
             if self._is_unwanted.wait(backoff.after()):
                 return None
 
     def _replace_now(
         self,
-        changing: Callable[[], AbstractContextManager[F]],
-        start: Callable[[F, str], Callable[[], int] | None],
+        changing: ChangingFacts,
+        start: Callable[[ClusterFacts, str], Callable[[], int] | None],
         how: str,
     ) -> Callable[[], int] | None:
-        before = self._pid, self._started
+        before = self.pid, self._started
         wait: Callable[[], int] | None = None
         try:
             with changing() as facts, self._may_start:
@@ -297,33 +227,24 @@ class LocalProcess:
             if wait is not None:  # it is not recorded, so no command could stop it
                 self._kill_session()
                 wait()
-                self._pid, self._started = before
+                self.pid, self._started = before
             raise
         return wait
 
     def _end(self, returncode: int) -> None:
         self._returncode = returncode
-        self._ended.set()
+        self._note_end()
 
     def _kill_group(self) -> None:
         # Already gone, or (macOS) only zombies are left.
         with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.killpg(self._pid, signal.SIGKILL)
+            os.killpg(self.pid, signal.SIGKILL)
 
     def _kill_session(self) -> None:
         """Kill all its descendants, in any process group, unless they left the session."""
-        for pid in _session_pids(self._pid):
+        for pid in _session_pids(self.pid):
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.kill(pid, signal.SIGKILL)
-
-
-class SetFacts(StoppingFacts, Protocol):
-    """The part of the cluster file that sets of engines need."""
-
-    engine_sets: dict[str, LaunchedFacts]
-
-
-ChangingFacts = Callable[[], AbstractContextManager[SetFacts]]
 
 
 class Leftovers:
@@ -354,72 +275,30 @@ class Leftovers:
         self._started.clear()
 
 
-class LocalEngines(LocalProcess):
+class LocalEngines(EngineSet, LocalProcess):
     """A set of engines on this host, under one supervisor.
 
     Launchers whose sets depend on one local process inherit from this class.
     """
 
-    name = "local"
     linger_s: ClassVar[float] = settings.HAND_OVER_S + 1.0
     """How long processes may outlive one that was killed, to hand over their results."""
 
-    def __init__(
-        self,
-        place: Place,
-        n: int,
-        *,
-        set_id: str = "1",
-        options: EngineOptions = NO_OPTIONS,
-        launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
-    ) -> None:
-        log = settings.log_file(place.profile_dir, place.cluster_id, f"engines-{set_id}")
-        super().__init__(f"engine set {set_id}", log, place.fork)
-        self._set_id = set_id
+    def _configure(self) -> None:
+        self._name = f"engine set {self._set_id}"
         self._changing_facts: ChangingFacts | None = None
         self._leftovers = Leftovers()
-        self._place = place
-        self.n = n
-        self.options = options
-        self.launcher_options = dict(launcher_options)
-        self._configure(launcher_options)
-
-    def _configure(self, launcher_options: Mapping[str, Any]) -> None:
-        """Check and store the options of the launcher; raise ClusterError if invalid."""
-        if launcher_options:
-            raise ClusterError(
-                f"the launcher local has no options, but was given {list(launcher_options)}"
-            )
-
-    @staticmethod
-    def needs_network(launcher_options: Mapping[str, Any]) -> bool:
-        """Whether the controller must listen for other hosts."""
-        return False
-
-    @staticmethod
-    def default_count(launcher_options: Mapping[str, Any]) -> int:
-        """Return the default number of engines: one per usable core."""
-        return usable_core_count()
 
     @classmethod
-    def from_facts(cls, facts: LaunchedFacts, place: Place, *, set_id: str) -> Self:
-        """Attach to engines that another process started; they may have ended."""
-        engines = cls(
-            place,
-            facts.n,
-            set_id=set_id,
-            options=facts.options,
-            launcher_options=facts.launcher_options,
-        )
-        engines._log = Path(facts.log)
-        engines._attach(facts)
-        return engines
+    def default_count(cls, launcher_options: Mapping[str, Any]) -> int:
+        """Return the default number of engines: one per usable core."""
+        return usable_core_count()
 
     def start(self) -> None:
         """Start them, without waiting until they are ready."""
         # One log per engine, in a directory that belongs to the set, so that logs do not pile
         # up. Those of the previous set are kept until the next one starts.
-        log_dir = self._log.with_suffix("")
+        log_dir = self.log.with_suffix("")
         shutil.rmtree(log_dir, ignore_errors=True)
         log_dir.mkdir()
         self._spawn(self._command(str(log_dir)))
@@ -450,7 +329,7 @@ class LocalEngines(LocalProcess):
         if self._changing_facts is None or self._is_unwanted.wait(pause_s):
             return None
         with contextlib.suppress(OSError):  # no more files can be opened
-            self._leftovers.add(_session_pids(self._pid), self.linger_s)
+            self._leftovers.add(_session_pids(self.pid), self.linger_s)
         following = self._replace(
             self._changing_facts, self._open_successor, describe_code(returncode)
         )
@@ -458,10 +337,10 @@ class LocalEngines(LocalProcess):
             self._leftovers.kill()
         return following
 
-    def _open_successor(self, facts: SetFacts, heading: str) -> Callable[[], int] | None:
+    def _open_successor(self, facts: ClusterFacts, heading: str) -> Callable[[], int] | None:
         if facts.engine_sets.get(self._set_id) != self.to_facts():
             return None
-        wait = self._open(self._command(str(self._log.with_suffix(""))), heading=heading)
+        wait = self._open(self._command(str(self.log.with_suffix(""))), heading=heading)
         facts.engine_sets[self._set_id] = self.to_facts()
         return wait
 
@@ -469,7 +348,9 @@ class LocalEngines(LocalProcess):
         return as_variables(self.options) | hash_seed_variables()
 
     def _command(self, log_dir: str) -> list[str]:
-        return engines_command(self._place, self.n, log_dir=Path(log_dir), options=self.options)
+        # The connection file exists, unless the cluster was stopped already.
+        flags = {"wait_s": 0, "log_dir": log_dir, "parent_pid": self._place.parent_pid}
+        return engines_command(self._place, self.options, "", n=self.n, **flags)
 
     def signal(self, signum: int) -> None:
         """Send a signal to each engine, or to the supervisor if it would terminate them."""
@@ -477,7 +358,7 @@ class LocalEngines(LocalProcess):
             super().signal(signum)
             return
         if self.state == "running":
-            for pid in _children(self._pid):
+            for pid in _children(self.pid):
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signum)
 
@@ -489,43 +370,16 @@ class LocalEngines(LocalProcess):
             self._kill_session()  # an engine that its supervisor could not end
         self._leftovers.kill()
 
-    def shortfall(self) -> str:
-        """Return why some engines will not join although others run; "": all may."""
-        return ""
-
-    def why_waiting(self) -> str:
-        """Return why some of them have not been started yet; "": all were."""
-        return ""
-
-    def why_silent(self) -> str:
-        """Return why running engines may be unable to join; "": unknown."""
-        return ""
-
-    def to_facts(self) -> LaunchedFacts:
-        """Return the facts that another process needs to attach to them."""
-        return LaunchedFacts(
-            self.name,
-            self._pid,
-            self._started,
-            str(self._log),
-            self.n,
-            self.options,
-            dict(self.launcher_options),
-        )
-
 
 class LocalWatcher(LocalProcess):
     """The background process that restarts the controller of a daemonized cluster."""
 
-    @classmethod
-    def from_facts(cls, facts: LaunchedFacts) -> Self:
-        """Attach to a watcher that another process started; it may have ended."""
-        watcher = cls("the watcher", Path(facts.log))
-        watcher._attach(facts)
-        return watcher
+    def start(self) -> None:
+        """Do nothing, because ``ipclusterz start`` makes itself the watcher."""
 
-    def wait_for_exit(self) -> None:
-        """Wait until it has noticed that its cluster was stopped, and has exited."""
+    def wait_for_exit(self, facts: LaunchedFacts) -> None:
+        """Wait until this watcher has noticed that its cluster was stopped, and has exited."""
+        self._attach(facts)
         if not self.wait(settings.STOP_GRACE_S):
             self.stop()
 
@@ -584,27 +438,3 @@ def keep_previous(log: Path) -> None:
     """Rotate a log: start a new one and keep the previous one, two at most per process."""
     with contextlib.suppress(FileNotFoundError):
         log.replace(log.with_suffix(".log.previous"))
-
-
-@contextlib.contextmanager
-def _signals_held() -> Iterator[None]:
-    """Defer fatal signals until after the block, in the thread that handles signals."""
-    if threading.current_thread() is not threading.main_thread():
-        yield
-        return
-    held: list[int] = []
-    handlers = {signum: signal.getsignal(signum) for signum in _HELD_SIGNALS}
-    handlers = {
-        signum: handler
-        for signum, handler in handlers.items()
-        if handler not in (None, signal.SIG_IGN)  # not ours to change
-    }
-    for held_signal in handlers:
-        signal.signal(held_signal, lambda signum, _frame: held.append(signum))
-    try:
-        yield
-    finally:
-        for held_signal, handler in handlers.items():
-            signal.signal(held_signal, handler)
-        for signum in held:
-            signal.raise_signal(signum)

@@ -8,20 +8,15 @@ this launcher, the login by the keeper, and the controller by both, from the his
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any
 
 import msgspec
 
-from parallelz.controller.options import ControllerOptions
 from parallelz.errors import ClusterError
-from parallelz.launch.cluster_file import ChangingFacts
-from parallelz.launch.launcher import Place
-from parallelz.launch.launcher_options import to_options
-from parallelz.launch.local.controller import DEFAULTS, LocalController, cluster_arguments
-from parallelz.launch.local.engines import NO_LAUNCHER_OPTIONS
+from parallelz.launch.launcher import to_options
+from parallelz.launch.local.controller import LocalController
 from parallelz.launch.ssh.engines import LAUNCHER_VARIABLE, LoginOptions, check_ssh, server_of
 from parallelz.options.option import Option
 
@@ -39,24 +34,6 @@ class SSHControllerOptions(LoginOptions, frozen=True):
     ] = ""
 
 
-def to_ssh_controller_options(launcher_options: Mapping[str, Any]) -> SSHControllerOptions:
-    """Check the options as far as possible on this host, and return them.
-
-    Raises
-    ------
-    ClusterError
-        If an option is invalid, or the host is missing.
-    """
-    options = to_options(SSHControllerOptions, launcher_options, "ssh of a controller")
-    if not options.host:
-        raise ClusterError(
-            "the launcher ssh of a controller needs a host to log in to:"
-            ' controller_launcher_options={"host": "login1"} (--SSHController.host=login1)'
-        )
-    server_of(options, options.host)
-    return options
-
-
 def profile_dir_there(options: SSHControllerOptions, here: Path) -> str:
     """Return the directory for the history on the other host; ``~`` is its home directory."""
     if options.profile_dir:
@@ -71,31 +48,33 @@ class SSHController(LocalController):
     name = "ssh"
     Options = SSHControllerOptions
     makes_files = True
+    _module = "parallelz.launch.ssh.controller_login"
 
-    def __init__(
-        self,
-        place: Place,
-        options: ControllerOptions = DEFAULTS,
-        *,
-        launcher_options: Mapping[str, Any] = NO_LAUNCHER_OPTIONS,
-        changing_facts: ChangingFacts | None = None,
-    ) -> None:
-        self._ssh = to_ssh_controller_options(launcher_options)
-        super().__init__(
-            place, options, launcher_options=launcher_options, changing_facts=changing_facts
-        )
-        self._name = f"the keeper of the controller on {self._ssh.host}"
+    def _configure(self) -> None:
+        super()._configure()
+        self._name = f"the keeper of the controller on {self._config.host}"
 
     @classmethod
-    def check(cls, launcher_options: Mapping[str, Any]) -> None:
-        """Raise ClusterError if these options are invalid."""
-        to_ssh_controller_options(launcher_options)
+    def check(cls, launcher_options: Mapping[str, Any]) -> SSHControllerOptions:
+        """Check the options as far as possible on this host, and return them.
+
+        Raises
+        ------
+        ClusterError
+            If an option is invalid, or the host is missing.
+        """
+        options = to_options(SSHControllerOptions, launcher_options, "ssh of a controller")
+        if not options.host:
+            raise ClusterError(
+                "the launcher ssh of a controller needs a host to log in to:"
+                ' controller_launcher_options={"host": "login1"} (--SSHController.host=login1)'
+            )
+        server_of(options, options.host)
+        return options
 
     def _private_variables(self) -> dict[str, str]:
         return {LAUNCHER_VARIABLE: msgspec.json.encode(self.launcher_options).decode()}
 
     def _command(self, *, ready_fd: int | None = None, resume: bool = False) -> list[str]:
         check_ssh()
-        command = [sys.executable, "-P", "-m", "parallelz.launch.ssh.controller_login"]
-        command += ["--socket-dir", self._place.socket_dir]
-        return command + cluster_arguments(self._place, self._options, ready_fd, resume=resume)
+        return super()._command(ready_fd=ready_fd, resume=resume)

@@ -23,13 +23,14 @@ from pathlib import Path
 import msgspec
 
 from parallelz import settings
+from parallelz.controller.options import controller_parser
 from parallelz.errors import ParallelzError
 from parallelz.launch import cluster_file
 from parallelz.launch.launcher import describe_code
 from parallelz.launch.ssh.controller import (
+    SSHController,
     SSHControllerOptions,
     profile_dir_there,
-    to_ssh_controller_options,
 )
 from parallelz.launch.ssh.engines import (
     LAUNCHER_VARIABLE,
@@ -275,18 +276,6 @@ def why_not_forwarded(socket_path: str) -> str:
             return str(error)
 
 
-def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="parallelz.launch.ssh.controller_login")
-    parser.add_argument("--profile-dir", type=Path, required=True)
-    parser.add_argument("--cluster-id", default="")
-    parser.add_argument("--socket-dir", required=True, help="identifies the cluster")
-    parser.add_argument("--options", default="{}", help="options of the controller, as JSON")
-    parser.add_argument("--ready-fd", type=int, help="gets a line when the controller listens")
-    parser.add_argument("--parent-pid", type=int, help="end when this process has ended")
-    parser.add_argument("--resume", action="store_true")
-    return parser
-
-
 def _order(args: argparse.Namespace, options: SSHControllerOptions) -> StartOrder:
     try:
         kept = read_secrets(args.profile_dir, args.cluster_id)
@@ -306,7 +295,7 @@ def _order(args: argparse.Namespace, options: SSHControllerOptions) -> StartOrde
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Keep a controller running; return its exit status."""
-    args = _parser().parse_args(argv)
+    args = controller_parser("parallelz.launch.ssh.controller_login").parse_args(argv)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(process)d %(message)s")
     profile_dir = args.profile_dir
     which = {"socket_dir": args.socket_dir, "owner_pid": args.parent_pid}
@@ -314,7 +303,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         cluster_file.join_launched(profile_dir, args.cluster_id, **which, launcher="ssh")
         told = msgspec.json.decode(os.environ.pop(LAUNCHER_VARIABLE))
-        options = to_ssh_controller_options(told)
+        options = SSHController.check(told)
         keeper = ControllerKeeper(
             _order(args, options),
             options,

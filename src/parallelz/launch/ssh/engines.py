@@ -21,19 +21,17 @@ from typing import Annotated, Any, NamedTuple, NoReturn
 
 import msgspec
 
-from parallelz import settings
 from parallelz.engine.options import NO_OPTIONS, EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.environment import check_variables
-from parallelz.launch.launcher import describe_code
-from parallelz.launch.launcher_options import to_options
+from parallelz.launch.launcher import describe_code, to_options
 from parallelz.launch.local.engines import (
     ANOTHER_BEGINS,
     LocalEngines,
     LocalProcess,
 )
 from parallelz.options.flags import add_flags
-from parallelz.options.option import Option, as_arguments, as_variables, changed
+from parallelz.options.option import Option, as_arguments, as_flags, as_variables, changed
 from parallelz.transport.tunnel import PORT_MAX, SSHServer, is_user
 
 FAILED = " ! "  # in the keeper's log, before a message about a host
@@ -108,30 +106,6 @@ class HostEngines(NamedTuple):
     host: str
     n: int
     arguments: tuple[str, ...] = ()
-
-
-def to_ssh_options(launcher_options: Mapping[str, Any]) -> SSHOptions:
-    """Return the options, checked as far as that is possible from here.
-
-    Raises
-    ------
-    ClusterError
-        If an option is invalid, or there is no host.
-    """
-    options = to_options(SSHOptions, launcher_options, "ssh")
-    if not options.hosts:
-        raise ClusterError(
-            "the launcher ssh needs hosts, and how many engines each may have:"
-            ' launcher_options={"hosts": {"node1": 4, "node2": 4}} (--SSH.hosts=node1=4)'
-        )
-    for each in _all_hosts(options):
-        server_of(options, each.host)
-        _options_there(NO_OPTIONS, each)
-        if each.n < 1:
-            raise ClusterError(
-                f"the launcher ssh cannot start {each.n} engines on {each.host!r}"
-            )
-    return options
 
 
 def _all_hosts(options: SSHOptions) -> list[HostEngines]:
@@ -268,36 +242,50 @@ class SSHEngines(LocalEngines):
     linger_s = 0.0
     Options = SSHOptions
 
-    def _configure(self, launcher_options: Mapping[str, Any]) -> None:
-        self._ssh = to_ssh_options(launcher_options)
-        chosen_hosts(self._ssh, self.n)
+    def _configure(self) -> None:
+        super()._configure()
+        chosen_hosts(self._config, self.n)
 
-    @staticmethod
-    def needs_network(launcher_options: Mapping[str, Any]) -> bool:
+    @classmethod
+    def check(cls, launcher_options: Mapping[str, Any]) -> SSHOptions:
+        """Return the options, checked as far as that is possible from here.
+
+        Raises
+        ------
+        ClusterError
+            If an option is invalid, or there is no host.
+        """
+        options = to_options(SSHOptions, launcher_options, "ssh")
+        if not options.hosts:
+            raise ClusterError(
+                "the launcher ssh needs hosts, and how many engines each may have:"
+                ' launcher_options={"hosts": {"node1": 4, "node2": 4}} (--SSH.hosts=node1=4)'
+            )
+        for each in _all_hosts(options):
+            server_of(options, each.host)
+            _options_there(NO_OPTIONS, each)
+            if each.n < 1:
+                raise ClusterError(
+                    f"the launcher ssh cannot start {each.n} engines on {each.host!r}"
+                )
+        return options
+
+    @classmethod
+    def needs_network(cls, launcher_options: Mapping[str, Any]) -> bool:
         """Whether the controller must listen for other hosts."""
-        return not to_ssh_options(launcher_options).tunnel
+        return not cls.check(launcher_options).tunnel
 
-    @staticmethod
-    def default_count(launcher_options: Mapping[str, Any]) -> int:
+    @classmethod
+    def default_count(cls, launcher_options: Mapping[str, Any]) -> int:
         """Return the default number of engines: as many as the hosts have room for."""
-        return sum(host.n for host in _all_hosts(to_ssh_options(launcher_options)))
+        return sum(host.n for host in _all_hosts(cls.check(launcher_options)))
 
     def _command(self, log_dir: str) -> list[str]:
         check_ssh()
-        place = self._place
-        file = settings.connection_file(place.profile_dir, place.cluster_id, "engine")
-        command = [
-            sys.executable,
-            "-m",
-            "parallelz.launch.ssh.engines_login",
-            "--file",
-            str(file),
-        ]
-        command += ["-n", str(self.n), "--log-dir", log_dir]
-        command += as_arguments(self.options)
-        if place.parent_pid is not None:
-            command += ["--parent-pid", str(place.parent_pid)]
-        return command
+        file, parent_pid = self._place.connection_file("engine"), self._place.parent_pid
+        command = [sys.executable, "-m", "parallelz.launch.ssh.engines_login"]
+        command += as_flags(file=file, n=self.n, log_dir=log_dir, parent_pid=parent_pid)
+        return command + as_arguments(self.options)
 
     def _private_variables(self) -> dict[str, str]:
         told = msgspec.json.encode(self.launcher_options).decode()

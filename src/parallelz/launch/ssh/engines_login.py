@@ -38,13 +38,13 @@ from parallelz.launch.ssh.engines import (
     SSH_FAILED,
     STOPPED_BY,
     HostEngines,
+    SSHEngines,
     SSHOptions,
     chosen_hosts,
     describe_login,
     log_of,
     remote_command,
     server_of,
-    to_ssh_options,
 )
 from parallelz.options.option import from_arguments
 from parallelz.protocol.connection import ConnectionInfo
@@ -264,7 +264,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     args = parser.parse_args(argv)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
     try:
-        options = to_ssh_options(msgspec.json.decode(os.environ.pop(LAUNCHER_VARIABLE)))
+        options = SSHEngines.check(msgspec.json.decode(os.environ.pop(LAUNCHER_VARIABLE)))
         engine_options = from_arguments(args.options, EngineOptions)
         info = read_connection_file(args.file, "engine")
         hosts = chosen_hosts(options, args.n)
