@@ -48,17 +48,17 @@ def _sqlite(request: pytest.FixtureRequest) -> Iterator[Begin]:
 def _postgresql(request: pytest.FixtureRequest) -> Iterator[Begin]:
     # First, as it skips the test where there is no server; without one there may be no psycopg.
     server: PostgresServer = request.getfixturevalue("postgres_server")
-    import psycopg
-
+    from parallelz.store.postgres.connection import connect
     from parallelz.store.postgres.store import PostgresStore
 
     with new_database(server) as url:
 
         def begin() -> Opener:
-            PostgresStore(url, SIGNER).close()
-            with psycopg.connect(url) as connection:
-                tables = b"tasks, engines, functions, runs, absent_clients"
-                connection.execute(b"SET search_path = parallelz; TRUNCATE " + tables)
+            with contextlib.closing(connect(url)) as connection:
+                connection.begin()
+                connection.execute(b"DELETE FROM task_rows")
+                connection.execute(b"TRUNCATE engines, functions, runs, absent_clients")
+                connection.commit()
             return lambda: PostgresStore(url, SIGNER)
 
         yield begin

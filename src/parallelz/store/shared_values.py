@@ -25,10 +25,10 @@ _OPTIONS = COLUMNS.index("options")  # they include the dependencies, so they ar
 TOTAL_BYTES = "SELECT coalesce(sum(length(data)), 0) FROM shared_values"
 
 
-def delete_unused(tasks: str) -> str:
-    """Return the statement, for SQLite and PostgreSQL. It reads the whole table `tasks`."""
+def delete_unused() -> str:
+    """Return the statement, for SQLite and PostgreSQL. It reads the rows of all tasks."""
     except_used = " ".join(
-        f'EXCEPT SELECT "{name}" FROM {tasks} WHERE length("{name}") = {KEY_BYTES}'
+        f'EXCEPT SELECT "{name}" FROM task_rows WHERE length("{name}") = {KEY_BYTES}'
         for name in SHARED_COLUMNS
     )
     return (

@@ -53,7 +53,7 @@ if not os.environ.get("PARALLELZ_REQUIRE_SERVICES"):
     pytest.importorskip("psycopg", exc_type=ImportError)
 import psycopg  # noqa: E402 - not everywhere installed
 
-from parallelz.store.postgres import schema  # noqa: E402
+from parallelz.store.postgres import schema, writer  # noqa: E402
 from parallelz.store.postgres import store as postgres  # noqa: E402
 from parallelz.store.postgres.store import PostgresStore  # noqa: E402
 
@@ -214,7 +214,7 @@ def test_large_batches_are_kept_like_small_ones(
     ]
     kept = []
     for rows_min in (0, 1_000_000):
-        monkeypatch.setattr(postgres, "COPY_ROWS_MIN", rows_min)
+        monkeypatch.setattr(writer, "COPY_ROWS_MIN", rows_min)
         for batch in batches:
             store.apply(batch)
         kept.append(store.query({}, list(KEYS), order=[]))
@@ -293,10 +293,78 @@ def test_who_may_not_make_tables_may_use_those_there_are(
             "GRANT ALL ON ALL TABLES IN SCHEMA parallelz TO sidecar",
         )
         with closing(opened_by(theirs)) as opened:
-            opened.apply([submission(1)])
-            assert opened.history() == [tid(1)]
+            opened.apply([submission(1), map_submission(2, ITEMS)])
+        assert answer(url, "SELECT to_regclass('parallelz.task_rows')") is None
+        with closing(opened_by(url)) as owner, closing(opened_by(theirs)) as opened:
+            owner.apply([map_submission(7, ITEMS)])
+            opened.apply([map_submission(12, ITEMS)])
+            assert opened.history() == [*map(tid, range(1, 17))]
+        assert answer(theirs, "SELECT count(*) FROM parallelz.tasks") == 16
+        assert answer(theirs, "SELECT count(count) FROM parallelz.task_rows") == 2
     finally:
         administer(url, "DROP OWNED BY sidecar; DROP ROLE sidecar")
+
+
+# -- slices --------------------------------------------------------------------------------
+
+ITEMS = [b"a", b"b", b"c", b"d", b"e"]
+
+
+def answer(url: str, statement: str) -> Any:
+    with psycopg.connect(url) as connection:
+        return connection.execute(statement.encode()).fetchall()[0][0]
+
+
+def test_a_map_is_one_row_also_for_a_cluster_that_was_connected_before(
+    store: PostgresStore, url: str
+) -> None:
+    with closing(opened_by(url, "theirs", "their cluster")) as others:
+        store.apply([submission(0), map_submission(1, ITEMS)])
+        others.apply([submission(6)])
+        assert numbers(others.query({}, [], order=[])) == [*range(7)]
+    assert answer(url, "SELECT count(*) FROM parallelz.task_rows") == 3
+    administer(url, "INSERT INTO parallelz.tasks (run, msg_id, status) VALUES (1, 'x-7', 'ok')")
+    assert answer(url, "SELECT count(*) FROM parallelz.tasks") == 8
+    assert numbers(store.page({}, ["msg_id"], None, None)[0]) == [*range(8)]
+
+
+@pytest.mark.parametrize(
+    "theirs",
+    [
+        "CREATE VIEW mine AS SELECT * FROM parallelz.tasks",
+        "CREATE MATERIALIZED VIEW mine AS SELECT name FROM parallelz.tasks",
+        "CREATE TABLE notes (msg_id text REFERENCES parallelz.tasks (msg_id))",
+    ],
+)
+def test_tasks_stay_a_table_if_users_have_built_on_it(
+    store: PostgresStore, url: str, theirs: str
+) -> None:
+    administer(url, theirs)
+    store.apply([map_submission(1, ITEMS)])
+    assert answer(url, "SELECT to_regclass('parallelz.task_rows')") is None
+    assert answer(url, "SELECT count(*) FROM parallelz.tasks") == len(ITEMS)
+
+
+def test_a_map_does_not_wait_long_for_a_reader_of_the_table(
+    store: PostgresStore, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(schema, "_TIME_LIMIT", b"SET LOCAL statement_timeout = 200")
+    with psycopg.connect(url) as reader:
+        reader.execute("SELECT count(*) FROM parallelz.tasks")
+        store.apply([map_submission(1, ITEMS)])
+    assert len(store.history()) == len(ITEMS)
+
+
+def test_pages_count_the_tasks_of_slices(store: PostgresStore) -> None:
+    store.apply([map_submission(first, [b"x"] * 1000) for first in range(0, 12_000, 1000)])
+    records, rest = store.page({}, ["msg_id"], None, None)
+    others, rest = store.page({}, ["msg_id"], None, rest)
+    assert (len(records), numbers(records + others), rest) == (10_000, [*range(12_000)], None)
+
+
+def test_a_map_with_a_name_that_cannot_be_stored_is_mended(store: PostgresStore) -> None:
+    store.apply([msgspec.structs.replace(map_submission(1, ITEMS), name="f\0")])
+    assert len(store.query({"name": "f\ufffd"})) == len(ITEMS)
 
 
 # -- a server that fails -------------------------------------------------------------------

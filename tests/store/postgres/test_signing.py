@@ -9,7 +9,7 @@ from contextlib import closing
 import msgspec
 import pytest
 from helpers_postgres import PostgresServer, new_database
-from helpers_store import F, end, submission, tid
+from helpers_store import F, end, map_submission, submission, tid
 
 from parallelz.ids import Digest
 from parallelz.protocol.messages import TaskOptions
@@ -198,3 +198,14 @@ def test_shared_options_that_somebody_has_changed_are_not_used(url: str) -> None
         administer(url, "UPDATE shared_values SET data = '\\x90'")
         assert [task["msg_id"] for task in store.pending(0, 10**6)[0]] == [tid(3)]
         assert store.result([tid(4)])[0]["options"] is None
+
+
+def test_changed_arguments_of_a_slice_stay_withheld_when_it_is_cut(url: str) -> None:
+    with closing(opened_by(url, ADA)) as store:
+        store.apply([map_submission(4, [b"a", b"b", b"c", b"d"])])
+        assert store.pending(0, 10**6)[0][1]["items"] == [b"a", b"b", b"c", b"d"]
+        administer(url, "UPDATE task_rows SET arguments = 'aXcY' WHERE count = 4")
+        assert len(store.pending(0, 10**6)[0]) == 1
+        store.apply([end(5)])
+        found = store.result([*map(tid, range(4, 8))])
+    assert [record["payload"] for record in found] == [b"a", None, b"c", None]

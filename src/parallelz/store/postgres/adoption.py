@@ -19,16 +19,16 @@ from parallelz.store.rows import COLUMNS
 PAGE_COUNT = 200  # tasks per transaction; each may have 2 MB of pickles
 
 _CLUSTERS = f"""
-SELECT cluster, count(*) FROM tasks JOIN runs USING (run) WHERE {IS_UNSIGNED}
+SELECT cluster, count(*) FROM single_records JOIN runs USING (run) WHERE {IS_UNSIGNED}
 GROUP BY cluster ORDER BY cluster
 """.encode()
 _PAGE = f"""
-SELECT seq, {", ".join(COLUMNS)} FROM tasks
+SELECT seq, {", ".join(COLUMNS)} FROM single_records
 WHERE seq > %b AND run IN (SELECT run FROM runs WHERE cluster = %b) AND {IS_UNSIGNED}
 ORDER BY seq LIMIT {PAGE_COUNT} FOR UPDATE
 """.encode()
 _SIGN = b"""
-UPDATE tasks SET task_signature = COALESCE(task_signature, %b),
+UPDATE task_rows SET task_signature = COALESCE(task_signature, %b),
     result_signature = COALESCE(result_signature, %b)
 WHERE seq = %b
 """

@@ -26,6 +26,7 @@ _CONNECTION: dict[str, str | int] = {
 # Local, because a pooler may give the session to another program afterwards.
 _SETTINGS = f"""
 SET LOCAL search_path = parallelz;
+SET LOCAL jit = off;
 SET LOCAL statement_timeout = '{STATEMENT_TIMEOUT_S}s';
 SET LOCAL idle_in_transaction_session_timeout = '{STATEMENT_TIMEOUT_S}s';
 """.encode()

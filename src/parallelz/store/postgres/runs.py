@@ -15,9 +15,11 @@ from parallelz.protocol.messages import EngineInfo
 from parallelz.store.choice import DEFAULT_BYTES_MAX, HistoryOptions
 from parallelz.store.interface import RESTORED_KEYS, Run
 from parallelz.store.postgres.connection import Connection
+from parallelz.store.postgres.schema import HAS_SLICES
 from parallelz.store.postgres.signing import SIGNATURE_COLUMNS
 from parallelz.store.recorded_run import EngineChange
 from parallelz.store.rows import DATA_COLUMNS, INT_MAX, PENDING
+from parallelz.store.slices import restored_slice
 
 Cursor = psycopg.Cursor[tuple[Any, ...]]
 Which = Literal["any", "expendable", "with data", "received"]
@@ -25,6 +27,7 @@ Which = Literal["any", "expendable", "with data", "received"]
 PAGE_COUNT_MAX = 10_000
 FETCH_COUNT = 32  # few, because their payloads may already fill a page
 TASK_BYTES = 500  # approximate size of a task without its payloads and strings
+SLICED_BYTES = 100  # the same in a slice
 
 # The update changes nothing, but makes PostgreSQL return the number of a known run.
 _PUT_RUN = f"""
@@ -32,9 +35,9 @@ INSERT INTO runs (key, cluster, started, pickle_version) VALUES (%b, %b, %b, {PI
 ON CONFLICT (key) DO UPDATE SET key = excluded.key RETURNING run, xmax = 0
 """.encode()
 _END_LOST = f"""
-UPDATE tasks SET status = 'lost', ename = 'ClusterError', evalue = %b, traceback = '',
+UPDATE task_rows SET status = 'lost', ename = 'ClusterError', evalue = %b, traceback = '',
     completed = %b, received = %b, retries = 0
-WHERE status = '{PENDING}' AND run = ANY(%b::bigint[])
+WHERE status = '{PENDING}' AND run = ANY(%b::bigint[]) RETURNING coalesce(count, 1)
 """.encode()
 _RUNS = b"SELECT run FROM runs WHERE cluster = %b ORDER BY run"
 _STARTS = b"SELECT run, started FROM runs WHERE cluster = %b ORDER BY run DESC"
@@ -45,8 +48,8 @@ ORDER BY run DESC LIMIT 1
 _PUT_LIMIT = b"UPDATE runs SET max_bytes = %b WHERE key = %b"
 _PENDING_COLUMNS = (*RESTORED_KEYS, "task_signature")
 _PENDING = f"""
-SELECT seq, {", ".join(_PENDING_COLUMNS)}
-FROM tasks WHERE run = %b AND status = '{PENDING}' AND seq > %b ORDER BY seq
+SELECT seq, range_start, range_step, items, arguments, {", ".join(_PENDING_COLUMNS)}
+FROM task_rows WHERE run = %b AND status = '{PENDING}' AND seq > %b ORDER BY seq
 """.encode()
 _CHANGES = (
     b"SELECT engine_uuid, engine_id, changed, cause FROM engines"
@@ -54,27 +57,30 @@ _CHANGES = (
 )
 _ENGINES = b"SELECT engine_id, cause, info FROM engines WHERE run = %b ORDER BY engine_id"
 
-_DATA_BYTES = " + ".join(f"COALESCE(octet_length({name}), 0)" for name in DATA_COLUMNS)
-_BYTES = f"{TASK_BYTES} + {_DATA_BYTES}"
-_COUNT = b"SELECT count(*), 0 FROM tasks WHERE run = ANY(%b::bigint[])"
-_COUNT_AND_SIZE = f"""
-SELECT count(*), COALESCE(sum({_BYTES}), 0)::bigint
-FROM tasks WHERE run = ANY(%b::bigint[])
+_DATA = (*DATA_COLUMNS, "results", "arguments")
+_DATA_BYTES = " + ".join(f"COALESCE(octet_length({name}), 0)" for name in _DATA)
+_BYTES = f"{TASK_BYTES} + COALESCE(count * {SLICED_BYTES}, 0) + {_DATA_BYTES}"
+_COUNT, _COUNT_AND_SIZE = (
+    f"""
+SELECT COALESCE(sum(COALESCE(count, 1)), 0), COALESCE(sum({size}), 0)::bigint
+FROM task_rows WHERE run = ANY(%b::bigint[])
 """.encode()
+    for size in ("0", _BYTES)
+)
 _HAS_ENDED = f"status <> '{PENDING}'"
 _HAS_DATA = f"{_HAS_ENDED} AND digest IS NOT NULL"
 _IS_RECEIVED = "client_uuid NOT IN (SELECT client_uuid FROM absent_clients)"
 _PENDING_BYTES = f"""
 SELECT COALESCE(sum({_BYTES}), 0)::bigint
-FROM tasks WHERE run = ANY(%b::bigint[]) AND status = '{PENDING}'
+FROM task_rows WHERE run = ANY(%b::bigint[]) AND status = '{PENDING}'
 """.encode()
 # Run by run, because there is an index per run, and earlier runs have older tasks.
 _OLDEST: dict[str, bytes] = {
     which: f"""
-SELECT seq, completed, size_bytes
+SELECT seq, COALESCE(completed, received), size_bytes, COALESCE(count, 1)
 FROM unnest(%b::bigint[]) WITH ORDINALITY AS wanted (run, place) CROSS JOIN LATERAL (
-    SELECT seq, submitted, completed, {size} AS size_bytes FROM tasks
-    WHERE tasks.run = wanted.run AND {condition}
+    SELECT seq, submitted, completed, received, count, {size} AS size_bytes FROM task_rows
+    WHERE task_rows.run = wanted.run AND {condition}
     ORDER BY submitted NULLS FIRST, seq LIMIT %b
 ) AS ended
 ORDER BY place, submitted NULLS FIRST, seq LIMIT %b
@@ -87,25 +93,33 @@ ORDER BY place, submitted NULLS FIRST, seq LIMIT %b
     )
 }
 _FORGET_DATA = f"""
-UPDATE tasks SET {", ".join(f"{name} = NULL" for name in (*DATA_COLUMNS, *SIGNATURE_COLUMNS))}
+UPDATE task_rows SET {", ".join(f"{name} = NULL" for name in (*_DATA, *SIGNATURE_COLUMNS))}
 WHERE seq = ANY(%b::bigint[])
 """.encode()
 _FORGET_ABSENT = b"""
-DELETE FROM absent_clients WHERE NOT EXISTS (SELECT 1 FROM tasks
+DELETE FROM absent_clients WHERE NOT EXISTS (SELECT 1 FROM task_rows
     WHERE msg_id > absent_clients.client_uuid || '-'
     AND msg_id < absent_clients.client_uuid || '.')
 """
-_FORGET = b"DELETE FROM tasks WHERE seq = ANY(%b::bigint[])"
+_SPLIT = b"""
+SELECT split_slice(seq) FROM task_rows JOIN unnest(%b::bigint[], %b::bigint[])
+    AS doomed (seq, doomed_count) USING (seq) WHERE count > doomed_count
+"""
+_FORGET = b"""
+DELETE FROM task_rows USING unnest(%b::bigint[], %b::bigint[]) AS doomed (start, doomed_count)
+WHERE seq >= start AND seq < start + doomed_count RETURNING coalesce(count, 1)
+"""
 
 _decode_info = msgspec.msgpack.Decoder(EngineInfo).decode
 
 
 class Old(NamedTuple):
-    """A task that has ended."""
+    """A task that has ended, or the first tasks of a slice."""
 
     seq: int
     completed_s: float | None
     size_bytes: int  # or that of its data, if only that is deleted
+    task_count: int
 
 
 class Usage(NamedTuple):
@@ -117,7 +131,7 @@ class Usage(NamedTuple):
     def without(self, tasks: list[Old], *, keeps_rows: bool) -> Usage:
         """Return the usage after these tasks, or only their data, were deleted."""
         size_bytes = sum(task.size_bytes for task in tasks)
-        count = 0 if keeps_rows else len(tasks)
+        count = 0 if keeps_rows else sum(task.task_count for task in tasks)
         return Usage(self.task_count - count, self.size_bytes - size_bytes)
 
 
@@ -153,7 +167,7 @@ def changes_of(cursor: Cursor, run: int | None) -> list[EngineChange]:
 
 def end_lost(cursor: Cursor, runs: list[int], why: str, now_s: float) -> int:
     """Mark the pending tasks of these runs as lost; return their number."""
-    return cursor.execute(_END_LOST, [why, now_s, now_s, runs]).rowcount
+    return sum(count for (count,) in cursor.execute(_END_LOST, [why, now_s, now_s, runs]))
 
 
 def pending_tasks(
@@ -164,12 +178,15 @@ def pending_tasks(
     size = 0
     with connection.cursor("pending", binary=True) as rows:
         rows.itersize = FETCH_COUNT
-        for seq, *values in rows.execute(_PENDING, [run, after]):
+        for seq, start, step, items, arguments, *values in rows.execute(_PENDING, [run, after]):
             if size > bytes_max or len(found) == PAGE_COUNT_MAX:
                 return found, after
             task = dict(zip(_PENDING_COLUMNS, values, strict=True))
             found.append(task)
             size += task["payload_bytes"] or 0
+            if items is not None:
+                task |= restored_slice(start, step, items, arguments)
+                size += len(task["items"]) * SLICED_BYTES
             after = seq
     return found, 0
 
@@ -215,5 +232,14 @@ def forget_absent(cursor: Cursor) -> None:
 
 def forget(cursor: Cursor, tasks: list[Old], *, keeps_rows: bool) -> int:
     """Delete tasks, or only their data; return how many still existed."""
-    statement = _FORGET_DATA if keeps_rows else _FORGET
-    return cursor.execute(statement, [[task.seq for task in tasks]]).rowcount
+    seqs, counts = [task.seq for task in tasks], [task.task_count for task in tasks]
+    if keeps_rows:
+        return sum(counts) if cursor.execute(_FORGET_DATA, [seqs]).rowcount else 0
+    split(cursor, seqs, counts)
+    return sum(count for (count,) in cursor.execute(_FORGET, [seqs, counts]))
+
+
+def split(cursor: Cursor, seqs: list[int], counts: list[int]) -> None:
+    """Turn those of these slices into rows that have more than so many tasks."""
+    if seqs and cursor.execute(f"SELECT {HAS_SLICES}".encode()).fetchone() == (True,):
+        cursor.execute(_SPLIT, [seqs, counts])

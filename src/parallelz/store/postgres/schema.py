@@ -2,6 +2,11 @@
 
 They are in the schema `parallelz`, so that the database can contain other tables, too. Clusters
 that start at the same time migrate one after another, because of an advisory lock.
+
+`tasks` is a table until the first slice arrives. Then it is renamed to `task_rows`, and a view
+takes its place (`allow_slices`). This is no migration, because it must not happen if views,
+triggers or foreign keys of users refer to the table: they would miss the items of maps. Each
+connection has temporary views, through which it works with either form.
 """
 
 from __future__ import annotations
@@ -10,8 +15,12 @@ from typing import Any, LiteralString
 
 import psycopg
 
+from parallelz.protocol.slices import SLICE_COUNT_MAX
 from parallelz.store.interface import StoreError
 
+CONVERSION_TIMEOUT_S = 5  # other clusters wait meanwhile
+
+_TIME_LIMIT = f"SET LOCAL statement_timeout = '{CONVERSION_TIMEOUT_S}s'".encode()
 _LOCK = 0x70617261  # an arbitrary number that other programs are unlikely to use
 
 # Strings are compared by code point, as in Python. Payloads are not compressed, because pickled
@@ -93,7 +102,18 @@ ALTER TABLE runs ADD COLUMN IF NOT EXISTS pickle_version integer,
 UPDATE runs SET max_bytes = 0 WHERE (SELECT version FROM version) < 4;
 CREATE TABLE IF NOT EXISTS shared_values (key bytea PRIMARY KEY, data bytea NOT NULL);
 """
-_SIXTH = "ALTER TABLE tasks ADD COLUMN IF NOT EXISTS peak_memory bigint"
+# The other columns are those of SQLite's table `slices`. A slice has the signatures of all of
+# its tasks, one after the other.
+_SIXTH = """
+ALTER TABLE tasks ADD COLUMN IF NOT EXISTS peak_memory bigint,
+    ADD COLUMN IF NOT EXISTS count integer, ADD COLUMN IF NOT EXISTS first bigint,
+    ADD COLUMN IF NOT EXISTS range_start bigint, ADD COLUMN IF NOT EXISTS range_step bigint,
+    ADD COLUMN IF NOT EXISTS items text, ADD COLUMN IF NOT EXISTS head bytea,
+    ADD COLUMN IF NOT EXISTS results bytea, ADD COLUMN IF NOT EXISTS arguments bytea;
+ALTER TABLE tasks ALTER items SET STORAGE EXTERNAL,
+    ALTER results SET STORAGE EXTERNAL, ALTER arguments SET STORAGE EXTERNAL,
+    ALTER task_signature SET STORAGE EXTERNAL, ALTER result_signature SET STORAGE EXTERNAL;
+"""
 _MIGRATIONS = (
     _FIRST.encode(),
     _SECOND.encode(),
@@ -103,6 +123,89 @@ _MIGRATIONS = (
     _SIXTH.encode(),
 )  # item n migrates from version n to n + 1; version 0 has no tables
 VERSION = len(_MIGRATIONS)
+
+_TASK = """seq, run, msg_id, client_uuid, queue, name, digest, submitted, arrived, label,
+    engine_id, status, engine_uuid, started, completed, received, retries, payload_bytes,
+    data_bytes, ename, evalue, after, follow, options, traceback, stdout, stderr, outputs,
+    execute_result, payload, payload_frames, data, frames, tags, task_signature,
+    result_signature, peak_memory"""
+_NEW_TASK = ", ".join(f"NEW.{name.strip()}" for name in _TASK.split(",")[1:])
+_WITHOUT_SEQ = _TASK.removeprefix("seq, ")
+# See `protocol.slices.RANGE_CALL`.
+_RANGE_CALL = r"""('\x80032849300a2849'::bytea
+    || convert_to((range_start + range_step * (n - 1))::text, 'UTF8') || '\x0a747d742e')"""
+_SLICED = f"""SELECT seq AS stored_row, seq + n - 1 AS seq, run,
+    client_uuid || '-' || (first + n - 1) AS msg_id,
+    client_uuid, queue, name, digest, submitted, arrived, label, engine_id, status, engine_uuid,
+    nullif((item ->> 0)::float8, 0) AS started,
+    coalesce(nullif((item ->> 1)::float8, 0), received) AS completed, received, retries,
+    coalesce((item ->> 5)::bigint, length({_RANGE_CALL})) AS payload_bytes,
+    length(head) + (item ->> 3)::bigint AS data_bytes,
+    ename, evalue, after, follow, options, traceback, stdout, stderr, outputs, execute_result,
+    CASE WHEN digest IS NOT NULL THEN coalesce({_RANGE_CALL},
+        substr(arguments, (item ->> 4)::int + 1, (item ->> 5)::int)) END AS payload,
+    payload_frames, head || substr(results, (item ->> 2)::int + 1, (item ->> 3)::int) AS data,
+    frames, tags, substr(task_signature, 16 * n::int - 15, 16) AS task_signature,
+    substr(result_signature, 16 * n::int - 15, 16) AS result_signature, peak_memory
+    FROM task_rows, json_array_elements(items::json) WITH ORDINALITY AS each_item (item, n)
+    WHERE count IS NOT NULL"""
+HAS_SLICES = "to_regclass('parallelz.task_rows') IS NOT NULL"
+"""SQL: whether there may be slices. Otherwise no index shows that there are none."""
+_TEMPORARY_VIEWS = f"""
+CREATE TEMPORARY VIEW task_rows AS SELECT * FROM parallelz.{{table}};
+CREATE TEMPORARY VIEW single_records AS SELECT seq AS stored_row, {_TASK} FROM task_rows
+    WHERE count IS NULL;
+CREATE TEMPORARY VIEW sliced_records AS {_SLICED} AND {HAS_SLICES};
+"""
+_IS_USED_BY_OTHERS = """
+SELECT relrowsecurity OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid = tasks.oid) OR EXISTS (
+    SELECT FROM pg_depend JOIN pg_rewrite ON pg_rewrite.oid = objid
+        JOIN pg_class AS reader ON reader.oid = ev_class
+    WHERE classid = 'pg_rewrite'::regclass AND refobjid = tasks.oid
+        AND reader.relpersistence <> 't')
+FROM pg_class AS tasks WHERE tasks.oid = 'parallelz.tasks'::regclass
+"""
+# Each row takes as many numbers as a slice can need. Whoever had a right on the table gets it
+# on the view, too. A change of a task first turns its slice into rows.
+_CONVERSION = f"""
+SET LOCAL search_path = parallelz, pg_temp;
+ALTER TABLE tasks RENAME TO task_rows;
+ALTER TABLE task_rows ALTER seq SET INCREMENT BY {SLICE_COUNT_MAX};
+GRANT USAGE ON SEQUENCE tasks_seq_seq TO PUBLIC;
+CREATE INDEX slices_by_number ON task_rows (client_uuid, first) WHERE count IS NOT NULL;
+CREATE INDEX slices_by_time ON task_rows (submitted NULLS FIRST) WHERE count IS NOT NULL;
+CREATE VIEW tasks AS SELECT {_TASK} FROM task_rows WHERE count IS NULL
+    UNION ALL SELECT {_TASK} FROM ({_SLICED}) AS sliced;
+DO $$ DECLARE given record; BEGIN
+    FOR given IN SELECT grantee, privilege_type
+        FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
+        WHERE oid = 'task_rows'::regclass
+    LOOP EXECUTE format('GRANT %s ON tasks TO %s', given.privilege_type,
+        CASE given.grantee WHEN 0 THEN 'PUBLIC' ELSE given.grantee::regrole::text END);
+    END LOOP;
+END $$;
+CREATE FUNCTION split_slice(bigint) RETURNS void SET search_path = parallelz, pg_temp AS $$
+    WITH taken AS (DELETE FROM task_rows WHERE seq = $1 AND count IS NOT NULL RETURNING *)
+    INSERT INTO task_rows ({_TASK}) OVERRIDING SYSTEM VALUE
+    SELECT {_TASK} FROM ({_SLICED.replace("FROM task_rows", "FROM taken")}) AS sliced
+$$ LANGUAGE sql;
+CREATE FUNCTION change_task() RETURNS trigger SET search_path = parallelz, pg_temp AS $$ BEGIN
+    IF TG_OP = 'INSERT' THEN
+        INSERT INTO task_rows ({_WITHOUT_SEQ}) VALUES ({_NEW_TASK});
+        RETURN NEW;
+    END IF;
+    PERFORM split_slice(seq) FROM (SELECT seq, count FROM task_rows
+        WHERE seq <= OLD.seq ORDER BY seq DESC LIMIT 1) AS stored WHERE count IS NOT NULL;
+    IF TG_OP = 'DELETE' THEN
+        DELETE FROM task_rows WHERE seq = OLD.seq;
+        RETURN OLD;
+    END IF;
+    UPDATE task_rows SET ({_WITHOUT_SEQ}) = ({_NEW_TASK}) WHERE seq = OLD.seq;
+    RETURN NEW;
+END $$ LANGUAGE plpgsql;
+CREATE TRIGGER tasks_can_be_changed INSTEAD OF INSERT OR UPDATE OR DELETE ON tasks
+    FOR EACH ROW EXECUTE FUNCTION change_task();
+"""
 
 
 def prepare(connection: psycopg.Connection[tuple[Any, ...]]) -> None:
@@ -139,6 +242,27 @@ def prepare(connection: psycopg.Connection[tuple[Any, ...]]) -> None:
         connection.execute(migration)
     if version < VERSION:
         connection.execute("UPDATE version SET version = %s", [VERSION])
+    (has_slices,) = _row(connection, f"SELECT {HAS_SLICES}")
+    table = "task_rows" if has_slices else "tasks"
+    connection.execute(_TEMPORARY_VIEWS.format(table=table).encode())
+
+
+def allow_slices(connection: psycopg.Connection[tuple[Any, ...]]) -> bool:
+    """Turn `tasks` into a view if that is possible and harmless; return whether it is one."""
+    if _row(connection, f"SELECT {HAS_SLICES}")[0]:
+        return True
+    try:
+        with connection.transaction():
+            connection.execute(_TIME_LIMIT)
+            connection.execute("SELECT pg_advisory_xact_lock(%s)", [_LOCK])
+            if _row(connection, f"SELECT {HAS_SLICES}")[0]:
+                return True  # another cluster was faster
+            if _row(connection, _IS_USED_BY_OTHERS)[0]:
+                return False
+            connection.execute(_CONVERSION.encode())
+    except (psycopg.ProgrammingError, psycopg.errors.QueryCanceled):
+        return False  # this role does not own the table, or it is busy or very large
+    return True
 
 
 def _row(

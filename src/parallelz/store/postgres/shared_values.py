@@ -52,4 +52,4 @@ def delete_unused_values(cursor: Cursor, bytes_min: int = 1) -> None:
         f" THEN pg_try_advisory_xact_lock({_LOCK}) END"
     )
     if cursor.execute(statement.encode()).fetchone() == (True,):
-        cursor.execute(shared_values.delete_unused("tasks").encode())
+        cursor.execute(shared_values.delete_unused().encode())

@@ -15,14 +15,17 @@ from __future__ import annotations
 import hashlib
 import hmac
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from itertools import repeat
 from operator import itemgetter
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
+from parallelz.ids import number_of, session_of
 from parallelz.store.restored import REFUSAL
 from parallelz.store.rows import COLUMNS, Row
+from parallelz.store.slices import SHARED_COLUMNS, Part
 
 SIGNATURE_COLUMNS = ("task_signature", "result_signature")
 
@@ -33,7 +36,7 @@ _CLUSTER = "(SELECT cluster FROM runs WHERE runs.run = tasks.run)"
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class _Part(NamedTuple):
+class _Signed(NamedTuple):
     """The columns that one signature covers."""
 
     signature: str  # its column
@@ -46,14 +49,14 @@ class _Part(NamedTuple):
         return self.context + self.withheld
 
 
-_TASK = _Part(
+_TASK = _Signed(
     "task_signature",
     ("msg_id",),
     ("digest", "options", "payload", "payload_frames"),
     frozenset({"digest", "payload", "payload_frames"}),
 )
 # Displayed output is covered, too, because a notebook runs scripts in it.
-_RESULT = _Part(
+_RESULT = _Signed(
     "result_signature",
     ("msg_id", "status"),
     ("data", "frames", "outputs", "execute_result"),
@@ -95,29 +98,61 @@ class Signer:
     def __init__(self, keys: Sequence[bytes], adopt_flags: Sequence[str] = ()) -> None:
         self._adopt_flags = adopt_flags
         self._hashes = {part: [_keyed(key, part) for key in keys] for part in _PARTS}
-        # Copying a hash costs half as much as creating one.
-        self._signing = [
-            (_VALUES[part], len(part.context), self._hashes[part][0].copy) for part in _PARTS
-        ]
 
     def signed(self, row: Row) -> Row:
         """Append the values of `SIGNATURE_COLUMNS` to a row of `COLUMNS`."""
         signatures = []
-        for values_of, context_length, copy in self._signing:
-            values = values_of(row)
-            signature = None
-            if any(values[context_length:]):
-                made = copy()
-                made.update(_encode(values))
-                signature = made.digest()
-            signatures.append(signature)
+        for part in _PARTS:
+            values = _VALUES[part](row)
+            has_data = any(values[len(part.context) :])
+            signatures.append(self._joined(part, [values]) if has_data else None)
         return (*row, *signatures)
 
-    def fits_task(self, record: dict[str, object]) -> bool:
-        """Return whether the signature of a task's function, options and arguments is valid."""
-        return self._fits(_TASK, record)
+    def of_part(self, part: Part) -> Row:
+        """Return `SIGNATURE_COLUMNS` for tasks of a slice: for each one what `signed` gives.
 
-    def _fits(self, part: _Part, record: dict[str, object]) -> bool:
+        Arguments that were stored before keep their signatures, whether these are valid or not.
+        """
+        shared = dict(zip(SHARED_COLUMNS, part.whole.shared, strict=True))
+        first, stored = number_of(part.task_id), part.whole.signatures
+        ids = [f"{part.client}-{number}" for number in range(first, first + part.count)]
+        if stored is None:
+            function = (shared["digest"], shared["options"])
+            calls = zip(ids, part.arguments or repeat(None), strict=False)
+            of_tasks = self._joined(_TASK, ((t, *function, data, None) for t, data in calls))
+        else:
+            of_tasks = stored[part.start * _SIGNATURE_SIZE :][: part.count * _SIGNATURE_SIZE]
+        if part.results is None:
+            return of_tasks, None
+        results = zip(ids, part.results, strict=True)
+        ends = ((t, "ok", part.head + data, None, None, None) for t, data in results)
+        return of_tasks, self._joined(_RESULT, ends)
+
+    def _joined(self, part: _Signed, rows: Iterable[Row]) -> bytes:
+        signatures = []
+        copy = self._hashes[part][0].copy  # costs half as much as a new hash
+        for row in rows:
+            made = copy()
+            made.update(_encode(row))
+            signatures.append(made.digest())
+        return b"".join(signatures)
+
+    def fits_task(self, record: dict[str, Any]) -> bool:
+        """Return whether function, options and arguments of a task or a slice are signed."""
+        if "items" not in record:
+            return self._fits(_TASK, record)
+        task, signatures = dict(record), record[_TASK.signature] or b""
+        client, first = session_of(record["msg_id"]), number_of(record["msg_id"])
+        for place, data in enumerate(record["items"]):
+            start = place * _SIGNATURE_SIZE
+            task["msg_id"] = f"{client}-{first + place}"
+            task["payload"] = None if record["payload"] is None else data
+            task[_TASK.signature] = signatures[start : start + _SIGNATURE_SIZE]
+            if not self._fits(_TASK, task):
+                return False
+        return True
+
+    def _fits(self, part: _Signed, record: dict[str, object]) -> bool:
         if not any(record[name] for name in part.withheld):
             return True
         signature = record[part.signature]
@@ -146,7 +181,7 @@ class Signer:
         return {key: record[key] for key in (*keys, REFUSAL) if key in record}
 
 
-def _keyed(key: bytes, part: _Part) -> hashlib.blake2b:
+def _keyed(key: bytes, part: _Signed) -> hashlib.blake2b:
     person = part.signature.encode()
     return hashlib.blake2b(key=key, digest_size=_SIGNATURE_SIZE, person=person)
 

@@ -1,9 +1,7 @@
 """A store for many clusters: a database on a PostgreSQL server.
 
-It has the same rows as the SQLite store. They are signed, because other people may write to the
-same tables (`signing`). A batch is one transaction, and its tasks are one statement: an INSERT
-of whole rows, which also ends pending tasks. Large batches are copied to the server first,
-which takes half the time.
+It has the same rows and slices as the SQLite store. They are signed, because other people may
+write to the same tables (`signing`). A batch of records is one transaction.
 
 After any error the connection is closed, and the next call opens a new one. So every call ends,
 whatever the server does: with its result or with a `StoreError`. If it is unknown whether
@@ -15,8 +13,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import math
-import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 import psycopg
@@ -54,26 +51,30 @@ from parallelz.store.postgres.runs import (
     put_limit,
     put_run,
     runs_of,
+    split,
     starts_of,
     usage,
 )
-from parallelz.store.postgres.shared_values import delete_unused_values, put_values, resolve
-from parallelz.store.postgres.signing import SIGNATURE_COLUMNS, Signer, columns_to_check
+from parallelz.store.postgres.schema import allow_slices
+from parallelz.store.postgres.shared_values import delete_unused_values, resolve
+from parallelz.store.postgres.signing import Signer, columns_to_check
 from parallelz.store.postgres.sql import compare, keys_of, widened
-from parallelz.store.query import KEYS, Condition, Kind, column, parse, predicate, to_sql
+from parallelz.store.postgres.writer import MAKE_BATCH, PostgresTables, storable
+from parallelz.store.query import (
+    Compare,
+    Condition,
+    column,
+    parse,
+    predicate,
+    to_sql,
+)
 from parallelz.store.record import Record
 from parallelz.store.recorded_run import EngineChange
 from parallelz.store.rows import (
-    COLUMNS,
-    END_COLUMNS,
-    PENDING,
     FunctionRow,
-    Row,
-    TableRows,
-    ended_row,
     legible,
-    orphan_row,
 )
+from parallelz.store.slices import is_slice, slices_matching, write
 
 logger = logging.getLogger(__name__)
 
@@ -81,66 +82,23 @@ WRITE_TIMEOUT_S = 10.0
 READ_TIMEOUT_S = 60.0  # a query may have to read all tasks
 FETCH_COUNT = 1000  # rows that are fetched at once and checked in Python
 UNSEEN_PART = 20  # check the limits when the number of tasks has grown by a 20th
-COPY_ROWS_MIN = 100  # for fewer, a temporary table costs more than it saves
 
-_TYPES = {
-    Kind.TEXT: "text",
-    Kind.NUMBER: "int8",
-    Kind.TIME: "float8",
-    Kind.OPAQUE: "bytea",
-}
-_COLUMNS = (*COLUMNS, *SIGNATURE_COLUMNS)
-_COLUMN_TYPES = [_TYPES[KEYS.get(name, Kind.OPAQUE)] for name in _COLUMNS]
-_NAMES = ", ".join(_COLUMNS)
-_ENDING = (*END_COLUMNS, "result_signature")
-
-
-def _written(places: Iterable[str]) -> str:
-    """Return SQL for the values of `_COLUMNS`, with NULL instead of NaN, as in SQLite."""
-    return ", ".join(
-        f"NULLIF({place}, 'NaN')" if kind == "float8" else place
-        for place, kind in zip(places, _COLUMN_TYPES, strict=True)
-    )
-
-
-_ON_CONFLICT = (
-    f"ON CONFLICT (msg_id) DO UPDATE"
-    f" SET {', '.join(f'{name} = excluded.{name}' for name in _ENDING)}"
-    f" WHERE tasks.status = '{PENDING}' AND excluded.status <> '{PENDING}'"
-)
-_PUT_TASK = (
-    f"INSERT INTO tasks (run, {_NAMES})"
-    f" VALUES (%b, {_written(f'%b::{kind}' for kind in _COLUMN_TYPES)}) {_ON_CONFLICT}"
-).encode()
-_MAKE_BATCH = (
-    "CREATE TEMPORARY TABLE batch ON COMMIT DELETE ROWS"
-    f" AS SELECT 0 AS place, {_NAMES} FROM tasks WITH NO DATA"
-).encode()
-_COPY_BATCH = f"COPY batch (place, {_NAMES}) FROM STDIN (FORMAT BINARY)".encode()
-_PUT_BATCH = (
-    f"INSERT INTO tasks (run, {_NAMES})"
-    f" SELECT %b, {_written(_COLUMNS)}"
-    f" FROM batch ORDER BY place {_ON_CONFLICT}"
-).encode()
-# The server may finish a commit after its recorder was killed. The next recorder must not read
-# before that, and with this lock its `put_run` waits.
-_LOCK_RUN = b"SELECT FROM runs WHERE run = %b FOR SHARE"
-_PUT_ENGINE = b"""
-INSERT INTO engines (engine_uuid, engine_id, host, pid, changed, cause, info, run)
-VALUES (%b, %b, %b, %b, NULLIF(%b::float8, 'NaN'), %b, %b, %b)
-ON CONFLICT (engine_uuid) DO UPDATE SET engine_id = excluded.engine_id, host = excluded.host,
-    pid = excluded.pid, changed = excluded.changed, cause = excluded.cause,
-    info = excluded.info, run = excluded.run
-"""
 _FUNCTIONS = b"""
 SELECT digest, name, data, frames FROM functions WHERE digest = ANY(%b::bytea[])
 """
-_ALL_PAGES = b"SELECT 0, coalesce(max(seq), 0) + 1 FROM tasks"
+# The server may finish a commit after its recorder was killed. The next recorder must not read
+# before that, and with this lock its `put_run` waits.
+_LOCK_RUN = b"SELECT FROM runs WHERE run = %b FOR SHARE"
+_DELETE_SLICES = b"""
+DELETE FROM task_rows WHERE seq = ANY(%b::bigint[]) AND count IS NOT NULL RETURNING count
+"""
+_ALL_PAGES = b"SELECT 0, coalesce(max(seq), 0) + 1 FROM task_rows"
 _NEXT_PAGE = f"""
-SELECT seq FROM tasks WHERE seq >= %b AND seq < %b ORDER BY seq OFFSET {PAGE_COUNT} LIMIT 1
+SELECT seq FROM (
+    SELECT seq, sum(coalesce(count, 1)) OVER (ORDER BY seq) - coalesce(count, 1) AS passed
+    FROM task_rows WHERE seq >= %b AND seq < %b ORDER BY seq
+) AS rest WHERE passed >= {PAGE_COUNT} ORDER BY seq LIMIT 1
 """.encode()
-_PUT_FUNCTION = b"INSERT INTO functions VALUES (%b, %b, %b, %b) ON CONFLICT DO NOTHING"
-_PUT_ABSENT = b"INSERT INTO absent_clients VALUES (%b) ON CONFLICT DO NOTHING"
 
 # Records that can never be written; after any other error, a retry may succeed.
 _REFUSALS = (
@@ -150,7 +108,6 @@ _REFUSALS = (
     UnicodeEncodeError,  # raised by psycopg, like the next one
     OverflowError,
 )
-_UNSTORABLE = re.compile("[\0\ud800-\udfff]")
 
 
 class PostgresStore(Store):
@@ -180,6 +137,7 @@ class PostgresStore(Store):
         self._begun_s = 0.0
         self._usage: Usage | None = None  # at the last check of the limits
         self._put_count = 0  # tasks written since then
+        self._has_slices: bool | None = None  # whether this connection may write any
         with self._transaction(WRITE_TIMEOUT_S):
             pass
 
@@ -220,9 +178,10 @@ class PostgresStore(Store):
         return self._connection
 
     def _prepare(self, connection: Connection) -> None:
+        self._has_slices = None
         connection.begin()
         with connection.cursor() as cursor:
-            cursor.execute(_MAKE_BATCH)
+            cursor.execute(MAKE_BATCH)
             if self._run_number:
                 # The tables may be new and lack the run.
                 self._run_number, _ = put_run(cursor, self._run, self._begun_s)
@@ -239,7 +198,7 @@ class PostgresStore(Store):
     def begin_run(self, run: Run, now_s: float) -> int:
         """See `Store.begin_run`."""
         # The name of a directory may be invalid as text.
-        run = Run(run.key, _UNSTORABLE.sub("\ufffd", run.cluster))
+        run = Run(run.key, storable(run.cluster))
         with self._transaction(READ_TIMEOUT_S) as cursor:
             number, is_new = put_run(cursor, run, now_s)
             forget_absent(cursor)
@@ -308,42 +267,24 @@ class PostgresStore(Store):
 
     def apply(self, records: Sequence[Record]) -> None:
         """See `Store.apply`. Characters that PostgreSQL cannot store are replaced."""
-        batch = TableRows(records)
-        shared = shared_values.take_out(batch.tasks)
-        rows = [row + (None,) * (len(COLUMNS) - len(row)) for row in _task_rows(batch)]
-        engines: list[Row] = list(batch.engines.values())
-        functions: list[Row] = list(batch.functions.values())
-        absent: list[Row] = [(client,) for client in batch.absent]
+        if self._has_slices is None and any(map(is_slice, records)):
+            with self._transaction(WRITE_TIMEOUT_S) as cursor:
+                self._has_slices = allow_slices(cursor.connection)
         try:
-            self._put(shared, rows, engines, functions, absent)
+            self._put(records, mends=False)
         except RecordError:
-            self._put(shared, *map(_mended, (rows, engines, functions, absent)))
+            self._put(records, mends=True)
 
-    def _put(
-        self,
-        shared: list[Row],
-        rows: list[Row],
-        engines: list[Row],
-        functions: list[Row],
-        absent: list[Row],
-    ) -> None:
+    def _put(self, records: Sequence[Record], *, mends: bool) -> None:
         with self._transaction(WRITE_TIMEOUT_S) as cursor:
-            run = self._run_number  # may have changed with the connection
-            cursor.execute(_LOCK_RUN, [run])
-            put_values(cursor, shared)
-            rows = list(map(self._signer.signed, rows))
-            if len(rows) < COPY_ROWS_MIN:
-                cursor.executemany(_PUT_TASK, [(run, *row) for row in rows])
-            else:
-                with cursor.copy(_COPY_BATCH) as copy:
-                    copy.set_types(["int4", *_COLUMN_TYPES])
-                    for place, row in enumerate(rows):
-                        copy.write_row((place, *row))
-                cursor.execute(_PUT_BATCH, [run])
-            cursor.executemany(_PUT_ENGINE, [(*engine, run) for engine in engines])
-            cursor.executemany(_PUT_FUNCTION, functions)
-            cursor.executemany(_PUT_ABSENT, absent)
-        self._put_count += len(rows)
+            tables = self._tables(cursor)  # the run may have changed with the connection
+            tables.mends, tables.takes_slices = mends, bool(self._has_slices) and not mends
+            cursor.execute(_LOCK_RUN, [tables.run])
+            write(tables, records)
+        self._put_count += tables.put_count
+
+    def _tables(self, cursor: Cursor) -> PostgresTables:
+        return PostgresTables(cursor, self._run_number, self._signer)
 
     # -- finding ---------------------------------------------------------------------------
 
@@ -360,13 +301,14 @@ class PostgresStore(Store):
         more = columns_to_check(keys)
         names = [*keys, *more]
         with self._transaction(READ_TIMEOUT_S) as cursor:
-            where, values = self._where(condition, order, limit, run, span)
-            cursor.execute(
-                f"SELECT {', '.join([*map(column, keys), *more.values()])} FROM tasks"
-                f" WHERE {where} ORDER BY {_ordering(order)} LIMIT %b".encode(),
-                [*values, limit],
+            condition = self._without_regex(cursor, condition, order, limit, run, span)
+            columns = [*map(column, keys), *more.values()]
+            statement, values = self._selection(
+                cursor, condition, columns, order, limit, run, span
             )
-            records = [dict(zip(names, row, strict=True)) for row in cursor]
+            # Not prepared, because the server hashes a list of ids only if it plans with it.
+            cursor.execute(statement, values, prepare=False)
+            records = [dict(zip(names, row, strict=False)) for row in cursor]
             if more:
                 records = [self._signer.checked(record, keys) for record in records]
             resolve(cursor, records)
@@ -386,39 +328,70 @@ class PostgresStore(Store):
         records = self.select(parse(query), keys, (), None, run, (start, cut or end))
         return records, (cut, end) if cut else None
 
-    def _where(
+    def _sources(
+        self, cursor: Cursor, condition: Condition, run: int | None, span: Span | None
+    ) -> list[tuple[str, list[object]]]:
+        """Return FROM and WHERE for the matching rows and for slices, with their parameters."""
+        where, values = to_sql(condition, compare)
+        if run is not None:
+            where, values = f"run = %b AND {where}", [run, *values]
+        if span is not None:
+            where, values = (
+                f"stored_row >= %b AND stored_row < %b AND {where}",
+                [*span, *values],
+            )
+        single = (f"FROM single_records AS tasks WHERE {where}", values)
+        rowids = slices_matching(self._tables(cursor), condition)
+        if rowids is not None:  # the ids in slices have no index
+            where, values = f"stored_row = ANY(%b::bigint[]) AND {where}", [rowids, *values]
+        return [single, (f"FROM sliced_records AS tasks WHERE {where}", values)]
+
+    def _selection(
         self,
+        cursor: Cursor,
+        condition: Condition,
+        columns: Sequence[str],
+        order: Sequence[str],
+        limit: int | None,
+        run: int | None,
+        span: Span | None,
+    ) -> tuple[bytes, list[object]]:
+        """Return a query and its parameters. Its rows begin with these columns."""
+        sorted_by = [column(key.removeprefix("-")) for key in order]
+        listed = ", ".join([*columns, *sorted_by, "seq"])
+        first = f"ORDER BY {_ordering(order, len(columns) + 1)} LIMIT %b"
+        # Each part is sorted and limited by itself, because the server can then use an index.
+        parts, values = [], []
+        for source, own in self._sources(cursor, condition, run, span):
+            parts.append(f"(SELECT {listed} {source} {first})")
+            values += [*own, limit]
+        return f"{' UNION ALL '.join(parts)} {first}".encode(), [*values, limit]
+
+    def _without_regex(
+        self,
+        cursor: Cursor,
         condition: Condition,
         order: Sequence[str] = (),
         limit: int | None = None,
         run: int | None = None,
         span: Span | None = None,
-    ) -> tuple[str, list[object]]:
-        """Return SQL and parameters that match the wanted tasks, at least the first `limit`."""
+    ) -> Condition:
+        """Return a condition for the server that matches at least the first `limit` tasks."""
         wide = widened(condition)
-        where, values = to_sql(wide, compare)
-        if run is not None:
-            where, values = f"run = %b AND {where}", [run, *values]
-        if span is not None:
-            where, values = f"seq >= %b AND seq < %b AND {where}", [*span, *values]
         if wide == condition:
-            return where, values
+            return condition
         matches = predicate(condition)
-        keys = sorted(keys_of(condition))
-        statement = (
-            f"SELECT seq, {', '.join(map(column, keys))} FROM tasks WHERE {where}"
-            f" ORDER BY {_ordering(order)}"
-        )
-        found: list[int] = []
-        assert self._connection is not None
-        with self._connection.cursor("candidates", binary=True) as candidates:
+        keys = sorted({"msg_id", *keys_of(condition)})
+        query = self._selection(cursor, wide, [*map(column, keys)], order, None, run, span)
+        found: list[object] = []
+        with cursor.connection.cursor("candidates", binary=True) as candidates:
             candidates.itersize = FETCH_COUNT
-            for seq, *task in candidates.execute(statement.encode(), values):
+            for row in candidates.execute(*query):
                 if len(found) == limit:
                     break
-                if matches(dict(zip(keys, task, strict=True))):
-                    found.append(seq)
-        return "seq = ANY(%b::bigint[])", [found]
+                if matches(task := dict(zip(keys, row, strict=False))):
+                    found.append(task["msg_id"])
+        return Compare("msg_id", "$in", tuple(found))
 
     # -- forgetting ------------------------------------------------------------------------
 
@@ -426,10 +399,16 @@ class PostgresStore(Store):
         """See `Store.delete`."""
         self._usage = None
         with self._transaction(READ_TIMEOUT_S) as cursor:
-            where, values = self._where(condition)
-            count = cursor.execute(f"DELETE FROM tasks WHERE {where}".encode(), values).rowcount
+            condition = self._without_regex(cursor, condition)
+            single, (source, values) = self._sources(cursor, condition, None, None)
+            counting = f"SELECT stored_row, count(*) {source} GROUP BY stored_row"
+            sliced = dict(cursor.execute(counting.encode(), values, prepare=False).fetchall())
+            split(cursor, [*sliced], [*sliced.values()])  # those of which some tasks stay
+            count = sum(n for (n,) in cursor.execute(_DELETE_SLICES, [[*sliced]]))
+            statement = f"DELETE FROM task_rows WHERE seq IN (SELECT seq {single[0]})"
+            count += cursor.execute(statement.encode(), single[1], prepare=False).rowcount
             delete_unused_values(cursor)
-            return count
+            return int(count)
 
     def cull(self, limits: HistoryOptions, now_s: float) -> int:
         """See `Store.cull`. Each cluster deletes only its own tasks."""
@@ -439,16 +418,12 @@ class PostgresStore(Store):
             if count <= 0 and size <= 0 and limits.max_age_s is None:
                 return 0
             cutoff_s = -math.inf if limits.max_age_s is None else now_s - limits.max_age_s
-            doomed = [
-                task
-                for place, task in enumerate(oldest(cursor, runs, CULL_COUNT_MAX))
-                if place < count or (task.completed_s or 0.0) < cutoff_s
-            ]
+            doomed = _expired(oldest(cursor, runs, CULL_COUNT_MAX), count, cutoff_s)
             keeps_rows = False
             if not doomed and limits.bytes_max is not None and size > 0:
                 doomed, keeps_rows = self._surplus(cursor, runs, size, limits.bytes_max)
             forgotten_count = forget(cursor, doomed, keeps_rows=keeps_rows)
-        count -= len(doomed)
+        count -= sum(task.task_count for task in doomed)
         size -= sum(task.size_bytes for task in doomed)
         if self._usage is not None:
             self._usage = self._usage.without(doomed, keeps_rows=keeps_rows)
@@ -499,35 +474,23 @@ def _is_whole(function: FunctionRow) -> bool:
     return digest_of([function.data, *frames]) == function.digest
 
 
-def _task_rows(batch: TableRows) -> list[Row]:
-    """Return a row for each task, in order of arrival."""
-    tasks = batch.tasks
-    for task_id, end in batch.ends.items():
-        known = tasks.get(task_id)
-        tasks[task_id] = orphan_row(task_id, end) if known is None else ended_row(known, end)
-    return list(tasks.values())
+def _expired(tasks: list[Old], count: int, cutoff_s: float) -> list[Old]:
+    """Return the first `count` tasks, and those that have ended before `cutoff_s`."""
+    expired: list[Old] = []
+    for task in tasks:
+        if (task.completed_s or 0.0) < cutoff_s:
+            expired.append(task)
+        elif count > 0:
+            expired.append(task._replace(task_count=min(task.task_count, count)))
+        count -= task.task_count
+    return expired
 
 
-def _ordering(order: Sequence[str]) -> str:
-    """Return an ORDER BY clause: missing values are smallest, ties are in order of arrival."""
-    terms = [
-        f"{column(key[1:])} DESC NULLS LAST"
-        if key.startswith("-")
-        else f"{column(key)} ASC NULLS FIRST"
-        for key in order
-    ]
-    terms.append("seq DESC" if order and order[0].startswith("-") else "seq ASC")
-    return ", ".join(terms)
+def _ordering(order: Sequence[str], first: int) -> str:
+    """Return an ORDER BY clause for the columns from `first` on, of which `seq` is the last.
 
-
-def _mended(rows: list[Row]) -> list[Row]:
-    """Return rows that can be stored: one per key, without invalid characters."""
-    mended: dict[object, Row] = {}
-    for row in rows:
-        values = tuple(map(_storable, row))
-        mended.setdefault(values[0], values)
-    return list(mended.values())
-
-
-def _storable(value: object) -> object:
-    return _UNSTORABLE.sub("\ufffd", value) if isinstance(value, str) else value
+    Missing values are smallest, and ties are in order of arrival.
+    """
+    terms = ["DESC NULLS LAST" if key.startswith("-") else "ASC NULLS FIRST" for key in order]
+    terms.append("DESC" if order and order[0].startswith("-") else "ASC")
+    return ", ".join(f"{place} {term}" for place, term in enumerate(terms, first))

@@ -21,7 +21,7 @@ from parallelz.store.interface import (
     rows_max,
 )
 from parallelz.store.rows import INT_MAX, PENDING
-from parallelz.store.sqlite.slices import NEXT_ROWID
+from parallelz.store.sqlite.statements import NEXT_ROWID
 
 logger = logging.getLogger(__name__)
 
@@ -222,7 +222,7 @@ def delete_unused_values(db: sqlite3.Connection, bytes_min: int = 1) -> None:
     """Delete the shared values that no task has, if the table takes at least `bytes_min`."""
     (size,) = db.execute(shared_values.TOTAL_BYTES).fetchone()
     if size >= bytes_min:
-        db.execute(shared_values.delete_unused("task_rows"))
+        db.execute(shared_values.delete_unused())
 
 
 def _function_bytes_per_task(db: sqlite3.Connection) -> int:

@@ -5,22 +5,22 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections.abc import Sequence
-from itertools import chain, groupby
+from itertools import groupby
 from operator import itemgetter
 
 from parallelz.store.interface import ITEM_KEYS, PAGE_COUNT, Page, Span
 from parallelz.store.query import (
     Compare,
     Condition,
-    Every,
-    Some,
     column,
     compiled,
     sqlite_compare,
     to_sql,
 )
 from parallelz.store.rows import legible
-from parallelz.store.sqlite.slices import NEXT_ROWID, slices_with
+from parallelz.store.slices import slices_matching
+from parallelz.store.sqlite.statements import NEXT_ROWID
+from parallelz.store.sqlite.writer import SqliteTables
 
 RUNS = "SELECT run, started FROM runs ORDER BY run DESC"
 ENGINE_CHANGES = (
@@ -104,11 +104,11 @@ def page(
 def sliced_where(db: sqlite3.Connection, condition: Condition) -> tuple[str, list[object]]:
     """Return a condition for `sliced_records`, whose ids have no index, and its parameters."""
     where, values = to_sql(condition)
-    task_ids = _possible_ids(condition)
-    if task_ids is None:
+    rowids = slices_matching(SqliteTables(db), condition)
+    if rowids is None:
         return where, values
-    rowids = json.dumps(slices_with(db, task_ids))
-    return f"stored_row IN (SELECT value FROM json_each(?)) AND {where}", [rowids, *values]
+    within = "stored_row IN (SELECT value FROM json_each(?))"
+    return f"{within} AND {where}", [json.dumps(rowids), *values]
 
 
 def _compare_single(condition: Compare, values: list[object]) -> str:
@@ -118,21 +118,6 @@ def _compare_single(condition: Compare, values: list[object]) -> str:
     if key in _LARGE_PARTS and name == "$eq" and value is None:
         return f"(CASE WHEN {_HAS_LARGE.format(_LARGE_PARTS[key])} THEN 0 ELSE {sql} END)"
     return sql
-
-
-def _possible_ids(condition: Condition) -> list[str] | None:
-    """Return ids among which all matching tasks are; None if the condition names none."""
-    match condition:
-        case Compare("msg_id", "$eq" | "$in", value):
-            values = value if isinstance(value, tuple) else (value,)
-            return [each for each in values if isinstance(each, str)]
-        case Every(parts):
-            return next((ids for ids in map(_possible_ids, parts) if ids is not None), None)
-        case Some(parts):
-            found = [ids for ids in map(_possible_ids, parts) if ids is not None]
-            return [*chain(*found)] if len(found) == len(parts) else None
-        case _:
-            return None
 
 
 def _direction(key: str) -> str:

@@ -13,7 +13,11 @@ from itertools import groupby
 from operator import itemgetter
 
 from parallelz.store.rows import COLUMNS, END_COLUMNS, PENDING, PENDING_COLUMNS, Row
-from parallelz.store.sqlite.slices import NEXT_ROWID
+
+NEXT_ROWID = (
+    "coalesce((SELECT rowid + coalesce(count, 1) FROM task_rows"
+    " ORDER BY rowid DESC LIMIT 1), 1)"
+)
 
 _USUAL_IN_PENDING: dict[str, object] = {
     "label": "",

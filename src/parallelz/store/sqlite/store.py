@@ -53,6 +53,7 @@ from parallelz.store.rows import (
     TASK_BYTES,
     FunctionRow,
 )
+from parallelz.store.slices import restored_slice, write
 from parallelz.store.sqlite import old_journal, schema
 from parallelz.store.sqlite import select as sqlite_select
 from parallelz.store.sqlite.checkpoint import Checkpointer
@@ -64,8 +65,7 @@ from parallelz.store.sqlite.limits import (
     delete_unused_functions,
     delete_unused_values,
 )
-from parallelz.store.sqlite.slices import arguments_of
-from parallelz.store.sqlite.writer import write
+from parallelz.store.sqlite.writer import SqliteTables
 from parallelz.system.mounts import mount_of
 
 CACHE_SIZE_KIB = 32 * 1024
@@ -335,7 +335,7 @@ class SqliteStore(Store):
     def apply(self, records: Sequence[Record]) -> None:
         """See `Store.apply`."""
         with self._transaction() as db:
-            write(db, records, self._run_number)
+            write(SqliteTables(db, self._run_number), records)
 
     def append(self, records: Sequence[msgspec.Raw], frames: Sequence[Buffer] = ()) -> None:
         """See `Store.append`."""
@@ -371,7 +371,7 @@ class SqliteStore(Store):
     def fold(self, journaled: Journaled, records: Sequence[Record]) -> None:
         """See `Store.fold`."""
         with self._transaction() as db:
-            write(db, records, journaled.run)
+            write(SqliteTables(db, journaled.run), records)
             db.execute("DELETE FROM journal WHERE number <= ?", [journaled.last])
         if journaled.frames:
             with contextlib.suppress(
@@ -445,11 +445,8 @@ class SqliteStore(Store):
                 record = dict(zip(RESTORED_KEYS, values, strict=True))
                 nbytes += TASK_BYTES + (record["payload_bytes"] or 0)
                 if count:
-                    arguments, _ = arguments_of(
-                        *db.execute(_ITEMS, [record["msg_id"]]).fetchone()
-                    )
-                    record["items"] = [b""] * count if arguments is None else arguments
-                    record["payload"] = None if arguments is None else b""
+                    columns = db.execute(_ITEMS, [record["msg_id"]]).fetchone()
+                    record |= restored_slice(*columns)
                 found.append(record)
                 after = number
         return found, 0

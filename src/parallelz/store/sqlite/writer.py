@@ -1,20 +1,17 @@
-"""Writes records into the tables of SQLite: as slices if possible, otherwise as rows."""
+"""Writes slices and rows into the tables of SQLite."""
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import groupby
 
-from parallelz.ids import TaskId, parse_task_id, task_id_of
-from parallelz.protocol.messages import SubmitMap
+from parallelz.ids import SessionId, TaskId
 from parallelz.store import shared_values
-from parallelz.store.record import BatchEndRecord, EndRecord, Record, SubmissionRecord
 from parallelz.store.rows import COLUMNS, END_COLUMNS, Row, TableRows, orphan_row
-from parallelz.store.sqlite.slices import SliceWriter, is_slice
-from parallelz.store.sqlite.statements import PUT_END, PUT_ENDED, PUT_PENDING
+from parallelz.store.slices import ROW_COLUMNS, SHARED_COLUMNS, SLICE_COLUMNS, Part
+from parallelz.store.sqlite.statements import NEXT_ROWID, PUT_END, PUT_ENDED, PUT_PENDING
 
-ROWS_COUNT_MAX = 40_000  # in memory at once
 ROW_PAYLOAD_BYTES_MAX = 8 * 1024  # larger payloads are in a separate table
 
 _PAYLOAD, _DATA = COLUMNS.index("payload"), COLUMNS.index("data")
@@ -40,74 +37,84 @@ _PUT_RESULT = (
 )
 _PUT_SHARED = "INSERT OR IGNORE INTO shared_values VALUES (?, ?)"
 _PUT_ABSENT = "INSERT OR IGNORE INTO absent_clients VALUES (?)"
+_PUT_ROW = (
+    f"INSERT INTO task_rows (rowid, {', '.join(ROW_COLUMNS)})"
+    f" VALUES (?{', ?' * len(ROW_COLUMNS)})"
+)
+_PUT_SLICE = (
+    f"INSERT INTO slices (msg_id, client, {', '.join(SLICE_COLUMNS)})"
+    f" VALUES (?, ?{', ?' * len(SLICE_COLUMNS)})"
+)
+_NEAR = (
+    "SELECT first, count, task_rows.rowid, status FROM slices JOIN task_rows USING (msg_id)"
+    " WHERE client = ? AND first BETWEEN ? AND ? ORDER BY first"
+)
+_READ = (
+    f"SELECT {', '.join(SHARED_COLUMNS)}, range_start, range_step, items, arguments, NULL"
+    " FROM task_rows JOIN slices USING (msg_id) WHERE task_rows.rowid = ?"
+)
+_ANY_ROW = "SELECT 1 FROM task_rows WHERE msg_id BETWEEN ? AND ? AND length(msg_id) = ? LIMIT 1"
 
 
-def write(db: sqlite3.Connection, records: Sequence[Record], run: int) -> None:
-    """Apply records in order; see `Store.apply`. The caller must begin a transaction."""
-    slices, batch = SliceWriter(db, run), TableRows(())
-    for record in records:
-        if len(batch.tasks) + len(batch.ends) > ROWS_COUNT_MAX:
-            slices.write()
-            _put(db, batch, run)
-            batch = TableRows(())
-        if isinstance(record, SubmissionRecord):
-            if is_slice(record) and not _has_ended_some(batch, record):
-                if batch.tasks:  # rows come after the slices that precede them
-                    slices.write()
-                    earlier = TableRows(())
-                    earlier.tasks, batch.tasks = batch.tasks, {}
-                    _put(db, earlier, run)
-                if slices.submit(record):
-                    continue
-            batch.add(record)
-            for task_id in slices.known_ids(record.client, *_numbers_of(record)):
-                batch.tasks.pop(task_id, None)  # the submission is repeated
-        elif isinstance(record, BatchEndRecord):
-            batch.end_some(record, slices.end_batch(record))
-        elif not isinstance(record, EndRecord) or slices.end(record):
-            batch.add(record)
-    slices.write()
-    _put(db, batch, run)
+class SqliteTables:
+    """The `slices.Tables` of an SQLite database, in one transaction."""
 
+    def __init__(self, db: sqlite3.Connection, run: int = 0) -> None:
+        self.run = run
+        self._db = db
+        self._next_rowid = 0  # 0: unknown
 
-def _has_ended_some(batch: TableRows, record: SubmissionRecord) -> bool:
-    """Return whether the end of a task of a map has arrived before the map."""
-    client, numbers = record.client, range(*_numbers_of(record))
-    if len(batch.ends) * 4 < len(numbers):  # parsing an id takes longer than making one
-        parsed = filter(None, map(parse_task_id, map(TaskId, batch.ends)))
-        return any(number in numbers for each, number in parsed if each == client)
-    return any(task_id_of(client, number) in batch.ends for number in numbers)
+    def slices_between(self, client: SessionId, first: int, last: int) -> Iterable[Row]:
+        """See `Tables.slices_between`."""
+        return self._db.execute(_NEAR, (client, first, last))
 
+    def has_row(self, first: TaskId, last: TaskId) -> bool:
+        """See `Tables.has_row`."""
+        return bool(self._db.execute(_ANY_ROW, (first, last, len(first))).fetchone())
 
-def _numbers_of(record: SubmissionRecord) -> tuple[int, int]:
-    """Return the number of the first task of a map, and the one after its last."""
-    message = record.message
-    if not isinstance(message, SubmitMap):
-        return 0, 0  # a client repeats a task in the same kind of message
-    return message.first_number, message.first_number + len(message.items)
+    def reserve(self, count: int) -> int:
+        """See `Tables.reserve`."""
+        if not self._next_rowid:
+            (self._next_rowid,) = self._db.execute(f"SELECT {NEXT_ROWID}").fetchone()
+        self._next_rowid += count
+        return self._next_rowid - count
 
+    def take(self, rowid: int) -> Row:
+        """See `Tables.take`."""
+        row: Row = self._db.execute(_READ, [rowid]).fetchone()
+        self.reserve(0)  # now, because the rowids of this slice will look free
+        self._db.execute("DELETE FROM task_rows WHERE rowid = ?", [rowid])
+        return row
 
-def _put(db: sqlite3.Connection, batch: TableRows, run: int) -> None:
-    """Write the rows of a batch, with large payloads in their own table."""
-    arguments, results = _taken_out(batch)
-    if shared := shared_values.take_out(batch.tasks):
-        db.executemany(_PUT_SHARED, shared)
-    for length, rows in groupby(batch.tasks.values(), len):
-        put = PUT_ENDED if length == len(COLUMNS) else PUT_PENDING
-        put.execute(db, rows, run)
-    if batch.ends:
-        _end(db, batch.ends, run)
-    if arguments:
-        db.executemany(_PUT_ARGUMENTS, arguments)
-    if results:
-        db.executemany(_PUT_RESULT, results)
-    if batch.engines:
-        db.executemany(_PUT_ENGINE.format(run=run), batch.engines.values())
-    if batch.absent:
-        db.executemany(_PUT_ABSENT, [(client,) for client in batch.absent])
-    if batch.functions:
-        db.executemany(_RENEW_FUNCTION, [(digest,) for digest in batch.functions])
-        db.executemany(_PUT_FUNCTION, batch.functions.values())
+    def put_parts(self, parts: Sequence[Part]) -> None:
+        """See `Tables.put_parts`."""
+        self._db.executemany(_PUT_ROW, [(part.rowid, *part.row()) for part in parts])
+        slices = (part for part in parts if not part.is_alone)
+        self._db.executemany(_PUT_SLICE, [(p.task_id, p.client, *p.details()) for p in slices])
+        self._next_rowid = 0
+
+    def put_rows(self, batch: TableRows) -> None:
+        """See `Tables.put_rows`. Large payloads are in their own table."""
+        db, run = self._db, self.run
+        arguments, results = _taken_out(batch)
+        if shared := shared_values.take_out(batch.tasks):
+            db.executemany(_PUT_SHARED, shared)
+        for length, rows in groupby(batch.tasks.values(), len):
+            put = PUT_ENDED if length == len(COLUMNS) else PUT_PENDING
+            put.execute(db, rows, run)
+        if batch.ends:
+            _end(db, batch.ends, run)
+        if arguments:
+            db.executemany(_PUT_ARGUMENTS, arguments)
+        if results:
+            db.executemany(_PUT_RESULT, results)
+        if batch.engines:
+            db.executemany(_PUT_ENGINE.format(run=run), batch.engines.values())
+        if batch.absent:
+            db.executemany(_PUT_ABSENT, [(client,) for client in batch.absent])
+        if batch.functions:
+            db.executemany(_RENEW_FUNCTION, [(digest,) for digest in batch.functions])
+            db.executemany(_PUT_FUNCTION, batch.functions.values())
 
 
 def _end(db: sqlite3.Connection, ends: dict[str, Row], run: int) -> None:

@@ -1,4 +1,4 @@
-"""SQLite stores maps by slices, and shows the same as the memory store, which has only rows."""
+"""The databases store maps by slices, and show the same as a store that has only rows."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from unittest import mock
 
 import msgspec
 import pytest
-from helpers_store import E0, ME, RUN, F, end, submission, tid
+from helpers_postgres import new_database
+from helpers_store import E0, ME, RUN, SIGNER, F, end, submission, tid
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from simulation.dict_store import DictStore
@@ -74,14 +75,21 @@ class Twins:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.memory, self.sqlite = DictStore(), SqliteStore(path)
+        self.memory, self.store = DictStore(), self.open()
         self.submissions: dict[int, Record] = {}
         self.run = RUN
         self.both("begin_run", RUN, 0.0)
 
+    def open(self) -> Any:
+        return SqliteStore(self.path)
+
+    def sql(self, statement: str, values: Any = ()) -> list[Any]:
+        with contextlib.closing(sqlite3.connect(self.path)) as db, db:
+            return db.execute(statement, values).fetchall()
+
     def both(self, method: str, *args: Any, **kwargs: Any) -> Any:
         expected = getattr(self.memory, method)(*args, **kwargs)
-        assert getattr(self.sqlite, method)(*args, **kwargs) == expected
+        assert getattr(self.store, method)(*args, **kwargs) == expected
         return expected
 
     def apply(self, steps: list[tuple[Any, ...]]) -> None:
@@ -104,18 +112,18 @@ class Twins:
         self.both("purge", task_ids, None)
 
     def delete_by_sql(self, task_ids: list[TaskId]) -> None:
-        marks = ", ".join("?" * len(task_ids))
-        with contextlib.closing(sqlite3.connect(self.path)) as db, db:
-            statement = f"DELETE FROM tasks WHERE status <> 'pending' AND msg_id IN ({marks})"
-            db.execute(statement, task_ids)
+        marks = ", ".join(["NULL", *"?" * len(task_ids)])
+        self.sql(
+            f"DELETE FROM tasks WHERE status <> 'pending' AND msg_id IN ({marks})", task_ids
+        )
         self.memory.purge(task_ids, None)
 
     def cull(self, limit: dict[str, Any]) -> None:
         limits = msgspec.structs.replace(NO_LIMITS, **limit)
-        for store in (self.memory, self.sqlite):
+        for store in (self.memory, self.store):
             while store.cull(limits, 2000.0):
                 pass
-        left = self.sqlite.status(IDS)
+        left = self.store.status(IDS)
         expected = self.memory.status(IDS)
         assert len(left) == len(expected)
         if left != expected:  # the stores need not agree on which ended tasks are the oldest
@@ -123,11 +131,11 @@ class Twins:
             self.purge_all()
 
     def purge_all(self) -> None:
-        assert self.sqlite.purge(None, None) == self.memory.purge(None, None)
+        assert self.store.purge(None, None) == self.memory.purge(None, None)
 
     def restart(self, key: str) -> None:
-        self.sqlite.close()
-        self.sqlite, self.run = SqliteStore(self.path), Run(key, RUN.cluster)
+        self.store.close()
+        self.store, self.run = self.open(), Run(key, RUN.cluster)
         self.both("begin_run", self.run, 9.0)
 
     def end_run(self) -> None:
@@ -138,15 +146,50 @@ class Twins:
 
     def check(self) -> None:
         tasks = self.both("query", {}, list(KEYS), order=[], limit=None)
-        assert pending_in(self.sqlite) == pending_in(self.memory)
-        with contextlib.closing(sqlite3.connect(self.path)) as db:
-            rows = db.execute("SELECT msg_id, status FROM tasks ORDER BY rowid").fetchall()
-            (orphans,) = db.execute(
-                "SELECT count(*) FROM (SELECT msg_id FROM slices UNION SELECT msg_id FROM"
-                " payloads) WHERE msg_id NOT IN (SELECT msg_id FROM task_rows)"
-            ).fetchone()
-        assert rows == [(task["msg_id"], task["status"]) for task in tasks]
-        assert not orphans
+        assert pending_in(self.store) == pending_in(self.memory)
+        assert self.listed_by_sql() == [(task["msg_id"], task["status"]) for task in tasks]
+
+    def listed_by_sql(self) -> list[Any]:
+        assert not self.sql(
+            "SELECT msg_id FROM slices UNION SELECT msg_id FROM payloads"
+            " EXCEPT SELECT msg_id FROM task_rows"
+        )
+        return self.sql("SELECT msg_id, status FROM tasks ORDER BY rowid")
+
+
+class PostgresTwins(Twins):
+    """The same with an emptied database, whose URL is the `path`."""
+
+    def __init__(self, url: Any) -> None:
+        self.path = url
+        self.sql("DROP SCHEMA IF EXISTS parallelz CASCADE")
+        super().__init__(url)
+
+    def open(self) -> Any:
+        from parallelz.store.postgres.store import PostgresStore
+
+        return PostgresStore(self.path, SIGNER)
+
+    def sql(self, statement: str, values: Any = ()) -> list[Any]:
+        import psycopg
+
+        with psycopg.connect(self.path, options="-c search_path=parallelz") as db:
+            cursor = db.execute(statement.replace("?", "%s"), values)
+            return cursor.fetchall() if cursor.description else []
+
+    def listed_by_sql(self) -> list[Any]:
+        return self.sql("SELECT msg_id, status FROM tasks ORDER BY seq")
+
+
+@pytest.fixture(
+    scope="module", params=["sqlite", pytest.param("postgresql", marks=pytest.mark.service)]
+)
+def new_twins(request, tmp_path_factory):
+    if request.param == "sqlite":
+        yield lambda: Twins(tmp_path_factory.mktemp("slices") / "tasks.sqlite")
+    else:
+        with new_database(request.getfixturevalue("postgres_server")) as url:
+            yield lambda: PostgresTwins(url)
 
 
 def pending_in(store: Any) -> list[tuple[int, bytes | None]]:
@@ -188,6 +231,7 @@ QUERIES = st.one_of(
     st.builds(lambda one: {"$or": [{"msg_id": one}, {"status": "ok"}]}, st.sampled_from(IDS)),
     st.builds(lambda s: {"started": {"$gt": s}}, st.sampled_from([3.0, 10.0, 100.0])),
     st.sampled_from([{"completed": None}, {"label": "label"}, {"data_bytes": {"$lt": 100}}]),
+    st.just({"msg_id": {"$regex": "[27]$"}}),
 )
 ORDERS = st.lists(
     st.sampled_from(["started", "-completed", "-submitted", "status"]), max_size=2
@@ -221,17 +265,15 @@ ALL_PENDING = [
 @example(  # an end arrives before its submission
     before=[], steps=[("apply", [("end", 0, range(1)), ("submit", 0), ("submit", 95)])]
 )
-def test_slices_show_the_same_as_rows(
-    tmp_path_factory: pytest.TempPathFactory, before: list[Any], steps: list[Any]
-) -> None:
-    twins = Twins(tmp_path_factory.mktemp("slices") / "tasks.sqlite")
+def test_slices_show_the_same_as_rows(new_twins, before: list[Any], steps: list[Any]) -> None:
+    twins = new_twins()
     with contextlib.closing(twins.memory):
         try:
             for name, *args in [("apply", before), *steps]:
                 getattr(twins, name)(*args)
                 twins.check()
         finally:
-            twins.sqlite.close()
+            twins.store.close()
 
 
 @settings(derandomize=True)
@@ -240,7 +282,7 @@ def test_a_reader_sees_each_end_once(
     tmp_path_factory: pytest.TempPathFactory, batches: list[Any]
 ) -> None:
     twins = Twins(tmp_path_factory.mktemp("slices") / "tasks.sqlite")
-    with contextlib.closing(twins.sqlite):
+    with contextlib.closing(twins.store):
         reader = SqliteReader(twins.path)
         ended, seen = (
             EndedTasks(reader, reader.runs()[0], ["msg_id"], 1000),
@@ -258,7 +300,7 @@ def test_a_reader_sees_each_end_once(
 @given(records=st.lists(RECORDS, min_size=1, max_size=12))
 def test_pages_give_a_report_the_same_run_as_a_query(tmp_path_factory, records):
     twins = Twins(tmp_path_factory.mktemp("slices") / "tasks.sqlite")
-    with contextlib.closing(twins.sqlite), mock.patch.object(select, "PAGE_COUNT", 5):
+    with contextlib.closing(twins.store), mock.patch.object(select, "PAGE_COUNT", 5):
         twins.apply([*ALL_PENDING[:2], *records])
         reader = SqliteReader(twins.path)
         paged = past_run.run_of(reader.scan({}, past_run.KEYS, reader.runs()[0]))
@@ -267,17 +309,16 @@ def test_pages_give_a_report_the_same_run_as_a_query(tmp_path_factory, records):
     assert paged.counts == whole.counts
 
 
-def test_an_update_by_sql_changes_only_the_chosen_tasks(tmp_path: Path) -> None:
-    twins = Twins(tmp_path / "tasks.sqlite")
+def test_an_update_by_sql_changes_only_the_chosen_tasks(new_twins) -> None:
+    twins = new_twins()
     chosen = [tid(SINGLE), tid(2), tid(9), tid(10)]
-    with contextlib.closing(twins.sqlite):
+    with contextlib.closing(twins.store):
         twins.apply([("submit", 0, "range"), ("submit", SINGLE), ("submit", 7, "small")])
         twins.apply([("end", 7, range(12))])
-        with contextlib.closing(sqlite3.connect(twins.path)) as db, db:
-            db.execute("UPDATE tasks SET label = 'kept' WHERE msg_id IN (?, ?, ?, ?)", chosen)
+        twins.sql("UPDATE tasks SET label = 'kept' WHERE msg_id IN (?, ?, ?, ?)", chosen)
         before, after = (
             store.query({}, list(KEYS), order=[], limit=None)
-            for store in (twins.memory, twins.sqlite)
+            for store in (twins.memory, twins.store)
         )
     assert after == [t | {"label": "kept"} if t["msg_id"] in chosen else t for t in before]
 
@@ -287,12 +328,9 @@ def ended_before(twins: Twins) -> list[tuple[Any, ...]]:
     return [(task["msg_id"],) for task in tasks]
 
 
-def test_the_size_limit_takes_the_data_of_old_slices_and_spares_pending_ones(
-    tmp_path: Path,
-) -> None:
+def test_the_size_limit_takes_the_data_of_old_slices_and_spares_pending_ones(new_twins) -> None:
     count, length = 20, 50
-    with contextlib.closing(SqliteStore(tmp_path / "tasks.sqlite")) as store:
-        store.begin_run(RUN, 0.0)
+    with contextlib.closing(new_twins().store) as store:
         for first in range(0, count * length, length):
             numbers = range(first, first + length)
             message = SubmitMap(first, F, 1.0, items_of("small", numbers))

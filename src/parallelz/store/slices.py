@@ -1,0 +1,430 @@
+"""Stores the tasks of a map by slices, which costs little more than their bytes.
+
+A slice is a run of consecutive tasks that are all pending, or have succeeded together without
+output. It has one row in `task_rows`, and the view `tasks` expands it. A task that fails,
+prints or returns much gets a row of its own. This module decides which tasks share a row, and
+the `Tables` of each database have the SQL.
+
+Rows are numbered in order of arrival. The rowid of a slice is followed by a gap for its other
+tasks, so a slice can be cut at any time, and each task keeps its place.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate, chain, groupby, repeat
+from operator import attrgetter
+from typing import NamedTuple, Protocol, cast
+
+import msgspec
+
+from parallelz.ids import SessionId, TaskId, parse_task_id, task_id_of
+from parallelz.protocol.messages import BatchEnded, SubmitMap
+from parallelz.protocol.slices import SLICE_COUNT_MAX, RangeCalls
+from parallelz.store import shared_values
+from parallelz.store.query import Compare, Condition, Every, Some
+from parallelz.store.record import BatchEndRecord, EndRecord, Record, SubmissionRecord
+from parallelz.store.rows import INT_MAX, PENDING, Row, TableRows, map_values
+
+COUNT_MIN = 4  # fewer tasks cost less as rows
+TASK_BYTES_MAX = 8 * 1024  # of the arguments or the result of a task in a slice
+SLICE_BYTES = 64 * 1024  # reading the payload of one task takes as long as reading this
+ROWS_COUNT_MAX = 40_000  # in memory at once
+
+SHARED_COLUMNS = (
+    *("run", "name", "digest", "submitted", "arrived"),
+    *("label", "tags", "after", "follow", "options"),
+)
+ROW_COLUMNS = (
+    *("msg_id", "client_uuid", *SHARED_COLUMNS, "queue", "count", "payload_bytes", "payload"),
+    *("status", "engine_id", "engine_uuid", "received", "retries", "data_bytes"),
+    *("stdout", "stderr"),
+)
+SLICE_COLUMNS = ("first", "range_start", "range_step", "items", "head", "results", "arguments")
+
+_PENDING: Row = (PENDING, None, None, None, None, None, None, None)
+_encode = msgspec.json.Encoder().encode
+_decode_items = msgspec.json.Decoder(list[list[int | None]]).decode
+_first_of = attrgetter("first")
+
+Arguments = Sequence[bytes] | RangeCalls
+
+
+class _Success(NamedTuple):
+    """Tasks of a slice have succeeded together."""
+
+    record: BatchEndRecord
+    shift: int  # from a task's place in the slice to its place in the record
+
+
+_ALONE = object()  # the fate of a task whose end gets its own row
+
+
+class Slice:
+    """A slice that the records of one transaction concern.
+
+    Attributes
+    ----------
+    fates
+        For each task: None while it is pending, `_Success`, or `_ALONE`. Empty if the slice is
+        stored and has not been read.
+    """
+
+    def __init__(self, client: SessionId, first: int, count: int, rowid: int) -> None:
+        self.client = client
+        self.first = first
+        self.count = count
+        self.rowid = rowid
+        self.is_pending = True
+        self.fates: list[object] = []
+        self.shared: Row = ()  # `SHARED_COLUMNS`
+        self.arguments: Arguments | None = None  # None: only their sizes were recorded
+        self.sizes: Sequence[int] = ()  # of the arguments, unless they are a range
+        self.signatures: bytes | None = None  # of the arguments, if they were stored with any
+
+
+class Part:
+    """Consecutive tasks of a slice that have the same fate, and become one row.
+
+    Attributes
+    ----------
+    is_alone
+        Whether it is a pending task that leaves the slice.
+    arguments, results
+        Of each task. None: they are not recorded, or the tasks are pending.
+    head
+        What each result begins with.
+    """
+
+    def __init__(self, whole: Slice, start: int, end: int, fate: object) -> None:
+        self.whole, self.start, self.count = whole, start, end - start
+        self.client, self.rowid = whole.client, whole.rowid + start
+        self.task_id = task_id_of(whole.client, whole.first + start)
+        self.is_alone = fate is _ALONE
+        self.arguments = None if whole.arguments is None else whole.arguments[start:end]
+        self.results: Sequence[bytes] | None = None
+        self.head = b""
+        self._sizes = whole.sizes[start:end]
+        self._end = _PENDING
+        self._times_s: list[Iterable[object]] = []
+        if isinstance(fate, _Success):
+            record, places = fate.record, slice(start + fate.shift, end + fate.shift)
+            ended = record.message
+            self.results, self.head = ended.data[places], ended.head
+            self._times_s = [ended.started_s[places], ended.completed_s[places]]
+            nbytes = sum(map(len, self.results)) + len(self.head)
+            where = (ended.engine_id, record.engine_uuid or None, record.ended_s)
+            self._end = ("ok", *where, ended.retries, nbytes, "", "")
+
+    def row(self) -> Row:
+        """Return the values of `ROW_COLUMNS`."""
+        shared = (self.task_id, self.client, *self.whole.shared, "balanced")
+        if not self.is_alone:
+            return (*shared, self.count, sum(self._sizes), None, *self._end)
+        if self.arguments is None:
+            return (*shared, None, self._sizes[0], None, *_PENDING)
+        return (*shared, None, len(self.arguments[0]), self.arguments[0], *_PENDING)
+
+    def details(self) -> Row:
+        """Return the values of `SLICE_COLUMNS`, unless the part is alone."""
+        columns: list[Iterable[object]] = []
+        head = results = start = step = arguments = None
+        if self.results is not None:
+            head, results = self.head, b"".join(self.results)
+            lengths = [*map(len, self.results)]
+            columns = [*self._times_s, accumulate(lengths, initial=0), lengths]
+        if isinstance(self.arguments, RangeCalls):
+            start, step = self.arguments.start, self.arguments.step
+        else:
+            arguments = None if self.arguments is None else b"".join(self.arguments)
+            offsets = accumulate(self._sizes, initial=0)
+            columns = [*(columns or [repeat(None)] * 4), offsets, self._sizes]
+        items = _encode([*zip(*columns, strict=False)] if columns else [()] * self.count)
+        first = self.whole.first + self.start
+        return (first, start, step, items.decode(), head, results, arguments)
+
+
+class Tables(Protocol):
+    """The tables of a database, in one transaction."""
+
+    run: int  # of the cluster, to which new tasks belong
+
+    def slices_between(self, client: SessionId, first: int, last: int) -> Iterable[Row]:
+        """Return first number, count, rowid and status of the slices that begin in a range."""
+
+    def has_row(self, first: TaskId, last: TaskId) -> bool:
+        """Return whether there is a row between two ids of equal length, with that length."""
+
+    def reserve(self, count: int) -> int | None:
+        """Return the first of so many new rowids; None if the database takes no slices."""
+
+    def take(self, rowid: int) -> Row:
+        """Delete a slice; return `SHARED_COLUMNS`, its arguments' columns and signatures."""
+
+    def put_parts(self, parts: Sequence[Part]) -> None:
+        """Write the parts of slices that are new or were taken."""
+
+    def put_rows(self, batch: TableRows) -> None:
+        """Write everything else."""
+
+
+def write(tables: Tables, records: Sequence[Record]) -> None:
+    """Apply records in order, as slices if possible and otherwise as rows."""
+    slices, batch = _SliceWriter(tables), TableRows(())
+    for record in records:
+        if len(batch.tasks) + len(batch.ends) > ROWS_COUNT_MAX:
+            slices.write()
+            tables.put_rows(batch)
+            batch = TableRows(())
+        if isinstance(record, SubmissionRecord):
+            if is_slice(record) and not _has_ended_some(batch, record):
+                if batch.tasks:  # rows come after the slices that precede them
+                    slices.write()
+                    earlier = TableRows(())
+                    earlier.tasks, batch.tasks = batch.tasks, {}
+                    tables.put_rows(earlier)
+                if slices.submit(record):
+                    continue
+            batch.add(record)
+            for task_id in slices.known_ids(record.client, *_numbers_of(record)):
+                batch.tasks.pop(task_id, None)  # the submission is repeated
+        elif isinstance(record, BatchEndRecord):
+            batch.end_some(record, slices.end_batch(record))
+        elif not isinstance(record, EndRecord) or slices.end(record):
+            batch.add(record)
+    slices.write()
+    tables.put_rows(batch)
+
+
+def _has_ended_some(batch: TableRows, record: SubmissionRecord) -> bool:
+    """Return whether the end of a task of a map has arrived before the map."""
+    client, numbers = record.client, range(*_numbers_of(record))
+    if len(batch.ends) * 4 < len(numbers):  # parsing an id takes longer than making one
+        parsed = filter(None, map(parse_task_id, map(TaskId, batch.ends)))
+        return any(number in numbers for each, number in parsed if each == client)
+    return any(task_id_of(client, number) in batch.ends for number in numbers)
+
+
+def _numbers_of(record: SubmissionRecord) -> tuple[int, int]:
+    """Return the number of the first task of a map, and the one after its last."""
+    message = record.message
+    if not isinstance(message, SubmitMap):
+        return 0, 0  # a client repeats a task in the same kind of message
+    return message.first_number, message.first_number + len(message.items)
+
+
+class _SliceWriter:
+    """Applies records to slices, in one transaction."""
+
+    def __init__(self, tables: Tables) -> None:
+        self._tables = tables
+        self._slices: dict[SessionId, list[Slice]] = {}  # sorted by their first tasks
+        self._blocks: set[tuple[SessionId, int]] = set()  # of numbers that were looked up
+
+    def submit(self, record: SubmissionRecord) -> bool:
+        """Add a slice that `is_slice` accepts; return False if its tasks need rows."""
+        message, client = cast("SubmitMap", record.message), record.client
+        first, count = message.first_number, len(message.items)
+        if any(self.overlapping(client, first, first + count)):
+            return False
+        if self._has_row(client, first, first + count - 1):
+            return False
+        if (rowid := self._tables.reserve(count)) is None:
+            return False
+        made = Slice(client, first, count, rowid)
+        made.fates = [None] * count
+        made.shared = (self._tables.run, *map_values(record))
+        made.arguments = None if record.sizes else message.items
+        if not isinstance(message.items, RangeCalls) or record.sizes:
+            made.sizes = record.sizes or [*map(len, message.items)]
+        insort(self._slices.setdefault(client, []), made, key=_first_of)
+        return True
+
+    def known_ids(self, client: SessionId, first: int, end: int) -> Iterator[TaskId]:
+        """Yield the ids of the tasks in a range that are in slices."""
+        for each in self.overlapping(client, first, end):
+            for number in range(max(first, each.first), min(end, each.first + each.count)):
+                yield task_id_of(client, number)
+
+    def end(self, record: EndRecord) -> bool:
+        """Take a task that has ended out of its slice; return whether the end needs a row."""
+        client, number = parse_task_id(record.message.task_id) or (SessionId(""), -1)
+        found = next(self.overlapping(client, number, number + 1), None)
+        return found is None or self._settle(found, number, 1, _ALONE) == [number]
+
+    def end_batch(self, record: BatchEndRecord) -> list[int]:
+        """Store the ends of tasks in slices; return the places of those that need rows."""
+        is_small = _fits_slice(record.message)
+        rest: list[int] = []
+        for place, number, count in _runs(record.message):
+            shift, end = place - number, number + count
+            for each in self.overlapping(record.client, number, end):
+                start = max(number, each.first)
+                rest += range(number + shift, start + shift)
+                number = min(end, each.first + each.count)
+                is_sliced = is_small and number - start > 1
+                fate = _Success(record, each.first + shift) if is_sliced else _ALONE
+                rest += [n + shift for n in self._settle(each, start, number - start, fate)]
+            rest += range(number + shift, end + shift)
+        return rest
+
+    def _settle(self, found: Slice, number: int, count: int, fate: object) -> list[int]:
+        """Give tasks their fate, unless they have one; return the numbers that need rows."""
+        if not found.is_pending:
+            return []
+        if not found.fates:
+            self._read(found)
+        start, fates = number - found.first, found.fates
+        places: Sequence[int] = range(start, start + count)
+        if fates[start : start + count].count(None) == count:
+            fates[start : start + count] = [fate] * count
+        else:  # the record is repeated
+            places = [place for place in places if fates[place] is None]
+            for place in places:
+                fates[place] = fate
+        return [found.first + place for place in places] if fate is _ALONE else []
+
+    # -- reading ---------------------------------------------------------------------------
+
+    def overlapping(self, client: SessionId, first: int, end: int) -> Iterator[Slice]:
+        """Yield the slices that have tasks in a range of numbers, in order."""
+        if not 0 <= first < end <= INT_MAX - SLICE_COUNT_MAX:
+            return
+        slices = self._slices.setdefault(client, [])
+        for block in range(first // SLICE_COUNT_MAX - 1, (end - 1) // SLICE_COUNT_MAX + 1):
+            if (client, block) not in self._blocks:
+                self._blocks.add((client, block))
+                bounds = (block * SLICE_COUNT_MAX, (block + 1) * SLICE_COUNT_MAX - 1)
+                found = self._tables.slices_between(client, *bounds)
+                for number, count, rowid, status in found:
+                    stored = Slice(client, number, count, rowid)
+                    stored.is_pending = status == PENDING
+                    insort(slices, stored, key=_first_of)
+        start = max(bisect_right(slices, first, key=_first_of) - 1, 0)
+        for each in slices[start : bisect_left(slices, end, key=_first_of)]:
+            if each.first + each.count > first:
+                yield each
+
+    def _has_row(self, client: SessionId, first: int, last: int) -> bool:
+        """Return whether a task in a range has a row. Ids of equal length sort by number."""
+        while first <= last:
+            end = min(10 ** len(str(first)), last + 1)
+            if self._tables.has_row(task_id_of(client, first), task_id_of(client, end - 1)):
+                return True
+            first = end
+        return False
+
+    def _read(self, found: Slice) -> None:
+        """Take a pending slice out of the database, which gets its parts later."""
+        *shared, start, step, items, data, found.signatures = self._tables.take(found.rowid)
+        found.shared, found.fates = tuple(shared), [None] * found.count
+        found.arguments, found.sizes = _arguments_of(start, step, items, data)
+
+    # -- writing ---------------------------------------------------------------------------
+
+    def write(self) -> None:
+        """Write all slices that are new or have changed. Tasks that are alone are pending."""
+        slices = chain.from_iterable(self._slices.values())
+        self._tables.put_parts([part for each in slices for part in _parts(each)])
+        self._slices.clear()
+        self._blocks.clear()
+
+
+def is_slice(record: Record) -> bool:
+    """Return whether a record submits tasks that can be stored as a slice."""
+    if not (isinstance(record, SubmissionRecord) and isinstance(record.message, SubmitMap)):
+        return False
+    message = record.message
+    items, options = message.items, msgspec.msgpack.encode(message.options)
+    return (
+        COUNT_MIN <= len(items) <= SLICE_COUNT_MAX
+        and 0 <= message.first_number < INT_MAX // 2
+        and not (message.times_s or message.each_options)
+        and len(options) <= shared_values.INLINE_BYTES_MAX
+        and (isinstance(items, RangeCalls) or max(map(len, items)) <= TASK_BYTES_MAX)
+    )
+
+
+def restored_slice(
+    start: int | None, step: int | None, items: str, data: bytes | None
+) -> dict[str, object]:
+    """Return the keys that describe the arguments of a slice in `Store.pending`."""
+    arguments, sizes = _arguments_of(start, step, items, data)
+    if arguments is None:
+        return {"items": [b""] * len(sizes), "payload": None}
+    return {"items": arguments, "payload": b""}
+
+
+def _arguments_of(
+    start: int | None, step: int | None, items: str, data: bytes | None
+) -> tuple[Arguments | None, Sequence[int]]:
+    """Return the arguments of a pending slice and their sizes, from its columns."""
+    fields = _decode_items(items)
+    if start is not None and step is not None:
+        return RangeCalls(start, step, len(fields)), ()
+    spans = cast("list[list[int]]", [each[-2:] for each in fields])
+    sizes = [size for _, size in spans]
+    return None if data is None else [data[at : at + size] for at, size in spans], sizes
+
+
+def slices_matching(tables: Tables, condition: Condition) -> list[int] | None:
+    """Return the rowids of the slices whose tasks a condition names; None: any may match."""
+    task_ids = _possible_ids(condition)
+    if task_ids is None:
+        return None
+    writer = _SliceWriter(tables)
+    parsed = filter(None, (parse_task_id(TaskId(task_id)) for task_id in task_ids))
+    found = (each for client, n in parsed for each in writer.overlapping(client, n, n + 1))
+    return [*{each.rowid for each in found}]
+
+
+def _possible_ids(condition: Condition) -> list[str] | None:
+    """Return ids among which all matching tasks are; None if the condition names none."""
+    match condition:
+        case Compare("msg_id", "$eq" | "$in", value):
+            values = value if isinstance(value, tuple) else (value,)
+            return [each for each in values if isinstance(each, str)]
+        case Every(parts):
+            return next((ids for ids in map(_possible_ids, parts) if ids is not None), None)
+        case Some(parts):
+            found = [ids for ids in map(_possible_ids, parts) if ids is not None]
+            return [*chain(*found)] if len(found) == len(parts) else None
+        case _:
+            return None
+
+
+def _fits_slice(ended: BatchEnded) -> bool:
+    return (
+        max(map(len, ended.data), default=0) <= TASK_BYTES_MAX
+        and math.isfinite(sum(ended.started_s) + sum(ended.completed_s))
+        and min(ended.engine_id, ended.retries) >= 0
+        and max(ended.engine_id, ended.retries) <= INT_MAX
+    )
+
+
+def _runs(ended: BatchEnded) -> Iterator[tuple[int, int, int]]:
+    """Yield the place, the first number and the length of each run of consecutive tasks."""
+    if not ended.numbers:
+        yield 0, ended.first_number, len(ended.data)
+        return
+    for _, run in groupby(enumerate(ended.numbers), lambda each: each[1] - each[0]):
+        first, *others = run
+        yield *first, 1 + len(others)
+
+
+def _parts(whole: Slice) -> Iterator[Part]:
+    """Cut a slice into the parts that become rows."""
+    start = 0
+    for _, same in groupby(whole.fates, id):
+        fate, end = whole.fates[start], start + len([*same])
+        nbytes = 0 if whole.arguments is None else sum(whole.sizes[start:end])
+        if isinstance(fate, _Success):
+            nbytes += sum(
+                map(len, fate.record.message.data[start + fate.shift : end + fate.shift])
+            )
+        step = 1 if fate is _ALONE else math.ceil((end - start) / (nbytes // SLICE_BYTES + 1))
+        for place in range(start, end, step):
+            yield Part(whole, place, min(place + step, end), fate)
+        start = end
