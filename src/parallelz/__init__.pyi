@@ -11,7 +11,7 @@ from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.recorded import AsyncHubResult
 from parallelz.client.results.saved import load
 from parallelz.client.views.balanced import LoadBalancedView
-from parallelz.client.views.broadcast import BroadcastView
+from parallelz.client.views.direct import BroadcastView
 from parallelz.client.views.dependencies import Dependency
 from parallelz.client.views.direct import DirectView
 from parallelz.client.views.executor import TaskFuture, ViewExecutor

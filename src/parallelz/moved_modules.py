@@ -28,7 +28,7 @@ Increase it for each release whose pickles the previous one cannot load. Histori
 MOVED = {
     # Since version 1
     "client.balanced": "client.views.balanced",
-    "client.broadcast": "client.views.broadcast",
+    "client.broadcast": "client.views.direct",
     "client.dag": "client.interop.dag",
     "client.dag:HasMetadata": "client.interop.node_runs:HasMetadata",
     "client.definitions": "client.wire.definitions",

@@ -18,12 +18,12 @@ from parallelz.client.initializers import add_step
 from parallelz.client.showing import counted
 from parallelz.client.views.pool import ViewPool, check_initializer
 from parallelz.client.views.pool_jobs import Jobs
-from parallelz.client.views.view import builtin_task
 from parallelz.client.wire.outgoing.definitions import Fixed
 from parallelz.cluster import Cluster
 from parallelz.errors import ClientClosed, ClusterError
 from parallelz.options.values import integer_of
 from parallelz.pool_forks import Forks, may_fork
+from parallelz.serialize.functions.definitions import builtin_task
 from parallelz.serialize.payload import PLAIN, Call
 from parallelz.serialize.reducers.unsendable import never_sent
 from parallelz.system.warn_user import warn_user

@@ -5,7 +5,7 @@ HOMES = {
     "AsyncHubResult": "parallelz.client.results.recorded",
     "AsyncMapResult": "parallelz.client.results.map_results",
     "AsyncResult": "parallelz.client.results.async_result",
-    "BroadcastView": "parallelz.client.views.broadcast",
+    "BroadcastView": "parallelz.client.views.direct",
     "Cache": "parallelz.store.result_cache",
     "Client": "parallelz.client.client",
     "Cluster": "parallelz.cluster",

@@ -14,6 +14,7 @@ from parallelz.client.results.joining import join
 from parallelz.client.views.partition import (
     as_sliceable,
     check_iterable,
+    check_sequences,
     chunks_of_columns,
     columns,
     partition,
@@ -61,7 +62,7 @@ def test_columns_end_with_the_shortest() -> None:
     assert columns([range(3), itertools.count()]) == (range(3), [0, 1, 2])
     assert columns([iter([1, 2])]) == ([1, 2],)
     with pytest.raises(ValueError, match="at least one"):
-        columns([])
+        check_sequences("map", [])
 
 
 KINDS = [list, tuple, iter, range, np.array, deque]

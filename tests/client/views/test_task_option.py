@@ -8,7 +8,7 @@ from helpers_client import TIMEOUT_S, ThreadCluster
 from helpers_script import scripted
 
 from parallelz import Client, DirectView, LoadBalancedView
-from parallelz.client.views.task_option import options_of
+from parallelz.client.views.flags import options_of
 from parallelz.ids import EngineId, SessionId
 from parallelz.protocol.messages import (
     EngineInfo,

@@ -17,11 +17,11 @@ from parallelz.client.magics.expansion import expanded
 from parallelz.client.magics.options import NO_SIGNAL, CellOptions, make_parser, targets_of
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.views.direct import DirectView
-from parallelz.client.views.view import builtin_task
 from parallelz.errors import AlreadyDisplayedError, RemoteError
 from parallelz.ids import parse_task_id
 from parallelz.options.values import integer_of
 from parallelz.serialize.by_value.assigned_names import assigned_by_cell
+from parallelz.serialize.functions.definitions import builtin_task
 
 SHOWN_TARGETS_MAX = 10
 

@@ -19,7 +19,7 @@ from parallelz.client.wire.widgets.views import is_notebook
 from parallelz.errors import NothingToDebug
 from parallelz.ids import EngineId, number_of
 from parallelz.ipython_shell import running_shell
-from parallelz.serialize.functions.definitions import named_definition
+from parallelz.serialize.functions.definitions import builtin_task
 from parallelz.serialize.payload import BOUND, Call
 
 __tracebackhide__ = is_parallelz_error
@@ -240,9 +240,8 @@ def debug_failed(connection: Connection, task_id: str, engine_id: EngineId) -> N
     if engine_id not in connection.ledger.engines:
         cause = connection.ledger.causes.get(engine_id, "no engine has this id")
         raise NothingToDebug(f"engine {engine_id}, where the task failed, is gone: {cause}")
-    function = named_definition("parallelz.engine.tasks.builtin_tasks", "debug")
     call: Call = (BOUND, (task_id, _theme()), {})
-    submission = connection.submit_direct(function, call, [engine_id])
+    submission = connection.submit_direct(builtin_task("debug"), call, [engine_id])
     debugged = connection.debuggers.expect(submission.task_id(0), engine_id)
 
     def has_come() -> bool:

@@ -8,6 +8,7 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from functools import partial
+from typing import TypedDict
 
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.detached import DetachedResult
@@ -33,6 +34,14 @@ from parallelz.settings import PAYLOAD_BYTES_MAX
 SPLIT_COUNT_MAX = 256  # tasks of a map that are passed on one by one, whatever their results
 
 __tracebackhide__ = is_parallelz_error
+
+
+class MapOptions(TypedDict):
+    """The keywords of a map that concern its result."""
+
+    ordered: bool
+    return_exceptions: bool
+    fail_fast: bool
 
 
 class _ItemOf:

@@ -4,22 +4,20 @@ from __future__ import annotations
 
 import copy
 import itertools
-import time
-from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from types import MappingProxyType
-from typing import Never, SupportsIndex, TypeVar
+from typing import SupportsIndex, TypeVar
 
 from msgspec.structs import force_setattr
 
 from parallelz.client.results.async_result import AsyncResult
-from parallelz.client.results.joined_results import AsyncJoinedResult
-from parallelz.client.results.map_results import AsyncMapResult, as_arguments
+from parallelz.client.results.map_results import AsyncMapResult, MapOptions
 from parallelz.client.results.task_group import places_of
 from parallelz.client.suggestions import OF_BALANCED_VIEWS, explaining
-from parallelz.client.views.caching import CacheChoice, CachedCalls, refuse_cache
+from parallelz.client.views.caching import CachedCalls, refuse_cache
 from parallelz.client.views.dependencies import depends_on
+from parallelz.client.views.flags import TaskOption
 from parallelz.client.views.graphs import Graph, as_call, order_of, predecessors_of
-from parallelz.client.views.keywords import refuse
 from parallelz.client.views.option_checks import (
     checked_count,
     checked_count_or_none,
@@ -32,17 +30,14 @@ from parallelz.client.views.option_checks import (
     unchecked,
 )
 from parallelz.client.views.partition import (
-    Sliceable,
+    Columns,
     check_chunksize,
-    check_iterable,
+    chunk_call,
     chunks_of_columns,
     numbering_items,
-    partition,
 )
 from parallelz.client.views.saving import submit_saved
-from parallelz.client.views.seeds import Seed
-from parallelz.client.views.task_option import TaskOption
-from parallelz.client.views.view import Owner, View
+from parallelz.client.views.view import View
 from parallelz.client.wire.open_map import PreparedTask
 from parallelz.client.wire.outgoing.definitions import (
     Fixed,
@@ -53,14 +48,13 @@ from parallelz.client.wire.outgoing.definitions import (
 from parallelz.client.wire.outgoing.slicing import calls_of
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import SerializationError
-from parallelz.ids import EngineId, TaskId
+from parallelz.ids import TaskId
 from parallelz.options.values import to_size
 from parallelz.protocol import messages
 from parallelz.protocol.messages import TaskOptions
 from parallelz.serialize.functions.definitions import Definition
-from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, PLAIN, SEEDED, Call
+from parallelz.serialize.payload import BOUND, PLAIN, SEEDED, Call
 from parallelz.serialize.reducers.unsendable import never_sent
-from parallelz.store.tags import TagValue
 from parallelz.system.gc_pause import collection_paused
 from parallelz.system.joblib_hook import JOBLIB_NAME, check_joblib
 
@@ -122,19 +116,11 @@ class LoadBalancedView(View):
     )
     max_running = TaskOption[int | None]("running_count_max", None, checked_count_or_none)
 
+    _is_balanced = True
     _targets: Sequence[int] | None
-
-    def __init__(self, client: Owner, targets: Sequence[int] | None) -> None:
-        super().__init__(client, targets)
-
-    def _is_balanced(self) -> bool:
-        return True
 
     def _aim(self, chosen: int | list[int] | None) -> None:
         self._targets = [chosen] if isinstance(chosen, int) else chosen
-
-    def _choice(self) -> list[EngineId] | None:
-        return None if self._targets is None else [*map(EngineId, self._targets)]
 
     def _submit(
         self,
@@ -150,33 +136,8 @@ class LoadBalancedView(View):
         call, options = (BOUND if bound else PLAIN, args, kwargs), self._options()
         if self._streams is not None and (streams := self._streams_for(function)):
             options, call = streams.recorded(options), streams.seeded_next(call)
-        submission = self._connection.submit_task(function, call, options)
-        self._note(submission)
+        submission = self._note(self._connection.submit_task(function, call, options))
         return AsyncResult(self._connection, submission, name, is_single=True)
-
-    def _submit_map(
-        self, function: Function, calls: Sequence[Call], indices: Iterable[object] = ()
-    ) -> Submission:
-        """Submit calls. With a seed, `indices` has the streams of each."""
-        if calls:
-            if streams := self._streams_for(function):
-                calls = [*map(streams.seeded, calls, indices)]
-            options = self._options_with(streams)
-            submission = self._connection.submit_map(function, calls, options)
-            self._note(submission)
-            return submission
-        return Submission(self._connection.session_id, 0, time.time()).with_tasks(0)
-
-    def _submit_items(
-        self, function: Function, kind: int, sequences: Sequence[Iterable[object]]
-    ) -> list[Submission]:
-        if streams := self._streams:
-            kind, sequences = kind | SEEDED, streams.columns(sequences)
-        options = self._options_with(streams)
-        submissions = self._connection.submit_items(function, kind, sequences, options)
-        for submission in submissions:
-            self._note(submission)
-        return submissions or [self._submit_map(function, [])]
 
     def submit_graph(
         self, graph: Graph[N], jobs: Mapping[N, Callable[[], object]]
@@ -216,9 +177,9 @@ class LoadBalancedView(View):
         with collection_paused():
             predecessors = predecessors_of(graph)
             order = order_of(predecessors)
-            batch = self._prepare(order, jobs)
+            prepared = self._prepare(order, jobs)
             submissions = self._connection.submit_prepared(
-                batch, self._graph_options(order, predecessors, jobs)
+                prepared, self._graph_options(order, predecessors, jobs)
             )
             for node, submission in zip(order, submissions, strict=True):
                 self._note(submission)
@@ -258,7 +219,7 @@ class LoadBalancedView(View):
             if node not in jobs:
                 raise ValueError(f"there is no job for node {node!r}")
         kind = BOUND if self.bound else PLAIN
-        batch: list[PreparedTask] = []
+        prepared: list[PreparedTask] = []
         streams = self._streams
         # In the order of `jobs`, because that of a graph with sets differs between processes.
         indices = {} if streams is None else dict(zip(jobs, streams.calls, strict=False))
@@ -270,137 +231,70 @@ class LoadBalancedView(View):
             if streams is not None:
                 call = streams.seeded(call, indices[node])
             try:
-                batch.append(self._connection.prepare(function, call))
+                prepared.append(self._connection.prepare(function, call))
             except SerializationError as error:
                 raise SerializationError(f"the job of node {node!r}: {error}") from error
-        return batch
+        return prepared
 
     def _submit_waiting(self, function: Definition, args: tuple[object, ...]) -> AsyncResult:
         return self._submit(function, args, {}, bound=False)
 
-    def _call_each(
-        self, function: Definition, arguments: Sequence[tuple[object, ...]]
-    ) -> list[object]:
-        submission = self._submit_map(function, [(PLAIN, args, {}) for args in arguments])
-        result = AsyncResult(self._connection, submission, is_single=False).get_or_cancel()
-        assert isinstance(result, list)
-        return result
-
     # -- maps ------------------------------------------------------------------------------
 
-    def map_async(
-        self,
-        f: UserFunction,
-        /,
-        *sequences: Iterable[object],
-        bound: bool | None = None,
-        chunksize: SupportsIndex | None = None,
-        ordered: bool = True,
-        return_exceptions: bool = False,
-        fail_fast: bool = False,
-        label: str | None = None,
-        tags: Mapping[str, TagValue] | None = None,
-        seed: Seed | None = None,
-        cache: CacheChoice | None = None,
-        keep: bool | None = None,
-        save_as: str | None = None,
-        **others: Never,
+    def _checked_chunksize(self, chunksize: SupportsIndex | None) -> int | None:
+        return None if chunksize is None else check_chunksize(chunksize)
+
+    def _map(
+        self, f: UserFunction, kind: int, sequences: Columns, size: int, how: MapOptions
     ) -> AsyncMapResult:
-        """Call `f` on each item without waiting, with `chunksize` items per task; see `map`."""
-        refuse("map_async", others)
-        if not sequences:
-            raise ValueError("map needs at least one sequence")
-        check_iterable(sequences)
-        size = 1 if chunksize is None else check_chunksize(chunksize)
-        is_bound = self.bound if bound is None else bound
-        view = self.marked(label, tags, seed=seed, keep=keep, cache=cache)
-        how = {
-            "ordered": ordered,
-            "return_exceptions": return_exceptions,
-            "fail_fast": fail_fast,
-        }
-        if save_as is not None:
-            return view._map_saved(save_as, f, BOUND if is_bound else PLAIN, sequences, how)
-        if view._cache is not None:
-            return CachedCalls(view, f, bound=bound).map(sequences, **how)
-        lengths: list[int] | None = None
-        sequences = as_arguments(sequences)
         with numbering_items(size):
             if size == 1:
-                submissions = view._submit_items(f, BOUND if is_bound else PLAIN, sequences)
-            else:
-                kind = BOUND_CHUNK if is_bound else CHUNK
-                kwargs: dict[str, object] = (
-                    {"return_exceptions": True} if return_exceptions else {}
-                )
-                chunks = list(chunks_of_columns(sequences, size))
-                lengths = [len(chunk[0]) for chunk in chunks]
-                calls: list[Call] = [(kind, args, kwargs) for args in chunks]
-                indices = view._stream_indices()
-                parts = (indices[start : start + size] for start in itertools.count(0, size))
-                submissions = [view._submit_map(f, calls, parts)]
-        return AsyncMapResult(
-            self._connection,
-            submissions[0]
-            if len(submissions) == 1
-            else [place for each in submissions for place in places_of(each)],
-            submissions[0].name,
-            chunk_lengths=lengths,
-            ordered=ordered,
-            return_exceptions=return_exceptions,
-            fail_fast=fail_fast,
-        )
+                return self._map_items(f, kind, sequences, how)
+            chunks = list(chunks_of_columns(sequences, size))
+            calls = [chunk_call(kind, each, how["return_exceptions"]) for each in chunks]
+            indices = self._stream_indices()
+            parts = (indices[start : start + size] for start in itertools.count(0, size))
+            submission = self._submit_each(f, calls, parts)
+        lengths = [len(chunk[0]) for chunk in chunks]
+        return AsyncMapResult(self._connection, submission, chunk_lengths=lengths, **how)
 
-    def _map_saved(
-        self,
-        name: str,
-        f: UserFunction,
-        kind: int,
-        sequences: Sequence[Iterable[object]],
-        how: dict[str, bool],
+    def _map_items(
+        self, f: UserFunction, kind: int, sequences: Columns, how: MapOptions
     ) -> AsyncMapResult:
-        refuse_cache(self._cache, "a map with save_as")
+        """Submit a task for each item. Engines begin while later items are being pickled."""
+        submissions = self._connection.submit_items(f, *self._seeded(kind, sequences))
+        for submission in submissions:
+            self._note(submission)
+        if len(submissions) > 1:  # another thread has submitted tasks in between
+            places = [place for each in submissions for place in places_of(each)]
+            return AsyncMapResult(self._connection, places, submissions[0].name, **how)
+        submission = submissions[0] if submissions else self._submit_each(f, [])
+        return AsyncMapResult(self._connection, submission, **how)
+
+    def _seeded(self, kind: int, sequences: Columns) -> tuple[int, Columns, TaskOptions | None]:
+        """Return the kind, the arguments and the options of a map's tasks, with the seed."""
         if streams := self._streams:
             kind, sequences = kind | SEEDED, streams.columns(sequences)
-        calls, options = calls_of(kind, sequences), self._options_with(streams)
+        return kind, sequences, self._options_with(streams)
+
+    def _map_saved(
+        self, name: str, f: UserFunction, kind: int, sequences: Columns, how: MapOptions
+    ) -> AsyncMapResult:
+        refuse_cache(self._cache, "a map with save_as")
+        kind, sequences, options = self._seeded(kind, sequences)
+        calls = calls_of(kind, sequences)
         result, submissions = submit_saved(self._connection, name, f, calls, options, how)
         for submission in submissions:
             self._note(submission)
         return result
-
-    def map_parts(
-        self,
-        f: Callable[..., object],
-        sequences: Sequence[Sliceable],
-        *,
-        dist: str = "b",
-        chunksize: SupportsIndex | None = None,
-    ) -> AsyncJoinedResult:
-        """Call `f` on parts of the sequences, usually one per engine, and join the results."""
-        refuse_cache(self._cache, "a parallel function")
-        length = len(sequences[0])
-        if self._streams is not None:
-            count = length
-        elif chunksize is None:
-            count = min(len(self), length)
-        else:
-            count = -(-length // check_chunksize(chunksize))
-        parts = [partition(sequence, max(1, count), dist) for sequence in sequences]
-        kind = BOUND if self.bound else PLAIN
-        calls: list[Call] = [(kind, args, {}) for args in zip(*parts, strict=True)]
-        submission = self._submit_map(f, calls, self._stream_indices())
-        return AsyncJoinedResult(self._connection, submission, dist=dist)
 
     def _submitter(self) -> Callable[..., Submission]:
         options = self._options_with(self._streams)
 
         def submit(function: Function, *calls: Call) -> Submission:
             if len(calls) == 1:
-                submission = self._connection.submit_task(function, calls[0], options)
-            else:
-                submission = self._connection.submit_map(function, calls, options)
-            self._note(submission)
-            return submission
+                return self._note(self._connection.submit_task(function, calls[0], options))
+            return self._note(self._connection.submit_map(function, calls, options))
 
         return submit
 

@@ -14,7 +14,7 @@ import marshal
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from types import FunctionType, ModuleType
-from typing import NamedTuple, Protocol, cast
+from typing import ClassVar, NamedTuple, Protocol, cast
 
 from parallelz.client.initializers import state_of_step
 from parallelz.client.results.cached import (
@@ -94,9 +94,9 @@ class _View(Protocol):
     bound: bool
     _cache: Cache | None
     _connection: Connection
+    _is_balanced: ClassVar[bool]
     _streams: Streams | None
 
-    def _is_balanced(self) -> bool: ...
     def _options(self) -> TaskOptions | None: ...
     def _submitter(self) -> Callable[..., Submission]: ...
 
@@ -118,7 +118,7 @@ class CachedCalls:
         self._connection, self._cache = view._connection, view._cache
         self._function, self._streams = function, view._streams
         self._submit = view._submitter()
-        self._group_max = GROUP_MAX if view._is_balanced() else 1
+        self._group_max = GROUP_MAX if view._is_balanced else 1
         self._name = name_of(function)
         self._fixed: Fixed | None = None
         self._found_count = self._count = 0

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import time
-import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from keyword import iskeyword
-from typing import Never, SupportsIndex
+from typing import NoReturn, SupportsIndex
 
 import msgspec
 
@@ -18,33 +16,32 @@ from parallelz.client.initializers import add_step
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.joined_results import AsyncJoinedResult
 from parallelz.client.results.joining import check_dist
-from parallelz.client.results.map_results import AsyncMapResult, as_arguments
+from parallelz.client.results.map_results import AsyncMapResult, MapOptions, as_arguments
 from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.results.tables import cut
 from parallelz.client.suggestions import OF_VIEWS, explaining
-from parallelz.client.views.caching import CacheChoice, CachedCalls, refuse_cache
+from parallelz.client.views.caching import CachedCalls
 from parallelz.client.views.imports import recorded_imports
-from parallelz.client.views.keywords import refuse
 from parallelz.client.views.partition import (
-    Sliceable,
+    Columns,
     as_sliceable,
+    chunk_call,
     columns,
     items_named,
     partition,
     slices,
 )
-from parallelz.client.views.seeds import Seed
-from parallelz.client.views.view import Owner, View, builtin_task
+from parallelz.client.views.view import Owner, View
 from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CannotCache, ParallelzError
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import TaskOptions
-from parallelz.serialize.functions.definitions import Definition, named_definition
-from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, PLAIN, Call
+from parallelz.serialize.functions.definitions import Definition, builtin_task, named_definition
+from parallelz.serialize.payload import BOUND, PLAIN, Call
 from parallelz.serialize.reducers.dill_fallback import use_cloudpickle, use_dill
 from parallelz.serialize.reducers.unsendable import never_sent
-from parallelz.store.tags import TagValue
+from parallelz.system.warn_user import warn_user
 
 __tracebackhide__ = is_parallelz_error
 
@@ -58,6 +55,7 @@ class DirectView(View):
     lists in the same order. ``"all"`` means the engines that exist at the time of a call.
     """
 
+    _is_balanced = False
     __iter__ = None  # not a sequence, although it has a length and items
 
     def __init__(self, client: Owner, targets: int | str | Sequence[int] | None) -> None:
@@ -70,9 +68,6 @@ class DirectView(View):
         present = self._connection.ledger.engines.keys()
         is_all = chosen is None or isinstance(chosen, str)
         self._left_out = () if is_all else tuple(present - set(chosen or ()))
-
-    def _is_balanced(self) -> bool:
-        return False
 
     def _aim(self, chosen: int | list[int] | None) -> None:
         self._targets = "all" if chosen is None else chosen
@@ -108,7 +103,7 @@ class DirectView(View):
             first = next(streams.calls)  # as in a balanced view; other engines get others
             indices = [first, *((first, place) for place in range(1, len(engine_ids)))]
             calls = [call] * len(engine_ids)
-            submission = self._submit_parts(function, calls, engine_ids, indices)
+            submission = self._submit_each(function, calls, indices, engine_ids)
         else:
             options = self._options()
             submission = self._connection.submit_direct(function, call, engine_ids, options)
@@ -116,22 +111,8 @@ class DirectView(View):
         is_single = isinstance(self._targets, int)
         return AsyncResult(self._connection, submission, name, is_single=is_single)
 
-    def _submit_parts(
-        self,
-        function: Function,
-        calls: Sequence[Call],
-        engine_ids: Sequence[EngineId],
-        indices: Iterable[object] = (),
-    ) -> Submission:
-        """Submit a call to each engine. With a seed, `indices` has the streams of each."""
-        if calls:
-            if streams := self._streams_for(function):
-                calls = [*map(streams.seeded, calls, indices)]
-            options = self._options_with(streams)
-            submission = self._connection.submit_parts(function, calls, engine_ids, options)
-            self._note(submission)
-            return submission
-        return Submission(self._connection.session_id, 0, time.time(), ()).with_tasks(0)
+    def _turns(self, count: int) -> list[EngineId]:
+        return [*itertools.islice(itertools.cycle(self._engine_ids()), count)]
 
     def _submit_waiting(self, function: Definition, args: tuple[object, ...]) -> AsyncResult:
         # As a balanced task, because direct tasks wait for results among their arguments here.
@@ -139,19 +120,7 @@ class DirectView(View):
             self._options() or TaskOptions(), engine_ids=self._engine_ids()
         )
         submission = self._connection.submit_task(function, (PLAIN, args, {}), options)
-        self._note(submission)
-        return AsyncResult(self._connection, submission, is_single=True)
-
-    def _call_each(
-        self, function: Definition, arguments: Sequence[tuple[object, ...]]
-    ) -> list[object]:
-        engine_ids = self._engine_ids()
-        turns = [engine_ids[number % len(engine_ids)] for number in range(len(arguments))]
-        calls: list[Call] = [(PLAIN, args, {}) for args in arguments]
-        submission = self._submit_parts(function, calls, turns)
-        result = AsyncResult(self._connection, submission, is_single=False).get_or_cancel()
-        assert isinstance(result, list)
-        return result
+        return AsyncResult(self._connection, self._note(submission), is_single=True)
 
     def _submitter(self) -> Callable[[Function, Call], Submission]:
         options = self._options_with(self._streams)
@@ -160,9 +129,9 @@ class DirectView(View):
         def submit(function: Function, call: Call) -> Submission:
             engine_ids = self._engine_ids()
             engine_id = engine_ids[next(turns) % len(engine_ids)]
-            submission = self._connection.submit_direct(function, call, [engine_id], options)
-            self._note(submission)
-            return submission
+            return self._note(
+                self._connection.submit_direct(function, call, [engine_id], options)
+            )
 
         return submit
 
@@ -178,82 +147,31 @@ class DirectView(View):
 
     # -- maps ------------------------------------------------------------------------------
 
-    def map_async(
-        self,
-        f: UserFunction,
-        /,
-        *sequences: Iterable[object],
-        bound: bool | None = None,
-        chunksize: SupportsIndex | None = None,
-        ordered: bool = True,
-        return_exceptions: bool = False,
-        fail_fast: bool = False,
-        label: str | None = None,
-        tags: Mapping[str, TagValue] | None = None,
-        seed: Seed | None = None,
-        cache: CacheChoice | None = None,
-        keep: bool | None = None,
-        save_as: str | None = None,
-        **others: Never,
-    ) -> AsyncMapResult:
-        """Call `f` on each item without waiting, with one part per engine; see `map`."""
-        refuse("map_async", others)
-        if save_as is not None:
-            raise TypeError(
-                "save_as needs tasks that any engine can run again: use"
-                " rc.load_balanced_view(targets).map_async(..., save_as=...)"
-            )
+    def _checked_chunksize(self, chunksize: SupportsIndex | None) -> None:
         if chunksize is not None:
-            warnings.warn("`chunksize` is ignored unless load balancing", stacklevel=2)
-        view = self.marked(label, tags, seed=seed, keep=keep, cache=cache)
-        cols = columns(as_arguments(sequences) if view._cache is None else sequences)
-        if view._cache is not None:
-            return CachedCalls(view, f, bound=bound).map(
-                cols, ordered=ordered, return_exceptions=return_exceptions, fail_fast=fail_fast
-            )
-        engine_ids = self._engine_ids()
+            warn_user("`chunksize` is ignored unless load balancing")
+
+    def _map(
+        self, f: UserFunction, kind: int, sequences: Columns, size: int, how: MapOptions
+    ) -> AsyncMapResult:
+        """Give each engine one part."""
+        cols, engine_ids = columns(sequences), self._engine_ids()
         length = len(cols[0])
         parts = slices(length, min(len(engine_ids), length)) if length else []
-        kind = BOUND_CHUNK if (self.bound if bound is None else bound) else CHUNK
-        kwargs: dict[str, object] = {"return_exceptions": True} if return_exceptions else {}
-        calls: list[Call] = [
-            (kind, tuple(cut(col, part) for col in cols), kwargs) for part in parts
-        ]
+        chunks = (tuple(cut(col, part) for col in cols) for part in parts)
+        calls = [chunk_call(kind, each, how["return_exceptions"]) for each in chunks]
         self._connection.engine_names.note_call(f, (PLAIN, (), {}))
-        indices = map(view._stream_indices().__getitem__, parts)
+        indices = map(self._stream_indices().__getitem__, parts)
         with items_named(3, lambda call, place: parts[call].start + place):
-            submission = view._submit_parts(f, calls, engine_ids, indices)
-        return AsyncMapResult(
-            self._connection,
-            submission,
-            chunk_lengths=[part.stop - part.start for part in parts],
-            ordered=ordered,
-            return_exceptions=return_exceptions,
-            fail_fast=fail_fast,
-        )
+            submission = self._submit_each(f, calls, indices, engine_ids)
+        lengths = [part.stop - part.start for part in parts]
+        return AsyncMapResult(self._connection, submission, chunk_lengths=lengths, **how)
 
-    def map_parts(
-        self,
-        f: Callable[..., object],
-        sequences: Sequence[Sliceable],
-        *,
-        dist: str = "b",
-        chunksize: SupportsIndex | None = None,
-    ) -> AsyncJoinedResult:
-        """Call `f` on one part of the sequences per engine, and join the results."""
-        refuse_cache(self._cache, "a parallel function")
-        if chunksize is not None:
-            warnings.warn("`chunksize` is ignored unless load balancing", stacklevel=3)
-        engine_ids = self._engine_ids()
-        count = max(1, min(len(engine_ids), len(sequences[0])))
-        if self._streams is not None:
-            count = max(1, len(sequences[0]))
-            engine_ids = [*itertools.islice(itertools.cycle(engine_ids), count)]
-        parts = [partition(sequence, count, dist) for sequence in sequences]
-        kind = BOUND if self.bound else PLAIN
-        calls: list[Call] = [(kind, args, {}) for args in zip(*parts, strict=True)]
-        submission = self._submit_parts(f, calls, engine_ids, self._stream_indices())
-        return AsyncJoinedResult(self._connection, submission, dist=dist)
+    def _map_saved(self, *_: object) -> NoReturn:
+        raise TypeError(
+            "save_as needs tasks that any engine can run again: use"
+            " rc.load_balanced_view(targets).map_async(..., save_as=...)"
+        )
 
     # -- namespaces ------------------------------------------------------------------------
 
@@ -302,7 +220,7 @@ class DirectView(View):
             names=values,
             skipped=self._left_out,
         )
-        submission = submission or self._submit_parts(builtin_task("push"), [], [])
+        submission = submission or self._submit_each(builtin_task("push"), [])
         self._note(submission)
         return AsyncResult(connection, submission, "push", is_single=is_single)
 
@@ -370,16 +288,8 @@ class DirectView(View):
         targets
             Use these engines instead of those of the view.
         """
-        return self._finish(self._at(targets)._scattered(key, seq, dist, flatten), block)
-
-    def _scattered(
-        self,
-        key: str,
-        seq: Iterable[object],
-        dist: str,
-        flatten: bool,  # noqa: FBT001
-    ) -> AsyncResult:
-        engine_ids = self._engine_ids()
+        view = self._at(targets)
+        engine_ids = view._engine_ids()
         sequence = as_sliceable(*as_arguments([seq]))
         parts: list[object] = [
             cut(part, 0) if flatten and len(part) == 1 else part
@@ -389,9 +299,10 @@ class DirectView(View):
         self._connection.engine_names.note_push({key: parts})
         numbers = partition(range(len(sequence)), len(engine_ids), dist)
         with items_named(4, lambda call, place: numbers[call][place]):
-            submission = self._submit_parts(builtin_task("push"), calls, engine_ids)
-        is_single = isinstance(self._targets, int)
-        return AsyncResult(self._connection, submission, "scatter", is_single=is_single)
+            submission = view._submit_each(builtin_task("push"), calls, (), engine_ids)
+        is_single = isinstance(view._targets, int)
+        result = AsyncResult(self._connection, submission, "scatter", is_single=is_single)
+        return self._finish(result, block)
 
     def gather(
         self,
@@ -419,17 +330,11 @@ class DirectView(View):
             over that gives the items (for data frames and tables: the parts) as they arrive.
         """
         check_dist(dist)
-        return self._finish(self._at(targets)._gathered(key, dist), block)
-
-    def _gathered(self, key: str, dist: str) -> AsyncResult:
-        submission = self._connection.submit_direct(
-            builtin_task("pull"),
-            (BOUND, (_name_of(key),), {}),
-            self._engine_ids(),
-            self._options(),
-        )
-        self._note(submission)
-        return AsyncJoinedResult(self._connection, submission, "gather", dist=dist)
+        view, pull = self._at(targets), builtin_task("pull")
+        call: Call = (BOUND, (_name_of(key),), {})
+        sent = self._connection.submit_direct(pull, call, view._engine_ids(), view._options())
+        result = AsyncJoinedResult(self._connection, self._note(sent), "gather", dist=dist)
+        return self._finish(result, block)
 
     def clear(
         self,
@@ -583,3 +488,11 @@ def ask_first_engine(view: DirectView, name: str, *args: object) -> ResultValue:
         with contextlib.suppress(RuntimeError):  # the answer has arrived meanwhile
             result.abort()
     return None
+
+
+@never_sent
+class BroadcastView(DirectView):
+    """A `DirectView` whose results are always lists, even for a single engine.
+
+    It is not faster, because any `DirectView` sends a call only once for all its engines.
+    """

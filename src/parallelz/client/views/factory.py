@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from parallelz.client.engines import Targets, is_all, resolve
 from parallelz.client.views.balanced import LoadBalancedView
-from parallelz.client.views.broadcast import BroadcastView
-from parallelz.client.views.direct import DirectView
+from parallelz.client.views.direct import BroadcastView, DirectView
 from parallelz.client.views.view import Owner, View
 
 _Chosen = int | list[int] | None  # engine ids; None: all engines at the time of each call
@@ -26,7 +25,7 @@ class ViewCache:
         key = (is_balanced, tuple(chosen) if isinstance(chosen, list) else chosen)
         found = self._views.get(key)
         if found is None:
-            make = _balanced if is_balanced else _direct
+            make = balanced_view if is_balanced else direct_view
             found = self._views.setdefault(key, make(client, chosen))
         return found
 
@@ -37,12 +36,14 @@ class ViewCache:
 
 def direct_view(client: Owner, targets: Targets) -> DirectView:
     """Return a new direct view."""
-    return _direct(client, _chosen(client, targets))
+    chosen = _chosen(client, targets)
+    return DirectView(client, "all" if chosen is None else chosen)
 
 
 def balanced_view(client: Owner, targets: Targets) -> LoadBalancedView:
     """Return a new load-balanced view."""
-    return _balanced(client, _chosen(client, targets))
+    chosen = _chosen(client, targets)
+    return LoadBalancedView(client, [chosen] if isinstance(chosen, int) else chosen)
 
 
 def broadcast_view(client: Owner, targets: Targets) -> BroadcastView:
@@ -66,11 +67,3 @@ def with_dependencies(view: View, **conditions: object) -> View:
 
 def _chosen(client: Owner, targets: Targets) -> _Chosen:
     return None if is_all(targets) else resolve(client.connection, targets)
-
-
-def _direct(client: Owner, chosen: _Chosen) -> DirectView:
-    return DirectView(client, "all" if chosen is None else chosen)
-
-
-def _balanced(client: Owner, chosen: _Chosen) -> LoadBalancedView:
-    return LoadBalancedView(client, [chosen] if isinstance(chosen, int) else chosen)

@@ -1,18 +1,222 @@
-"""Sets several options of a view at once, for good or for a ``with`` block."""
+"""The options of views: how they are declared and set, and why a keyword is refused.
+
+Each option of tasks is declared once: in `View`, or in `LoadBalancedView` if it only makes
+sense for balanced tasks. The declaration is the attribute with its check, a keyword of
+`with_flags` and similar methods, and a field of the `protocol.messages.TaskOptions` that each
+task carries.
+"""
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, ContextDecorator
+from typing import Any, Generic, Self, TypeVar, overload
 
-from parallelz.client.views.task_option import changing_among, changing_options_of, options_of
+from msgspec import structs
+
+from parallelz.options.values import nearest
+from parallelz.protocol.messages import TaskOptions
+
+T = TypeVar("T")
+
+DECLARED_NAMES: set[str] = set()
+"""The names of the options of all kinds of views."""
+_REASONS = {
+    ("map_sync", "block"): "it always waits; map takes block=False",
+    ("map_async", "block"): "it never waits; map takes block=True",
+    ("map_async", "max_outstanding"): (
+        "it submits all tasks at once; imap, or map with block=True, reads the input as"
+        " results come"
+    ),
+    ("imap", "block"): "it returns an iterator at once, which waits for each result",
+    ("imap", "fail_fast"): "it raises the first exception where it occurs; close it then",
+    ("imap", "save_as"): "its input may be endless; iterate over map_async(..., save_as=...)",
+    ("reduce", "bound"): "f gets two items and nothing else",
+    ("reduce", "chunksize"): "each engine combines one run of neighbours",
+    ("reduce", "max_outstanding"): "it never has more than one task per engine",
+    ("reduce", "ordered"): "it always keeps the order",
+    ("reduce", "return_exceptions"): "an exception cannot be combined with other items",
+}
+
+_ADVICE = {  # on keywords of other libraries
+    **dict.fromkeys(("chunk_size", "batch_size"), "Did you mean chunksize? "),
+    **dict.fromkeys(
+        ("progress", "progress_bar"),
+        "For a progress bar, use map_async(...).wait_interactive(). ",
+    ),
+    **dict.fromkeys(
+        ("n_jobs", "max_workers"),
+        "To use fewer engines, choose them: rc.load_balanced_view([0, 1]). ",
+    ),
+}
+
+
+def _identity(value: object) -> object:
+    return value
+
+
+class TaskOption(Generic[T]):
+    """An attribute of views that becomes an option of their tasks.
+
+    Parameters
+    ----------
+    field
+        The field of `TaskOptions` that it becomes.
+    default
+        Its value in a new view.
+    check
+        Given the name of the attribute and a new value, returns what to keep, or raises
+        TypeError or ValueError.
+    send
+        Returns what `field` is for a value that is kept; None: the default of the field.
+    is_lasting
+        False: users may change the value in place. So it is kept as it is, and `send` checks
+        and converts it again for each task.
+    """
+
+    def __init__(
+        self,
+        field: str,
+        default: T,
+        check: Callable[[str, object], T],
+        send: Callable[[T], object] = _identity,
+        *,
+        is_lasting: bool = True,
+    ) -> None:
+        self.field = field
+        self.send = send
+        self.is_lasting = is_lasting
+        self._default = default
+        self._check = check
+        self._name = ""
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+        DECLARED_NAMES.add(name)
+
+    @overload
+    def __get__(self, view: None, owner: type) -> Self: ...
+    @overload
+    def __get__(self, view: object, owner: type) -> T: ...
+
+    def __get__(self, view: object, owner: type) -> Self | T:
+        if view is None:
+            return self
+        value: T = vars(view).get(self._name, self._default)
+        return value
+
+    def __set__(self, view: object, value: T) -> None:
+        vars(view)[self._name] = self._check(self._name, value)
+
+
+Changing = tuple[tuple[TaskOption[Any], Any], ...]
+"""Options that are converted again for each task, with their values."""
+
+
+@functools.cache
+def options_of(kind: type) -> Mapping[str, TaskOption[Any]]:
+    """Return the options that a class of views declares or inherits, by name."""
+    return {
+        name: value
+        for base in reversed(kind.__mro__)
+        for name, value in vars(base).items()
+        if isinstance(value, TaskOption)
+    }
+
+
+@functools.cache
+def changing_options_of(kind: type) -> Mapping[str, TaskOption[Any]]:
+    """Return those options whose values users may change in place."""
+    return {name: option for name, option in options_of(kind).items() if not option.is_lasting}
+
+
+def changing_among(kind: type, values: Mapping[str, Any]) -> Changing:
+    """Return the options that users may change in place, as far as they are set."""
+    found = [
+        (option, value)
+        for name, option in changing_options_of(kind).items()
+        if (value := values.get(name)) is not None
+    ]
+    return tuple(found)
+
+
+def lasting_options(
+    kind: type, values: Mapping[str, Any], **others: object
+) -> TaskOptions | None:
+    """Prepare the other options for tasks; None: all have their defaults.
+
+    All tasks get the same object, because then `wire.outgoing.outbox` can send several as one
+    message.
+
+    Parameters
+    ----------
+    kind, values
+        The class of views, and the values of its options by name.
+    **others
+        Further fields of `TaskOptions`.
+    """
+    chosen = [
+        (option, values[name])
+        for name, option in options_of(kind).items()
+        if name in values and option.is_lasting
+    ]
+    lasting = TaskOptions(**_fields(chosen), **others)  # type: ignore[arg-type]
+    return None if lasting == TaskOptions() else lasting
+
+
+def with_changing(lasting: TaskOptions | None, changing: Changing) -> TaskOptions | None:
+    """Return the options for one task, or None if it has none."""
+    fields = _fields(changing)
+    if not fields:
+        return lasting
+    return TaskOptions(**fields) if lasting is None else structs.replace(lasting, **fields)
+
+
+def _fields(chosen: Iterable[tuple[TaskOption[Any], Any]]) -> dict[str, Any]:
+    fields: dict[str, Any] = {}
+    for option, value in chosen:
+        sent = option.send(value)
+        if sent is not None:
+            fields[option.field] = sent
+    return fields
+
+
+# -- setting several at once -----------------------------------------------------------
 
 
 @functools.cache
 def flags_of(kind: type) -> tuple[str, ...]:
     """Return the names of all options of a class of views."""
     return ("block", "bound", "track", "seed", "cache", *options_of(kind))
+
+
+def flags_set(view: Any) -> dict[str, object]:  # noqa: ANN401 - a `View`
+    """Return the options that were set, as they are shown."""
+    kind: type = type(view)
+    flags = {name: vars(view)[name] for name in flags_of(kind) if name in vars(view)}
+    if view.block:
+        flags["block"] = True
+    if view.seed is not None:
+        flags["seed"] = view.seed
+    if view.cache is not False:
+        flags["cache"] = str(view.cache.directory)
+    return flags
+
+
+def check_attribute(view: Any, name: str, value: object) -> None:  # noqa: ANN401 - a `View`
+    """Raise AttributeError if an assignment would have no effect."""
+    kind: type = type(view)
+    if name in ("targets", "balanced"):
+        wanted = {"targets": view.targets, "balanced": view.balanced, name: value}
+        raise AttributeError(
+            f"Cannot set View `{name}` after construction! Make another view:"
+            f" client.view({wanted['targets']!r}, balanced={wanted['balanced']!r})"
+        )
+    if not (name in flags_of(kind) or name.startswith("_") or hasattr(kind, name)):
+        raise AttributeError(
+            f"a {kind.__name__} has no {name!r}: {nearest(name, flags_of(kind))}"
+        )
 
 
 def change_flags(view: object, flags: Mapping[str, object]) -> Mapping[str, object]:
@@ -62,3 +266,25 @@ class TemporaryFlags(ContextDecorator, AbstractContextManager[None]):
 
     def __exit__(self, *_: object) -> None:
         _restore(self._view, self._before.pop())
+
+
+# -- keywords that a method lacks ------------------------------------------------------
+
+
+def refuse(method: str, keywords: Iterable[str]) -> None:
+    """Raise TypeError for the first of these unsupported keywords."""
+    for name in keywords:
+        reason = _REASONS.get((method, name))
+        if reason is None and name in DECLARED_NAMES:
+            raise TypeError(
+                f"{method} takes no {name}: it is an option of load-balanced views, as in"
+                f" lv.with_flags({name}=...).{method}(...). If it is for your function, pass"
+                f" functools.partial(f, {name}=...)"
+            )
+        if reason is None:
+            raise TypeError(
+                f"{method}() got an unexpected keyword argument {name!r}."
+                f" {_ADVICE.get(name, '')}If it is for your function, pass"
+                f" functools.partial(f, {name}=...)"
+            )
+        raise TypeError(f"{method} takes no {name}: {reason}")

@@ -22,7 +22,7 @@ from parallelz.client.results.outcomes import Failed, is_parallelz_error, outcom
 from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.results.slice_values import SliceValues
 from parallelz.client.tasks import abort
-from parallelz.client.views.partition import check_chunksize, numbering_items
+from parallelz.client.views.partition import check_chunksize, chunk_call, numbering_items
 from parallelz.client.views.seeds import Streams
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import without_partial
@@ -30,7 +30,7 @@ from parallelz.client.wire.outgoing.definitions import Fixed, Function
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.options.values import integer_of
-from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, PLAIN, Call
+from parallelz.serialize.payload import BOUND, PLAIN, Call
 from parallelz.serialize.reducers.arrays import array_type
 
 T = TypeVar("T")
@@ -121,7 +121,7 @@ class Feed:
         self._ledger = ledger
         self._submit = submit
         self._streams = streams
-        self._is_bound = is_bound
+        self._kind = BOUND if is_bound else PLAIN
         indices = () if streams is None else [streams.indices]
         rows = zip(*as_arguments(sequences), *indices, strict=False)
         self._chunks = _chunks_of(rows, 1 if chunksize is None else check_chunksize(chunksize))
@@ -152,14 +152,11 @@ class Feed:
         return Group(self._ledger, submission, lengths, first)
 
     def _call_for(self, chunk: Chunk) -> Call:
-        call: Call
-        if len(chunk) == 1:
-            call = (BOUND if self._is_bound else PLAIN, chunk[0], {})
-        else:
-            kind = BOUND_CHUNK if self._is_bound else CHUNK
-            call = (kind, tuple(zip(*chunk, strict=True)), {})
-            if self.return_exceptions:
-                call[2]["return_exceptions"] = True
+        call: Call = (self._kind, chunk[0], {})
+        if len(chunk) > 1:
+            call = chunk_call(
+                self._kind, tuple(zip(*chunk, strict=True)), self.return_exceptions
+            )
         return call if self._streams is None else self._streams.seeded_by_last(call)
 
 

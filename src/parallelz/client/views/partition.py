@@ -18,9 +18,11 @@ from parallelz.client.results.tables import cut, kind_of
 from parallelz.errors import SerializationError
 from parallelz.options.values import integer_of
 from parallelz.protocol.safe_strings import brief_repr
-from parallelz.serialize.payload import describe_unpicklable
+from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, Call, describe_unpicklable
 
 T = TypeVar("T")
+Columns = Sequence[Iterable[object]]
+"""The sequences of a map: one for each argument of its function."""
 
 
 class Sliceable(Protocol):
@@ -57,6 +59,13 @@ def check_iterable(sequences: Sequence[object]) -> None:
                 f" ({type(each).__name__}). To give each call the same value, use"
                 " functools.partial or a lambda"
             )
+
+
+def check_sequences(method: str, sequences: Sequence[object]) -> None:
+    """Check that a map has sequences; see `check_iterable`."""
+    if not sequences:
+        raise ValueError(f"{method} needs at least one sequence")
+    check_iterable(sequences)
 
 
 def slices(length: int, part_count: int, dist: str = "b") -> list[slice]:
@@ -118,6 +127,12 @@ def chunks_of_columns(
             yield tuple(zip(*rows, strict=True))
 
 
+def chunk_call(kind: int, columns: tuple[object, ...], return_exceptions: bool) -> Call:  # noqa: FBT001
+    """Return one call for several items, each of which would be a call of this kind."""
+    kwargs: dict[str, object] = {"return_exceptions": True} if return_exceptions else {}
+    return BOUND_CHUNK if kind == BOUND else CHUNK, columns, kwargs
+
+
 def _is_plain_sequence(candidate: Item) -> bool:
     """Return whether slices have the same items as the object, which is not always true."""
     if type(candidate) in (list, tuple, range):
@@ -132,17 +147,7 @@ def columns(sequences: Sequence[Iterable[object]]) -> tuple[Sequence[object], ..
     Arrays, ranges and lists keep their types. Other iterables become lists, and an endless one
     is read only up to the shortest length. The items of a data frame or table are its columns,
     as for the built-in `map`.
-
-    Raises
-    ------
-    ValueError
-        If there is no sequence.
-    TypeError
-        If one is not iterable.
     """
-    if not sequences:
-        raise ValueError("map needs at least one sequence")
-    check_iterable(sequences)
     sequences = [
         list(each) if (kind := kind_of(each)) and not kind.has_items else each
         for each in sequences

@@ -14,6 +14,7 @@ import msgspec
 
 from parallelz.client import history
 from parallelz.client.results.async_result import AsyncResult
+from parallelz.client.results.map_results import MapOptions
 from parallelz.client.results.saved import SavedHubResult, SavedMapResult, statuses_of, tasks_of
 from parallelz.client.results.task_group import Place
 from parallelz.client.views.partition import items_named
@@ -44,12 +45,9 @@ def submit_saved(
     function: UserFunction,
     calls: Iterable[Call],
     options: TaskOptions | None,
-    how: dict[str, bool],
+    how: MapOptions,
 ) -> tuple[SavedMapResult, list[Submission]]:
-    """Submit a map under a name, all or nothing; return its result and its tasks.
-
-    `how` has the keywords ``ordered``, ``return_exceptions`` and ``fail_fast`` of the map.
-    """
+    """Submit a map under a name, all or nothing; return its result and its tasks."""
     saved_maps.check_free(name)
     if connection.definitions.heritage is not None:
         raise ValueError(

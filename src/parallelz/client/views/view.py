@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import functools
+import time
 from abc import ABC, abstractmethod
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -11,13 +12,13 @@ from contextlib import AbstractContextManager
 from itertools import chain
 from pathlib import Path
 from types import MappingProxyType
-from typing import Literal, Never, Protocol, Self, SupportsIndex, overload
+from typing import ClassVar, Literal, Never, Protocol, Self, SupportsIndex, overload
 
 from parallelz.client import engines, history, tasks
 from parallelz.client.engines import Targets, is_all
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.joined_results import AsyncJoinedResult
-from parallelz.client.results.map_results import AsyncMapResult
+from parallelz.client.results.map_results import AsyncMapResult, MapOptions, as_arguments
 from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.results.registry import ResultRegistry
 from parallelz.client.results.task_group import CANCEL_GRACE_S
@@ -26,7 +27,19 @@ from parallelz.client.tasks import Awaited, Jobs
 from parallelz.client.views import saving
 from parallelz.client.views.caching import CacheChoice, CachedCalls, cache_of, refuse_cache
 from parallelz.client.views.executor import ViewExecutor
-from parallelz.client.views.flags import TemporaryFlags, change_flags, flags_of
+from parallelz.client.views.flags import (
+    Changing,
+    TaskOption,
+    TemporaryFlags,
+    change_flags,
+    changing_among,
+    changing_options_of,
+    check_attribute,
+    flags_set,
+    lasting_options,
+    refuse,
+    with_changing,
+)
 from parallelz.client.views.imap import (
     Feed,
     LazyMapIterator,
@@ -35,10 +48,9 @@ from parallelz.client.views.imap import (
     limit_of,
     submitter_of,
 )
-from parallelz.client.views.keywords import refuse
 from parallelz.client.views.option_checks import checked_flag, checked_label, checked_tags
-from parallelz.client.views.partition import Sliceable, check_iterable
-from parallelz.client.views.reduction import reduced
+from parallelz.client.views.partition import Columns, Sliceable, check_sequences, partition
+from parallelz.client.views.reduction import Runs, reduced
 from parallelz.client.views.remote import (
     P,
     ParallelFunction,
@@ -48,23 +60,15 @@ from parallelz.client.views.remote import (
     remote,
 )
 from parallelz.client.views.seeds import Seed, Streams, streams_of
-from parallelz.client.views.task_option import (
-    Changing,
-    TaskOption,
-    changing_among,
-    changing_options_of,
-    lasting_options,
-    with_changing,
-)
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import EngineId, TaskId, task_id_of
-from parallelz.options.values import nearest
 from parallelz.protocol.messages import TaskOptions
-from parallelz.serialize.functions.definitions import Definition, named_definition
+from parallelz.serialize.functions.definitions import Definition, builtin_task, named_definition
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.imported_names import imports_in
+from parallelz.serialize.payload import BOUND, PLAIN, Call
 from parallelz.store.result_cache import Cache
 from parallelz.store.tags import TagValue
 from parallelz.system.text_files import read_text
@@ -72,12 +76,6 @@ from parallelz.system.text_files import read_text
 __tracebackhide__ = is_parallelz_error
 
 _TO_CALL = ". To call a function, use apply_sync(f, *args)"
-
-
-@functools.cache
-def builtin_task(name: str) -> Definition:
-    """Return the definition of a function that engines have built in."""
-    return named_definition("parallelz.engine.tasks.builtin_tasks", name)
 
 
 class Owner(Protocol):
@@ -116,6 +114,7 @@ class View(ABC):
     tags = TaskOption[Mapping[str, TagValue]]("tags", MappingProxyType({}), checked_tags, dict)
     keep = TaskOption[bool]("keep", False, checked_flag)  # noqa: FBT003
 
+    _is_balanced: ClassVar[bool]
     _lasting: list[TaskOptions | None]  # prepared options; empty: they must be prepared again
     _changing: Changing = ()
     _streams: Streams | None = None
@@ -138,15 +137,7 @@ class View(ABC):
 
     def _repr_html_(self) -> str:
         """Return what notebooks show: the engines, and the options that were set."""
-        kind = type(self)
-        options = {name: vars(self)[name] for name in flags_of(kind) if name in vars(self)}
-        if self.block:
-            options["block"] = True
-        if self.seed is not None:
-            options["seed"] = self.seed
-        if self._cache is not None:
-            options["cache"] = str(self._cache.directory)
-        return view_html(kind.__name__, self._connection, self._targets, options)
+        return view_html(type(self).__name__, self._connection, self._targets, flags_set(self))
 
     def __len__(self) -> int:
         if isinstance(self._targets, int):
@@ -170,36 +161,16 @@ class View(ABC):
         """The engines of the view, which never change."""
         return list(self._targets) if isinstance(self._targets, list) else self._targets
 
-    @targets.setter
-    def targets(self, value: object) -> None:
-        raise AttributeError(
-            "Cannot set View `targets` after construction! Make another view:"
-            f" client.view({value!r}, balanced={self.balanced})"
-        )
-
     @property
     def balanced(self) -> bool:
         """Whether one engine runs each call. Otherwise all of them do."""
-        return self._is_balanced()
-
-    @balanced.setter
-    def balanced(self, value: object) -> None:
-        raise AttributeError(
-            "Cannot set View `balanced` after construction! Make another view:"
-            f" client.view({self.targets!r}, balanced={value!r})"
-        )
-
-    @abstractmethod
-    def _is_balanced(self) -> bool: ...
+        return self._is_balanced
 
     # -- attributes ------------------------------------------------------------------------
 
     def __setattr__(self, name: str, value: object) -> None:
         kind = type(self)
-        if not (name in flags_of(kind) or name.startswith("_") or hasattr(kind, name)):
-            raise AttributeError(
-                f"a {kind.__name__} has no {name!r}: {nearest(name, flags_of(kind))}"
-            )
+        check_attribute(self, name, value)
         super().__setattr__(name, value)
         if name in changing_options_of(kind):
             vars(self)["_changing"] = changing_among(kind, vars(self))
@@ -284,7 +255,7 @@ class View(ABC):
         """Return the options for a task, or None if it has none."""
         prepared = self._lasting
         if not prepared:
-            choice = self._choice()
+            choice = self.targets if self._is_balanced else None
             prepared.append(lasting_options(type(self), vars(self), engine_ids=choice))
         return with_changing(prepared[0], self._changing) if self._changing else prepared[0]
 
@@ -299,10 +270,6 @@ class View(ABC):
     def _options_with(self, streams: Streams | None) -> TaskOptions | None:
         """Return the options for a task that may have a seed."""
         return self._options() if streams is None else streams.recorded(self._options())
-
-    def _choice(self) -> list[EngineId] | None:
-        """Return the engines that may run a balanced task; None: all."""
-        return None
 
     # -- calls -----------------------------------------------------------------------------
 
@@ -358,6 +325,28 @@ class View(ABC):
         bound: bool,
         name: str = "",
     ) -> AsyncResult: ...
+
+    def _submit_each(
+        self,
+        function: Function,
+        calls: Sequence[Call],
+        indices: Iterable[object] = (),
+        engine_ids: Sequence[EngineId] | None = None,
+    ) -> Submission:
+        """Submit a task for each call. With a seed, `indices` has the streams of each."""
+        connection = self._connection
+        if not calls:
+            return Submission(connection.session_id, 0, time.time()).with_tasks(0)
+        if streams := self._streams_for(function):
+            calls = [*map(streams.seeded, calls, indices)]
+        options = self._options_with(streams)
+        if engine_ids := engine_ids or self._turns(len(calls)):
+            return self._note(connection.submit_parts(function, calls, engine_ids, options))
+        return self._note(connection.submit_map(function, calls, options))
+
+    def _turns(self, count: int) -> list[EngineId] | None:
+        """Return an engine for each of `count` tasks; None: the controller chooses them."""
+        return None
 
     def _builtin_task(self, name: str, *args: object) -> AsyncResult:
         return self._submit(builtin_task(name), args, {}, bound=True, name=name)
@@ -433,7 +422,6 @@ class View(ABC):
 
     # -- maps ------------------------------------------------------------------------------
 
-    @abstractmethod
     def map_async(
         self,
         f: UserFunction,
@@ -453,8 +441,37 @@ class View(ABC):
         **others: Never,
     ) -> AsyncMapResult:
         """Call `f` on each item without waiting; see `map`."""
+        refuse("map_async", others)
+        check_sequences("map", sequences)
+        size = self._checked_chunksize(chunksize) or 1
+        kind = BOUND if (self.bound if bound is None else bound) else PLAIN
+        view = self.marked(label, tags, seed=seed, keep=keep, cache=cache)
+        how = MapOptions(
+            ordered=ordered, return_exceptions=return_exceptions, fail_fast=fail_fast
+        )
+        if save_as is not None:
+            return view._map_saved(save_as, f, kind, sequences, how)
+        if view._cache is not None:
+            return CachedCalls(view, f, bound=bound).map(sequences, **how)
+        sequences = as_arguments(sequences)
+        return view._map(f, kind, sequences, size, how)
 
     @abstractmethod
+    def _checked_chunksize(self, chunksize: SupportsIndex | None) -> int | None:
+        """Return how many items each task gets; None if the user has not chosen that."""
+
+    @abstractmethod
+    def _map(
+        self, f: UserFunction, kind: int, sequences: Columns, size: int, how: MapOptions
+    ) -> AsyncMapResult:
+        """Submit a map whose tasks have `size` items each, as far as the view allows that."""
+
+    @abstractmethod
+    def _map_saved(
+        self, name: str, f: UserFunction, kind: int, sequences: Columns, how: MapOptions
+    ) -> AsyncMapResult:
+        """Submit a map with ``save_as``."""
+
     def map_parts(
         self,
         f: Callable[..., object],
@@ -463,7 +480,15 @@ class View(ABC):
         dist: str = "b",
         chunksize: SupportsIndex | None = None,
     ) -> AsyncJoinedResult:
-        """Call `f` on parts of sequences, and join the results."""
+        """Call `f` on parts of the sequences, usually one per engine, and join the results."""
+        refuse_cache(self._cache, "a parallel function")
+        length, size = len(sequences[0]), self._checked_chunksize(chunksize)
+        count = min(len(self), length) if size is None else -(-length // size)
+        count = max(1, count if self._streams is None else length)
+        parts = zip(*(partition(each, count, dist) for each in sequences), strict=True)
+        calls: list[Call] = [(BOUND if self.bound else PLAIN, args, {}) for args in parts]
+        submission = self._submit_each(f, calls, self._stream_indices())
+        return AsyncJoinedResult(self._connection, submission, dist=dist)
 
     def map(
         self,
@@ -535,28 +560,25 @@ class View(ABC):
         CompositeError
             If several items have failed. It contains their errors.
         """
+        view = self.marked(label, tags, seed=seed, cache=cache)
         how: dict[str, ResultValue] = {
             "bound": bound,
             "chunksize": chunksize,
             "ordered": ordered,
             "return_exceptions": return_exceptions,
-            "label": label,
-            "tags": tags,
-            "seed": seed,
-            "cache": cache,
         }
         if save_as is not None:
             how["save_as"] = save_as
         is_blocking = self._is_blocking(block)
         if max_outstanding is None:
-            result = self.map_async(f, *sequences, **how, fail_fast=fail_fast, keep=keep)
+            result = view.map_async(f, *sequences, **how, fail_fast=fail_fast, keep=keep)
             del sequences  # so that each result among them is freed after its task
             return result.get_or_cancel() if is_blocking else result
         if not is_blocking:
             raise ValueError(
                 "max_outstanding is for maps that block; imap gives results as they come"
             )
-        with self.imap(f, *sequences, max_outstanding=max_outstanding, **how) as results:
+        with view.imap(f, *sequences, max_outstanding=max_outstanding, **how) as results:
             return list(results)
 
     def map_sync(
@@ -579,7 +601,7 @@ class View(ABC):
     ) -> list[ResultValue]:
         """Call `f` on each item and return the list of results; see `map`."""
         refuse("map_sync", others)
-        result = self.map(
+        result = self.marked(label, tags, seed=seed, cache=cache).map(
             f,
             *sequences,
             block=max_outstanding is not None,
@@ -589,17 +611,10 @@ class View(ABC):
             return_exceptions=return_exceptions,
             fail_fast=fail_fast,
             max_outstanding=max_outstanding,
-            label=label,
-            tags=tags,
-            seed=seed,
-            cache=cache,
             save_as=save_as,
         )
         del sequences  # as in `map`
-        values: list[ResultValue] = (
-            result if isinstance(result, list) else result.get_or_cancel()
-        )
-        return values
+        return result if isinstance(result, list) else result.get_or_cancel()
 
     def imap(
         self,
@@ -640,9 +655,7 @@ class View(ABC):
             See `map`.
         """
         refuse("imap", others)
-        if not sequences:
-            raise ValueError("imap needs at least one sequence")
-        check_iterable(sequences)
+        check_sequences("imap", sequences)
         is_bound = self.bound if bound is None else bound
         view = self.marked(label, tags, seed=seed, cache=cache)
         limit = limit_of(max_outstanding, self.__len__)
@@ -676,7 +689,6 @@ class View(ABC):
         /,
         *initial: R,
         block: Literal[True] = True,
-        **others: Never,
     ) -> R: ...
     @overload
     def reduce(
@@ -686,7 +698,6 @@ class View(ABC):
         /,
         *initial: R,
         block: Literal[False],
-        **others: Never,
     ) -> AsyncResult: ...
 
     def reduce(
@@ -724,11 +735,10 @@ class View(ABC):
         del sequence  # as in `map`
         return finish()  # type: ignore[no-any-return]
 
-    @abstractmethod
-    def _call_each(
-        self, function: Definition, arguments: Sequence[tuple[object, ...]]
-    ) -> list[object]:
-        """Call the function with each of these arguments; return the results."""
+    def _call_each(self, function: Definition, arguments: Runs) -> ResultValue:
+        """Call the function with each of these arguments; return the list of results."""
+        submission = self._submit_each(function, [(PLAIN, args, {}) for args in arguments])
+        return AsyncResult(self._connection, submission, is_single=False).get_or_cancel()
 
     @abstractmethod
     def _submit_waiting(self, function: Definition, args: tuple[object, ...]) -> AsyncResult:
@@ -766,7 +776,8 @@ class View(ABC):
 
     # -- tasks and control -----------------------------------------------------------------
 
-    def _note(self, submission: Submission) -> None:
+    def _note(self, submission: Submission) -> Submission:
+        """Add tasks to the history of the view, and return them."""
         first, runs = submission.first_number, self._runs
         end = first + submission.count
         # Nothing is called between the condition and its consequence, so no other thread can
@@ -775,6 +786,7 @@ class View(ABC):
             runs[-1] = end
         else:
             runs.extend((first, end))
+        return submission
 
     def _numbers(self) -> Iterator[int]:
         """Yield the numbers of all tasks of this view."""

@@ -16,6 +16,7 @@ copy, so that no task sees the changes of another. `task_copies` makes that chea
 from __future__ import annotations
 
 import contextlib
+import functools
 import importlib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from types import FunctionType
@@ -29,15 +30,9 @@ from parallelz.protocol.buffers import for_many_readers, own_views_of, view_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.known_definitions import KnownDefinitions
 from parallelz.serialize import payload
-from parallelz.serialize.by_value.captured import (
-    data_carried_by,
-    may_change,
-    members_of,
-)
+from parallelz.serialize.by_value.captured import data_carried_by, may_change, members_of
 from parallelz.serialize.by_value.class_cache import BroughtClass, PickledClass, bring
-from parallelz.serialize.by_value.pickler import (
-    VALUE_BYTES_MAX,
-)
+from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
 from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.by_value.writers import writers_among
 from parallelz.serialize.bytecode import facts_of
@@ -134,6 +129,12 @@ _parts: Mapping[Digest, DefinedFunction] = {}
 def named_definition(module: str, qualname: str) -> Definition:
     """Return the definition of a function that engines import, without importing it here."""
     return define(qualname, payload.dump(Named(module, qualname)))
+
+
+@functools.cache
+def builtin_task(name: str) -> Definition:
+    """Return the definition of a function that engines have built in."""
+    return named_definition("parallelz.engine.tasks.builtin_tasks", name)
 
 
 def define(name: str, pickled: Payload, parts: Iterable[Definition] = ()) -> Definition:
