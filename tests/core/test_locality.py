@@ -148,3 +148,25 @@ def test_consumers_run_in_order_and_before_further_producers() -> None:
         actions = core.handle(TaskFinished(f"client-{number}", "ok", 0.0, 1.0), "a", 1.0)
         order += [each.number for each in actions if isinstance(each, PlaceBatch)]
     assert order == [0, 2, 3, 1, 4, 5]
+
+
+def test_engine_with_other_work_of_the_client_is_slow_to_steal() -> None:
+    hosts = TwoHosts()
+    hosts.scheduler.roster.learn(b"f", 1.0)
+    hosts.submit()
+    for number in range(1, 4):
+        hosts.handle(SubmitTask(f"client-{number}", b"g", 0.0))
+    hosts.count = 4
+    hosts.submit(), hosts.submit(), hosts.submit()
+    actions = hosts.scheduler.handle(TaskFinished("client-1", "ok", 0.0, 0.5), "a", 0.5)
+    assert [each.number for each in actions if isinstance(each, PlaceBatch)] == [2]
+
+
+@pytest.mark.parametrize(("full", "count"), [("b", 0), ("ab", 4)])
+def test_full_host_gets_no_kept_tasks_unless_all_are_full(full: str, count: int) -> None:
+    hosts = TwoHosts()
+    hosts.scheduler.board.locality.note_result(b"f", 200 * MB)
+    for name in full:
+        hosts.locations.sites[name].full_bytes = 150 * MB
+    ran = run_map(hosts, 8)
+    assert (len(ran[0]), len(ran[1])) == (8 - count, count)

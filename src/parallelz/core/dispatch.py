@@ -14,9 +14,7 @@ from parallelz.core.events import ReleaseEngine
 from parallelz.core.locality import SIBLINGS_COUNT_MAX
 from parallelz.core.needs import needs_of
 from parallelz.core.roster import RANK_MAX, Engine, Lane
-from parallelz.core.task import (
-    READY,
-)
+from parallelz.core.task import READY
 
 
 class Dispatcher:
@@ -69,7 +67,7 @@ class Dispatcher:
                 if found is None:
                     break
                 self._place_some(batch, found, lane)
-            awake.clear()
+            awake.pop(lane.number, None)
         if self._locality.due_s is not None:
             self._steal()  # the homes may have become busy
 
@@ -157,8 +155,12 @@ class Dispatcher:
 
     def _place_some(self, batch: Batch, engine: Engine, lane: Lane) -> None:
         """Place the first tasks of a batch in a lane on an engine that has room for them."""
-        waits, large = self._board.waits.by_task, self._locality.result_bytes
-        is_piped = batch.digest in large or bool(waits and batch.id in waits)
+        is_large = batch.digest in self._locality.result_bytes
+        if is_large and (site := self._locality.roomier_site(batch, engine, self._board.now_s)):
+            self._move(batch, site)
+            return
+        waits = self._board.waits.by_task
+        is_piped = is_large or bool(waits and batch.id in waits)
         count = self._roster.grant(engine, lane, batch, self._board.now_s, is_piped=is_piped)
         if not count:  # its credit has shrunk
             self._roster.sort(engine)
@@ -169,10 +171,7 @@ class Dispatcher:
         if lane.needs.engine_ids is not None:
             engine.may_be_needed = True
         self._board.place(batch, engine)
-        if (
-            batch.digest in self._locality.result_bytes
-            and batch.id in self._board.waits.by_task
-        ):
+        if is_large and batch.id in waits:
             self._attracting.append(batch)
 
     def may_have(self, engine: Engine, task: Batch) -> bool:

@@ -4,11 +4,13 @@ A ready task with large inputs gets a *home*: the site that has most of their by
 a lane that only the engines of that site belong to. An idle engine elsewhere *steals* the first
 task of such a lane if the lane's backlog would take longer than the additional transfers. If
 nobody knows how long a running task takes, it is expected to run as long again as it has run.
-So a task never waits much longer for its home than the transfer would have taken.
+So a task never waits much longer for its home than the transfer would have taken, unless the
+other engines have tasks of the same client to run meanwhile.
 
 Tasks whose large results will be combined are *siblings*. When one is placed, its site becomes
 the home of the others, because their results would otherwise have to follow.
 For the same reason, a map with ``keep=True`` is divided into one *run* of neighbours per site.
+A full site gets no task that keeps a large result, unless it has its inputs or all are full.
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ from parallelz.ids import Digest
 PERIOD_S = 0.05  # how often to reconsider while tasks wait for their homes
 SIBLINGS_COUNT_MAX = 4  # more would make one host do the work of many
 FUNCTIONS_COUNT_MAX = 1024
+PATIENCE = 10  # how many times longer a task waits if the thief has other work for its client
 
 
 class Locality:
@@ -56,6 +59,28 @@ class Locality:
         is_free = sibling.state is READY and not (sibling.is_direct or sibling.home)
         is_large = sibling.digest in self.result_bytes and not self._inputs_of(sibling)
         return is_free and is_large and engine.id in self._roster.lane_of(sibling).engines
+
+    def _is_full(self, engine: Engine, task: Batch) -> bool:
+        """Return whether the result that a task must keep would not fit on an engine's site."""
+        site = self._locations.sites.get(engine.site)
+        if site is None or task.options is None or not task.options.keep:
+            return False
+        nbytes = self.result_bytes.get(task.digest, 0)
+        # Without a positive limit, the site has only seen one result that was too large.
+        return bool(nbytes) and 0 < site.full_bytes < site.load_bytes + nbytes
+
+    def roomier_site(self, task: Batch, engine: Engine, now_s: float) -> str:
+        """Return a home for a ready task if an engine's site is too full for it; or ""."""
+        if not self._is_full(engine, task) or self._inputs_of(task):
+            return ""
+        sites = self._locations.sites
+        wide = self._roster.lane_for(self._roster.lane_of(task).needs._replace(site=""))
+        others = (e for e in wide.engines.values() if e.takes_tasks and e.site in sites)
+        roomy = [sites[each.site] for each in others if not self._is_full(each, task)]
+        if not roomy:
+            return ""
+        self.due_s = now_s + PERIOD_S
+        return min(roomy, key=lambda site: site.load_bytes).id
 
     def choose_home(self, task: Batch, now_s: float) -> None:
         """Set the home of a ready task; "" if any engine will do."""
@@ -96,12 +121,7 @@ class Locality:
         for lane in lanes:
             while (task := lane.queue.head()) is not None and lane.room.choose(0) is None:
                 last = task.chain.last if task.chain else None
-                if (
-                    last is not None
-                    and last.options
-                    and last.options.keep
-                    and not last.options.inputs
-                ):
+                if last and last.options and last.options.keep and not last.options.inputs:
                     task = last  # the end of a run, which has no inputs to move
                 thief = self._thief_of(task, lane, now_s)
                 if thief is None:
@@ -115,19 +135,27 @@ class Locality:
             return None
         values = self._inputs_of(task)
         engines = [*(e for e in self._near(values, wide) if not e.rank), wide.engines[idle.id]]
+        if any(self._is_full(engine, task) for engine in engines):
+            engines = [
+                e for e in wide.engines.values() if not (e.rank or self._is_full(e, task))
+            ]
+        if not engines:
+            # Its home may have lost its engines, and all other sites may be full.
+            is_served = any(engine.takes_tasks for engine in lane.engines.values())
+            return None if is_served else wide.engines[idle.id]
         thief = min(engines, key=lambda engine: missing_bytes(values, engine.site))
         own = (
             self._roster.lanes.get(lane.needs._replace(site=thief.site)) if thief.site else None
         )
-        if own is not None and (rival := own.queue.head()) and rival.priority >= task.priority:
+        if own is not None and (first := own.queue.head()) and first.priority >= task.priority:
             return None  # it has work whose data need not move
         more_bytes = missing_bytes(values, thief.site) - missing_bytes(values, task.home)
         if not values:  # a sibling
             more_bytes = self.result_bytes.get(task.digest, 0)
-        is_worth = more_bytes / self._locations.bytes_per_s <= self._backlog_s(
-            task, lane, now_s
-        )
-        return thief if is_worth else None
+        cost_s = more_bytes / self._locations.bytes_per_s
+        if wide.queue.head_beside(task) is not None:
+            cost_s *= PATIENCE  # the thief would be idle during the transfer
+        return thief if cost_s <= self._backlog_s(task, lane, now_s) else None
 
     def _backlog_s(self, first: Batch, lane: Lane, now_s: float) -> float:
         """Return how long the last task of a lane should have to wait for its home."""
@@ -136,13 +164,12 @@ class Locality:
             return math.inf
         left_s = min(self._left_s(engine, now_s) for engine in engines)
         each_s = self._roster.duration_s(first.digest)
+        alike = [e for e in engines if e.current and e.current.digest == first.digest]
         if each_s is None:
-            alike = [e for e in engines if e.current and e.current.digest == first.digest]
             each_s = max((now_s - engine.since_s for engine in alike), default=0.0)
-        # Tasks with a higher priority may keep the home busy, so the wait so far counts, too.
-        return max(
-            left_s + (lane.queue.count - 1) * each_s / len(engines), now_s - first.ready_s
-        )
+        # Other tasks may keep the home busy for ever; then the wait so far counts, too.
+        waited_s = 0.0 if alike else now_s - first.ready_s
+        return max(left_s + (lane.queue.count - 1) * each_s / len(engines), waited_s)
 
     def _left_s(self, engine: Engine, now_s: float) -> float:
         """Return how long an engine should need for the tasks that it has."""

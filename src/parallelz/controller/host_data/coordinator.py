@@ -123,11 +123,13 @@ class HostData:
 
     def want(self, input_id: TaskId, task_id: TaskId) -> None:
         """Keep a result for a task; if it is being computed on another host, keep it there."""
-        if len(self.locations.sites) > 1 and input_id not in self.inputs.wanted:
+        sites = self.locations.sites
+        if len(sites) > 1 and input_id not in self.inputs.wanted:
             batch = self._scheduler.tasks.find(input_id)
             if batch is not None and batch.engine_id is not None:
                 engine = self._sessions.by_engine[batch.engine_id]
-                if engine.depot in self.locations.sites and _may_stay(batch.options):
+                is_told = batch.options is not None and batch.options.keep  # and more strictly
+                if engine.depot in sites and _may_stay(batch.options) and not is_told:
                     engine.control.put(
                         KeepResults(session_of(input_id), number_of(input_id), 1)
                     )
