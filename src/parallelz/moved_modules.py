@@ -40,7 +40,7 @@ MOVED = {
     "client.imap": "client.views.imap",
     "client.interop:register_joblib_backend": ":register_joblib_backend",
     "client.joblib_backend": "client.views.joblib_backend",
-    "client.limits": "client.wire.limits",
+    "client.limits": "client.wire.backpressure",
     "client.map_results": "client.results.map_results",
     "client.outcomes": "client.results.outcomes",
     "client.past_session": "client.history",
@@ -94,6 +94,8 @@ MOVED = {
     "protocol.uploads": "serialize.modules.uploads",
     "protocol.variables": "serialize.namespace.variables",
     "protocol.writable": "serialize.writable_arrays",
+    # Since version 3
+    "client.wire.limits": "client.wire.backpressure",
 }
 """Old ``module`` or ``module:name``, and its successor, both below `parallelz`.
 

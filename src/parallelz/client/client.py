@@ -41,8 +41,13 @@ from parallelz.client.views.executor import ViewExecutor
 from parallelz.client.views.imap import LazyMapIterator
 from parallelz.client.views.pool import ViewPool
 from parallelz.client.views.remote import ParallelFunction, RemoteFunction
+from parallelz.client.wire.backpressure import (
+    OUTSTANDING_MAX,
+    WhenFull,
+    check_limit,
+    check_when_full,
+)
 from parallelz.client.wire.connect import connect
-from parallelz.client.wire.limits import OUTSTANDING_MAX, WhenFull, check_limit, check_when_full
 from parallelz.client.wire.outgoing.definitions import UserFunction
 from parallelz.former_names import advising
 from parallelz.ids import TaskId, task_id_of

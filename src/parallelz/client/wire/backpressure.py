@@ -1,4 +1,4 @@
-"""Tells users why submissions wait when the controller has reached its limit for a client."""
+"""The limits at which submissions wait: the client's own, and that of the controller."""
 
 from __future__ import annotations
 
@@ -6,13 +6,32 @@ import math
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Iterator, MutableSequence
-from typing import NamedTuple, Protocol
+from typing import Literal, NamedTuple, Protocol, SupportsIndex
 
 from parallelz.client.wire.outgoing.outbox import SmallTask, Unsent
 from parallelz.ids import number_of
+from parallelz.options.values import integer_of
 from parallelz.protocol.messages import SubmitDirect, SubmitMap, SubmitTask
 
+OUTSTANDING_MAX = 2_000_000
+"""The default limit of unfinished tasks per client."""
+WhenFull = Literal["block", "raise"]
 NOTICE_S = 5.0
+
+
+def check_limit(value: SupportsIndex) -> int:
+    """Check a value for `max_outstanding` and return it."""
+    limit = integer_of(value)
+    if limit is None or limit < 1:
+        raise ValueError(f"max_outstanding must be an int, 1 or more, not {value!r}")
+    return limit
+
+
+def check_when_full(value: WhenFull) -> WhenFull:
+    """Check a value for `when_full` and return it."""
+    if value not in ("block", "raise"):
+        raise ValueError(f'when_full must be "block" or "raise", not {value!r}')
+    return value
 
 
 class ThrottledLink(Protocol):

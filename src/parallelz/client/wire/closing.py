@@ -1,13 +1,33 @@
-"""Closes the parts of a connection, also if the program has dropped its client."""
+"""Delivers submitted tasks when a client is closed or dropped, or a signal ends its program.
+
+Python runs no code when a signal ends a program, so unsent tasks would be lost. The handlers
+here only replace the default action of the signals. They end the program as soon as the
+controllers have all tasks, or immediately when the signal arrives a second time.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import os
+import signal
+import threading
+import time
+import weakref
+from _thread import start_new_thread
+from types import FrameType
 
+from parallelz.client.wire import pump as pump_module
 from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.pump import Pump
+from parallelz.system.forks import disowned_by_forks
+from parallelz.system.signal_delay import signal_delay
 from parallelz.transport.pool import Sharing
 from parallelz.transport.tunnel import Tunnel
+
+SIGNALS = tuple(
+    getattr(signal, name) for name in ("SIGTERM", "SIGHUP") if hasattr(signal, name)
+)  # Windows has no SIGHUP
+DELIVERY_TIMEOUT_S = 20.0  # total; batch systems kill a program after 30 s
 
 
 def close_all(
@@ -20,3 +40,59 @@ def close_all(
         rest.callback(sharing.close)
         pump.close()
         callbacks.close()
+
+
+class _ExitHandler:
+    """Handles these signals for all clients of the process."""
+
+    def __init__(self) -> None:
+        self.has_begun = False
+        self._pumps: weakref.WeakSet[Pump] = weakref.WeakSet()
+        disowned_by_forks(self)
+        signal_delay.harmless.append(self._take_signal)
+
+    def wait_for(self, pump: Pump) -> None:
+        """Deliver the messages of `pump` before a signal ends this process."""
+        self._pumps.add(pump)
+        if threading.current_thread() is not threading.main_thread():
+            return  # only the main thread may set handlers
+        for number in SIGNALS:
+            if signal.getsignal(number) is signal.SIG_DFL:
+                signal.signal(number, self._take_signal)
+
+    def disown(self) -> None:
+        """Restore the default actions, because a forked process has no client."""
+        self._pumps.clear()
+        for number in SIGNALS:
+            if signal.getsignal(number) == self._take_signal:
+                signal.signal(number, signal.SIG_DFL)
+
+    def _take_signal(self, number: int, frame: FrameType | None) -> None:
+        signal.signal(number, signal.SIG_DFL)
+        self.has_begun = True
+        # Not with `threading`, because the interrupted code may hold its locks.
+        start_new_thread(self._hand_over_and_end, (number,))
+        while frame is not None:
+            if frame.f_globals is vars(pump_module):
+                return  # this thread drives a pump and must leave it first
+            frame = frame.f_back
+        self.stay()
+
+    def _hand_over_and_end(self, number: int) -> None:
+        until_s = time.monotonic() + DELIVERY_TIMEOUT_S
+        try:
+            pumps = list(self._pumps)
+            for pump in pumps:
+                pump.leave()
+            for pump in pumps:
+                pump.join(max(until_s - time.monotonic(), 0.0))
+        finally:
+            os.kill(os.getpid(), number)
+
+    def stay(self) -> None:
+        """Stop here if the process is about to end."""
+        while self.has_begun:
+            time.sleep(1.0)
+
+
+exit_handler = _ExitHandler()

@@ -17,13 +17,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import NoReturn
 
+from parallelz.client.wire.backpressure import OUTSTANDING_MAX, WhenFull
 from parallelz.client.wire.callbacks import CallbackThread
-from parallelz.client.wire.closing import close_all
+from parallelz.client.wire.closing import close_all, exit_handler
 from parallelz.client.wire.debugger import Debuggers
-from parallelz.client.wire.exit_signals import exit_handler
 from parallelz.client.wire.inbox import Inbox
-from parallelz.client.wire.lending import wait_in_task
-from parallelz.client.wire.limits import OUTSTANDING_MAX, WhenFull
 from parallelz.client.wire.open_map import OpenMap, Part, PreparedTask, slices_of
 from parallelz.client.wire.outgoing.arguments import pickling, without_partial
 from parallelz.client.wire.outgoing.call_pickler import CallPickler, Seen
@@ -48,20 +46,14 @@ from parallelz.client.wire.outgoing.rng_warning import SentGenerators
 from parallelz.client.wire.outgoing.slicing import Slicer, calls_of, range_slices
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.client.wire.pump import Pump
+from parallelz.client.wire.pump import Pump, wait_in_task
 from parallelz.client.wire.receipts import Receipts
 from parallelz.client.wire.registration import CANCELLED_NOTE, Registration
 from parallelz.errors import ClientClosed, ClusterError, QueueFull, SerializationError
 from parallelz.ids import EngineId, TaskId, task_id_of
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.envelope import Buffer
-from parallelz.protocol.messages import (
-    CancelTasks,
-    LinkName,
-    Message,
-    Reply,
-    TaskOptions,
-)
+from parallelz.protocol.messages import CancelTasks, LinkName, Message, Reply, TaskOptions
 from parallelz.protocol.roles import ToClient
 from parallelz.serialize.exceptions import rebuild
 from parallelz.serialize.functions.definitions import Definition

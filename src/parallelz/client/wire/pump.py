@@ -23,16 +23,20 @@ import weakref
 from collections import deque
 from collections.abc import Callable, MutableSequence, Sequence, Sized
 from functools import partial
+from itertools import islice
 from typing import Literal, Protocol
 
 from parallelz.client.wire.backpressure import Backpressure
 from parallelz.client.wire.outgoing.outbox import Unsent, as_message, pop_merged, pop_urgent
+from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.errors import ClusterError
+from parallelz.ids import EngineId, task_id_of
 from parallelz.protocol.buffers import size_of
 from parallelz.protocol.envelope import Buffer, Item
-from parallelz.protocol.messages import Goodbye, Message
+from parallelz.protocol.messages import Goodbye, Message, RunMeanwhile
 from parallelz.protocol.roles import ToClient
 from parallelz.protocol.slices import inline_bytes
+from parallelz.system.lending import Lender
 from parallelz.system.signal_delay import signal_delay
 from parallelz.system.warn_user import warn_user
 from parallelz.transport.peer import PeerLink, PeerPoller, Waker
@@ -64,6 +68,9 @@ INSIDE = (
 )
 
 NOTICE_S = 5.0
+LEND_AFTER_S = 0.02  # how long a task must wait before it lends its engine
+LEND_PERIOD_MAX_S = 0.1
+LENT_COUNT_MAX = 100  # how many awaited tasks, the oldest, may use the engine
 
 
 class OutageNotice:
@@ -568,3 +575,34 @@ def _size_of(message: Message, buffers: Sequence[Buffer]) -> int:
     for buffer in buffers:
         size += size_of(buffer)
     return size
+
+
+# -- inside a task, whose engine runs others meanwhile; see `system.lending` -----------
+
+
+def wait_in_task(
+    pump: Pump,
+    ledger: Ledger,
+    is_done: Callable[[], bool],
+    timeout_s: float | None,
+    engine: Lender,
+) -> bool:
+    """Wait in a task, and lend its engine to the awaited tasks.
+
+    They use it only if no other engine has room. Such a task may take longer than
+    `timeout_s`.
+    """
+    until_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
+    pause_s = LEND_AFTER_S
+    while True:
+        left_s = until_s - time.monotonic()
+        if pump.wait(is_done, max(min(pause_s, left_s), 0.0)):
+            return True
+        if left_s <= pause_s:
+            return False
+        awaited = list(islice(ledger.awaited, LENT_COUNT_MAX))
+        ids = [task_id_of(ledger.session_id, number) for number in awaited]
+        pump.control_waiting.append((RunMeanwhile(EngineId(engine.engine_id), ids), ()))
+        pump.wait(is_done, 0)  # sends the message
+        has_run = engine.run_meanwhile(LEND_AFTER_S)
+        pause_s = 0.0 if has_run else min(2 * pause_s + LEND_AFTER_S, LEND_PERIOD_MAX_S)
