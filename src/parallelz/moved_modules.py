@@ -96,6 +96,7 @@ MOVED = {
     "protocol.writable": "serialize.writable_arrays",
     # Since version 3
     "client.wire.limits": "client.wire.backpressure",
+    "client.results.failed_argument": "client.results.outcomes",
 }
 """Old ``module`` or ``module:name``, and its successor, both below `parallelz`.
 

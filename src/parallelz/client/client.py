@@ -26,8 +26,7 @@ from parallelz.client.performance.past_run import Chosen, read_run
 from parallelz.client.performance.profile import Profile, profile_now
 from parallelz.client.performance.stacks import StacksNow, stacks_now
 from parallelz.client.results.async_result import AsyncResult, ResultValue
-from parallelz.client.results.outcomes import is_parallelz_error
-from parallelz.client.results.registry import ResultRegistry
+from parallelz.client.results.outcomes import ResultRegistry, is_parallelz_error
 from parallelz.client.results.task_group import CANCEL_GRACE_S, limit_of
 from parallelz.client.showing import client_html, client_text, show_link
 from parallelz.client.sidecars.dask_cluster import DaskCluster

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from parallelz.client.magics.cell_output import HOLD_S, HeldText, ranges_text
 from parallelz.client.magics.completion import code_for_engines
 from parallelz.client.magics.expansion import expanded
-from parallelz.client.magics.held_text import HOLD_S, HeldText, ranges_text
 
 
 def test_lines_that_all_have_written_are_shown_at_once() -> None:

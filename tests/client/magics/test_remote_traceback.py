@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from parallelz import CompositeError, EngineError, RemoteError
-from parallelz.client.magics.remote_traceback import remote_traceback
+from parallelz.client.magics.error_display import remote_traceback
 from parallelz.client.results.failure_table import note_on
 
 FRAMES = """Traceback (most recent call last):

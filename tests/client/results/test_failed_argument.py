@@ -7,7 +7,7 @@ import pickle
 import pytest
 
 from parallelz import EngineError, ImpossibleDependency, RemoteError, TaskAborted, TaskTimeout
-from parallelz.client.results.failed_argument import make_impossible
+from parallelz.client.results.outcomes import make_impossible
 from parallelz.errors import exception_state, remote_error
 
 

@@ -5,10 +5,14 @@ from __future__ import annotations
 import sys
 import time
 
+from parallelz.client.magics.cell_output import (
+    HOLD_S,
+    NotebookOutput,
+    TerminalOutput,
+    ranges_text,
+)
 from parallelz.client.magics.failure_report import FailureReport
-from parallelz.client.magics.held_text import HOLD_S, ranges_text
 from parallelz.client.magics.options import NO_SIGNAL, CellOptions
-from parallelz.client.magics.terminal_output import TerminalOutput
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.debugger import debug_stopped
 from parallelz.client.results.output.reader import OutputReader
@@ -49,11 +53,7 @@ class CellWatch:
         self._failures: list[tuple[int, Exception]] = []  # not shown yet
         self._failed_s = 0.0  # when the first of these came
         self._has_failed = False
-        make_output = TerminalOutput
-        if is_notebook():
-            from parallelz.client.magics.notebook_output import NotebookOutput
-
-            make_output = NotebookOutput  # type: ignore[assignment]
+        make_output = NotebookOutput if is_notebook() else TerminalOutput
         readers = [OutputReader(place) for place in result._places] if options.stream else []
         self._output = make_output(
             readers,

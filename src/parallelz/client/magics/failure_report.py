@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterable
 from operator import itemgetter
 
-from parallelz.client.magics.held_text import ranges_text
+from parallelz.client.magics.cell_output import ranges_text
 from parallelz.errors import CompositeError, RemoteError
 
 _CELL_FILE = re.compile(r'File "<ipython-input-[^>]*>"')

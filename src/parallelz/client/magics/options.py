@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 from argparse import ArgumentTypeError, Namespace
 from collections.abc import Callable
+from functools import partial
 from typing import Self, get_args
 
 from IPython.core.error import UsageError
@@ -59,43 +60,20 @@ def make_parser(magic: str, *, runs: bool, shows: bool) -> MagicArgumentParser:
 
 def _add_running(parser: MagicArgumentParser) -> None:
     add = parser.add_argument
+    on, off = (partial(add, action="store_const", const=value) for value in (True, False))
     add("-t", "--targets", help="the engines: all, 0, [0,1] or ::2")
-    add(
-        "-b",
-        "--block",
-        action="store_const",
-        const=True,
-        help="wait for the engines and show what they do",
-    )
-    add(
+    on("-b", "--block", help="wait for the engines and show what they do")
+    off(
         "-a",
         "--noblock",
-        action="store_const",
-        const=False,
         dest="block",
         help="return an AsyncResult at once; %%pxresult shows the rest",
     )
-    add(
-        "--stream",
-        action="store_const",
-        const=True,
-        help="show output as it arrives (default)",
-    )
-    add(
-        "--no-stream",
-        action="store_const",
-        const=False,
-        dest="stream",
-        help="show output when all engines have finished",
-    )
-    add("--local", action="store_const", const=True, help="run the cell here, too")
-    add(
-        "--verbose",
-        action="store_const",
-        const=True,
-        help="say which engines run each cell",
-    )
-    add("--no-verbose", action="store_const", const=False, dest="verbose", help="do not say it")
+    on("--stream", help="show output as it arrives (default)")
+    off("--no-stream", dest="stream", help="show output when all engines have finished")
+    on("--local", help="run the cell here, too")
+    on("--verbose", help="say which engines run each cell")
+    off("--no-verbose", dest="verbose", help="do not say it")
     add(
         "--progress-after",
         type=float,

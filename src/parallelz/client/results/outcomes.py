@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
+import contextlib
 import datetime
+import functools
 import itertools
 import operator
 import threading
-from collections.abc import Sequence
-from typing import NoReturn
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, NoReturn, cast
 
 import msgspec
 
 from parallelz import errors
-from parallelz.client.results.failed_argument import make_impossible
 from parallelz.client.wire.pending.answer import Answer, SliceAnswer
 from parallelz.client.wire.pending.held_result import HeldResult
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.live_output import published
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.errors import SerializationError
+from parallelz.errors import ImpossibleDependency, SerializationError
 from parallelz.former_names import advice_on
 from parallelz.ids import EngineId, TaskId
 from parallelz.protocol.messages import EngineInfo, ErrorInfo, TaskOptions
@@ -336,3 +337,69 @@ def _note_end(metadata: Metadata, ledger: Ledger, answer: Answer, submitted_s: f
 def moment(unix_s: float) -> datetime.datetime:
     """Return a time as an aware datetime."""
     return datetime.datetime.fromtimestamp(unix_s, datetime.UTC)
+
+
+# -- a task that never ran, because a result among its arguments failed ----------------
+
+
+def make_impossible(error: Exception) -> Exception:
+    """Make an error an `ImpossibleDependency` too, if its class allows that; return it.
+
+    It stays the error of the failed result, so that the cause is seen.
+    """
+    if not isinstance(error, ImpossibleDependency):
+        with contextlib.suppress(Exception):  # the user's class is final, or its own code fails
+            error.__class__ = _derive(cast("type", type(error)))
+    return error
+
+
+@functools.lru_cache(maxsize=256)
+def _derive(original: type) -> type:
+    def reduce(error: Exception) -> tuple[Any, ...]:
+        make, args, *state = cast("Any", original).__reduce__(error)
+        return (_rebuild, (original if make is type(error) else make, args), *state)
+
+    namespace = {"__module__": original.__module__, "__slots__": (), "__reduce__": reduce}
+    return type(original.__name__, (original, ImpossibleDependency), namespace)
+
+
+def _rebuild(make: Callable[..., Exception], args: tuple[object, ...]) -> Exception:
+    return make_impossible(make(*args))
+
+
+# -- results by id, for as long as their AsyncResults are alive ------------------------
+
+
+class ResultRegistry(Mapping[str, object]):
+    """Looks tasks up in the ledger of their client.
+
+    Parameters
+    ----------
+    is_metadata
+        Whether it has the metadata of all tasks, or the results of those that have ended.
+    """
+
+    def __init__(self, ledger: Ledger, *, is_metadata: bool) -> None:
+        self._ledger = ledger
+        self._is_metadata = is_metadata
+
+    def __getitem__(self, task_id: str) -> object:
+        place = self._ledger.find(TaskId(task_id))
+        if place is None:
+            raise KeyError(task_id)
+        submission, index = place
+        if self._is_metadata:
+            return metadata_of(self._ledger, submission, index)
+        if submission.answers[index] is None:
+            raise KeyError(task_id)
+        submission.mark_failures_seen()
+        return value_of(self._ledger, submission, index)
+
+    def __iter__(self) -> Iterator[str]:
+        for submission in self._ledger.live():
+            for index, answer in enumerate(submission.answers):
+                if (self._is_metadata or answer is not None) and not submission.is_freed(index):
+                    yield submission.task_id(index)
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)

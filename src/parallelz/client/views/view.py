@@ -19,8 +19,7 @@ from parallelz.client.engines import Targets, is_all
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.joined_results import AsyncJoinedResult
 from parallelz.client.results.map_results import AsyncMapResult, MapOptions, as_arguments
-from parallelz.client.results.outcomes import is_parallelz_error
-from parallelz.client.results.registry import ResultRegistry
+from parallelz.client.results.outcomes import ResultRegistry, is_parallelz_error
 from parallelz.client.results.task_group import CANCEL_GRACE_S
 from parallelz.client.showing import view_html
 from parallelz.client.tasks import Awaited, Jobs

@@ -21,7 +21,7 @@ class HeadedWriter:
     """
 
     def __init__(self, *, has_headings: bool) -> None:
-        self._has_headings = has_headings
+        self.has_headings = has_headings
         self._handles: dict[object, Any] = {}  # of IPython's displays, by place
         self._heading = ""  # of what was written last
         self._is_at_line_start = dict.fromkeys(KINDS, True)
@@ -67,7 +67,7 @@ class HeadedWriter:
     def changing_lines(self, engines: object, changing: tuple[str, str]) -> list[str]:
         """Return what may still change on both streams, each line with its own heading."""
         return [
-            f"[{kind}:{engines}] {line}" if self._has_headings else line
+            f"[{kind}:{engines}] {line}" if self.has_headings else line
             for kind, text in zip(KINDS, changing, strict=True)
             for line in text.splitlines()
         ]
@@ -75,7 +75,7 @@ class HeadedWriter:
     def _begin(self, kind: str, stream_kind: str, engines: object) -> None:
         """Write the heading of the output that follows, unless it is the current one."""
         heading = f"[{kind}:{engines}] "
-        if not self._has_headings or heading == self._heading:
+        if not self.has_headings or heading == self._heading:
             return
         self.end_lines()
         streams.write(stream_kind, f"{heading}\n")

@@ -1,28 +1,113 @@
-"""Shows the progress bars of running tasks while a call waits for their results."""
+"""Lines that are redrawn below all other output, and the progress bars of tasks in them."""
 
 from __future__ import annotations
 
+import re
+import shutil
+import sys
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from itertools import chain, islice
 from operator import attrgetter
-from types import TracebackType
 from typing import Any
 
 import msgspec
 
 from parallelz.client.results.output.display import WIDGET_VIEW, show_bundle
 from parallelz.client.results.output.headings import HeadedWriter
-from parallelz.client.results.output.live_lines import LiveLines, NotebookLines, live_lines
 from parallelz.client.wire.pending.live_output import LiveTask
 from parallelz.client.wire.pending.submission import Submission
+from parallelz.client.wire.widgets.views import is_notebook
 from parallelz.system import streams
 
+LINES_MAX = 16
+
+_COLOUR = re.compile(r"\x1b\[[\d;]*m")
 PERIOD_S = 0.1
 WIDGETS_COUNT_MAX = 20
 """How many widgets of tasks one call displays."""
+
+
+class TerminalLines:
+    """Draws lines at the bottom of the terminal. The cursor must be at the start of a line."""
+
+    def __init__(self) -> None:
+        self._shown: list[str] = []
+
+    def show(self, lines: Sequence[str]) -> None:
+        """Replace the lines; the first `LINES_MAX` appear."""
+        size = shutil.get_terminal_size()
+        lines = [_COLOUR.sub("", line) for line in shortened(lines, size.lines - 2)]
+        lines = [line[: size.columns - 1] for line in lines]
+        if lines != self._shown:
+            self._replace(lines)
+
+    def clear(self) -> None:
+        """Remove the lines, so that other text can follow."""
+        if self._shown:
+            self._replace([])
+
+    def _replace(self, lines: list[str]) -> None:
+        up = f"\x1b[{len(self._shown) - 1}A" if len(self._shown) > 1 else ""
+        self._shown = lines
+        # In one piece, so that nothing flickers.
+        sys.stderr.write(f"\r{up}\x1b[J" + "\n".join(lines))
+        sys.stderr.flush()
+
+
+class NotebookLines:
+    """Shows lines in a separate display below the cell."""
+
+    def __init__(self) -> None:
+        self._shown = ""
+        self._handle: Any = None  # of IPython's display
+
+    def show(self, lines: Sequence[str]) -> None:
+        """Replace the lines; the first `LINES_MAX` appear."""
+        self.replace("\n".join(shortened(lines, LINES_MAX)))
+
+    def clear(self) -> None:
+        """Remove the lines, so that other text can follow."""
+        self.replace("")
+
+    def replace(self, text: str) -> None:
+        """Show a text of any length in place of the previous one."""
+        if text == self._shown:
+            return
+        from IPython.display import display
+
+        self._shown = text
+        # Nothing, and not an empty text, which would stay in the notebook as an empty line.
+        bundle = {"text/plain": text.removesuffix("\n")} if text else {}
+        if self._handle is None:
+            self._handle = display(bundle, raw=True, display_id=True)  # type: ignore[no-untyped-call]
+        else:
+            self._handle.update(bundle, raw=True)
+
+
+LiveLines = TerminalLines | NotebookLines
+"""A place for lines that change."""
+
+
+def shortened(lines: Sequence[str], count_max: int) -> list[str]:
+    """Return the first lines, and a note about the others."""
+    count_max = max(min(count_max, LINES_MAX), 1)
+    if len(lines) <= count_max:
+        return list(lines)
+    left_out = len(lines) - count_max + 1
+    return [*lines[: count_max - 1], f"... and {left_out} more"]
+
+
+def live_lines() -> LiveLines | None:
+    """Return a place for lines that change; None if output goes to a file or a pipe."""
+    if is_notebook():
+        return NotebookLines()
+    return TerminalLines() if streams.is_terminal() else None
+
+
+# -- the bars of a call ----------------------------------------------------------------
 
 
 def live_bars(
@@ -57,12 +142,7 @@ class _LiveBars:
         for submission in self._submissions:
             submission.live_watchers = (*submission.live_watchers, self._note)
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         for submission in self._submissions:
             kept = tuple(each for each in submission.live_watchers if each != self._note)
             submission.live_watchers = kept

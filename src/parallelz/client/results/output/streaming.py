@@ -6,11 +6,10 @@ import threading
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import chain
-from types import TracebackType
 from typing import Self
 
 from parallelz.client.results.output.headings import KINDS, HeadedWriter
-from parallelz.client.results.output.live_lines import live_lines
+from parallelz.client.results.output.live_bars import live_lines
 from parallelz.client.results.output.reader import NewOutput, OutputReader
 from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.pending.submission import Submission
@@ -56,12 +55,7 @@ class OutputStream:
             self._show(number)
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         for submission, watcher in self._watchers:
             kept = tuple(each for each in submission.live_watchers if each is not watcher)
             submission.live_watchers = kept

@@ -1,0 +1,223 @@
+"""Shows what engines print while they run a cell, with identical lines only once."""
+
+from __future__ import annotations
+
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import chain
+from typing import Any
+
+from parallelz.client.results.output.headings import KINDS, HeadedWriter
+from parallelz.client.results.output.live_bars import NotebookLines, live_lines
+from parallelz.client.results.output.reader import OutputReader
+from parallelz.client.results.progress.bars import bar_text
+from parallelz.ids import ranges
+
+HOLD_S = 0.2
+"""How long the output of an engine waits for the same output of the others."""
+UPDATE_PERIOD_S = 0.2
+LIVE_LENGTH_MAX = 50_000
+"""How many characters of all engines are shown while they run. The end shows everything."""
+
+_Display = tuple[int, object, Mapping[str, Any]]  # see `HeadedWriter.display`
+
+
+class HeldText:
+    """The text of one stream of several tasks that was not shown yet."""
+
+    def __init__(self, count: int) -> None:
+        self.texts = [""] * count
+        self._since_s: float | None = None  # None: there is no text
+
+    def add(self, number: int, text: str, now_s: float) -> None:
+        """Add text of a task."""
+        if text:
+            self.texts[number] += text
+            if self._since_s is None:
+                self._since_s = now_s
+
+    def take(self, now_s: float, *, is_last: bool) -> list[tuple[list[int], str]]:
+        """Return the output to show now: strings, each with the tasks that wrote it.
+
+        Parameters
+        ----------
+        is_last
+            Whether to return everything, because nothing will follow.
+        """
+        if self._since_s is None:
+            return []
+        if is_last:
+            parts, self.texts = self.texts, [""] * len(self.texts)
+        elif common := _common_lines(self.texts):
+            parts = [common] * len(self.texts)
+            self.texts = [text[len(common) :] for text in self.texts]
+        elif now_s - self._since_s >= HOLD_S:
+            # An unfinished line may be finished soon. If it is not, it is shown the next time.
+            ends = [text.rfind("\n") + 1 or len(text) for text in self.texts]
+            parts = [text[:end] for text, end in zip(self.texts, ends, strict=True)]
+            self.texts = [text[end:] for text, end in zip(self.texts, ends, strict=True)]
+        else:
+            return []
+        self._since_s = now_s if any(self.texts) else None
+        return grouped(parts)
+
+
+def _common_lines(texts: Sequence[str]) -> str:
+    """Return the lines that all tasks have written, if none has written anything else."""
+    longest, shortest = max(texts, key=len), min(texts, key=len)
+    if not all(map(longest.startswith, texts)):
+        return ""
+    return shortest[: shortest.rfind("\n") + 1]
+
+
+def grouped(texts: Iterable[str]) -> list[tuple[list[int], str]]:
+    """Return each different text once, with the numbers of the tasks that have written it."""
+    groups: dict[str, list[int]] = {}
+    for number, text in enumerate(texts):
+        if text:
+            groups.setdefault(text, []).append(number)
+    return [(numbers, text) for text, numbers in groups.items()]
+
+
+def ranges_text(engine_ids: Iterable[int]) -> str:
+    """Return ids as a short text, such as ``0-3,6``."""
+    return ",".join(str(a) if a == b else f"{a}-{b}" for a, b in ranges(engine_ids))
+
+
+class CellOutput(ABC):
+    """Reads the output of the tasks of a cell; its subclasses show it.
+
+    Parameters
+    ----------
+    readers
+        The readers of the tasks whose output to show. May be empty.
+    count
+        The number of tasks.
+    bar_after_s
+        When a progress bar of the engines appears. Negative: never.
+    """
+
+    def __init__(
+        self,
+        readers: Sequence[OutputReader],
+        count: int,
+        *,
+        has_headings: bool,
+        bar_after_s: float,
+    ) -> None:
+        self._readers = readers
+        self._count = count
+        self._writer = HeadedWriter(has_headings=has_headings)
+        self._held = {kind: HeldText(len(readers)) for kind in KINDS}
+        self._changing = [("", "")] * len(readers)
+        self._engine_ids = [-1] * len(readers)
+        self._bar_after_s = bar_after_s
+        self._started_s = time.monotonic()
+        self._lines = live_lines()
+
+    def update(self, ended_count: int, *, is_last: bool = False) -> None:
+        """Show what is new.
+
+        Parameters
+        ----------
+        ended_count
+            How many tasks have ended.
+        is_last
+            Whether something else will be written next, so that nothing may be held back.
+        """
+        now_s = time.monotonic()
+        displays: list[_Display] = []
+        for number, reader in enumerate(self._readers):
+            if (new := reader.read()) is not None:
+                self._engine_ids[number], self._changing[number] = new.engine_id, new.changing
+                displays += ((new.engine_id, (number, at), each) for at, each in new.displays)
+                for kind, text in zip(KINDS, new.texts, strict=True):
+                    self._held[kind].add(number, text, now_s)
+        is_late = 0 <= self._bar_after_s <= now_s - self._started_s
+        progress = ended_count if is_late and ended_count < self._count else None
+        self._show(displays, progress, is_last=is_last)
+
+    @abstractmethod
+    def _show(self, displays: list[_Display], progress: int | None, *, is_last: bool) -> None:
+        """Show the text and these displays, and how many tasks have ended unless it is None."""
+
+    @abstractmethod
+    def end(self) -> None:
+        """Remove the progress, and leave the output so that other text can follow."""
+
+    def _engines(self, numbers: Iterable[int]) -> str:
+        return ranges_text(self._engine_ids[number] for number in numbers)
+
+
+class TerminalOutput(CellOutput):
+    """Writes new output below headings, and progress bars below all of it."""
+
+    def _show(self, displays: list[_Display], progress: int | None, *, is_last: bool) -> None:
+        now_s, writer = time.monotonic(), self._writer
+        parts = [
+            (kind, self._engines(numbers), text)
+            for kind, held in self._held.items()
+            for numbers, text in held.take(now_s, is_last=is_last or bool(displays))
+        ]
+        if self._lines is not None and (parts or displays):
+            self._lines.clear()
+        for part in parts:
+            writer.write(*part)
+        for display in displays:
+            writer.display(*display)
+        if self._lines is not None and writer.is_at_line_start:
+            lines = [*chain(*map(writer.changing_lines, self._engine_ids, self._changing))]
+            if progress is not None:
+                elapsed_s = now_s - self._started_s
+                lines.append(bar_text(progress, self._count, "engine", "%px", elapsed_s))
+            self._lines.show(lines)
+
+    def end(self) -> None:
+        """Remove the progress bars, and end unfinished lines."""
+        if self._lines is not None:
+            self._lines.clear()
+        self._writer.end_lines()
+
+
+class NotebookOutput(CellOutput):
+    """Keeps the output of each engine together, in one display that changes."""
+
+    _lines: NotebookLines
+    _updated_s = 0.0
+
+    def _show(self, displays: list[_Display], progress: int | None, *, is_last: bool) -> None:
+        now_s = time.monotonic()
+        if is_last or displays or now_s - self._updated_s >= UPDATE_PERIOD_S:
+            self._updated_s, text = now_s, self._text(is_last=is_last)
+            if progress is not None:
+                elapsed = f"{now_s - self._started_s:.0f} s"
+                text += f"{progress} of {self._count} engines have finished, {elapsed}\n"
+            self._lines.replace(text)
+        for display in displays:
+            self._writer.display(*display)
+
+    def end(self) -> None:
+        """Show all of the output, without the progress."""
+        self._lines.replace(self._text(is_last=True))
+
+    def _text(self, *, is_last: bool) -> str:
+        sections = []
+        length_max = None if is_last else LIVE_LENGTH_MAX // max(len(self._readers), 1)
+        for stream, (kind, held) in enumerate(self._held.items()):
+            shown = [
+                _end_of(text, length_max) + changing[stream]
+                for text, changing in zip(held.texts, self._changing, strict=True)
+            ]
+            for numbers, text in grouped(shown):
+                heading = f"[{kind}:{self._engines(numbers)}]\n" * self._writer.has_headings
+                sections.append(heading + text + ("" if text.endswith("\n") else "\n"))
+        return "".join(sections)
+
+
+def _end_of(text: str, length_max: int | None) -> str:
+    """Return the last lines of a string that is too long."""
+    if length_max is None or len(text) <= length_max:
+        return text
+    end = text[-length_max:]
+    return "...\n" + (end.partition("\n")[2] or end)
