@@ -260,6 +260,14 @@ class DictStore(Store):
             found.sort(key=_sorting_by(name), reverse=key.startswith("-"))
         return [legible({key: record[key] for key in keys}) for record in found[:limit]]
 
+    def page(self, query, keys, run, rest):
+        """See `Store.page`. There is only one."""
+        return self.query(query, keys, run=run), None
+
+    def pickle_version(self) -> int:
+        """See `Store.pickle_version`."""
+        return 0
+
     def _record(self, row: Row) -> dict[str, object]:
         record = dict(zip(COLUMNS, row, strict=True))
         engine = self._engines.get(str(row[_ENGINE_UUID]))

@@ -9,8 +9,8 @@ from parallelz.ids import EngineId, SessionId, TaskId
 from parallelz.protocol.messages import ErrorInfo, SubmitTask, TaskEnded
 from parallelz.protocol.outputs import Outputs
 from parallelz.store import record
-from parallelz.store.ended_record import ended_from
 from parallelz.store.memory import MemoryStore
+from parallelz.store.restored import ended_from
 from parallelz.store.rows import ENDED_KEYS
 
 TASK_ID = TaskId("client-0")

@@ -26,7 +26,6 @@ from parallelz.protocol.messages import (
 )
 from parallelz.protocol.outputs import Outputs
 from parallelz.settings import PAYLOAD_BYTES_MAX
-from parallelz.store.ended_record import ended_from
 from parallelz.store.interface import Store
 from parallelz.store.query import KEYS, LARGE_KEYS, QueryError
 from parallelz.store.record import (
@@ -37,6 +36,7 @@ from parallelz.store.record import (
     ended,
     ended_unclaimed,
 )
+from parallelz.store.restored import ended_from
 from parallelz.store.rows import FunctionRow
 
 

@@ -26,7 +26,6 @@ from parallelz.protocol.messages import (
     TaskOptions,
 )
 from parallelz.store.choice import HistoryOptions
-from parallelz.store.ended_record import ended_from
 from parallelz.store.interface import CULL_COUNT_MAX, PAGE_COUNT, ROW_BYTES, Run, Store
 from parallelz.store.record import (
     AbsenceRecord,
@@ -35,7 +34,7 @@ from parallelz.store.record import (
     Record,
     SubmissionRecord,
 )
-from parallelz.store.restored import REFUSAL
+from parallelz.store.restored import REFUSAL, ended_from
 from parallelz.store.rows import ENDED_KEYS
 
 NEXT = Run("second", RUN.cluster)

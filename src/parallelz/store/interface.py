@@ -134,9 +134,9 @@ class Store(ABC):
         """
         return wanted
 
+    @abstractmethod
     def pickle_version(self) -> int:
         """Return the highest `moved_modules.PICKLE_VERSION` of any run; 0 if none is known."""
-        return 0
 
     @abstractmethod
     def end_run(self, now_s: float) -> int:
@@ -293,6 +293,7 @@ class Store(ABC):
             raise QueryError(f"the limit must be a number of tasks, not {limit}")
         return self.select(parse(query), names, order, limit, run)
 
+    @abstractmethod
     def page(
         self,
         query: Mapping[str, object],
@@ -308,7 +309,6 @@ class Store(ABC):
             What the previous page returned; None for the first page. Tasks that arrive after
             the first page are left out.
         """
-        return self.query(query, keys, run=run), None
 
     def history(self, limit: int | None = None) -> list[str]:
         """Return the ids of all tasks, or of the newest `limit`, in order of submission."""

@@ -6,7 +6,7 @@ matches if all parts hold. `parse` checks every key, operator and value, and ret
 WHERE clause (`to_sql`), and both match the same tasks.
 
 There is no NULL logic: a comparison with a missing value (None) is false, and its negation is
-true. The text of the SQL comes only from tables in this module, and values are parameters. So a
+true. The text of the SQL comes only from constants, and values are parameters. So a
 query cannot inject SQL.
 """
 
@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import fnmatch
 import functools
-import json
 import math
 import operator
 import re
@@ -421,18 +420,13 @@ def column(key: str) -> str:
     return _EXPRESSIONS.get(key, f'"{key}"')
 
 
-def to_sql(
-    condition: Condition, compare: CompareWriter | None = None
-) -> tuple[str, list[object]]:
+def to_sql(condition: Condition, compare: CompareWriter) -> tuple[str, list[object]]:
     """Return a condition as an SQL expression that is never NULL, and its parameters.
 
-    Parameters
-    ----------
-    compare
-        Writes comparisons in the dialect of the database. None: SQLite.
+    `compare` writes comparisons in the dialect of the database.
     """
     values: list[object] = []
-    return _sql(condition, values, compare or sqlite_compare), values
+    return _sql(condition, values, compare), values
 
 
 def ordering(symbol: str) -> str:
@@ -454,61 +448,3 @@ def _sql(condition: Condition, values: list[object], compare: CompareWriter) -> 
             return f"({' OR '.join(tests)})"
         case _:
             assert_never(condition)
-
-
-def sqlite_compare(condition: Compare, values: list[object]) -> str:
-    """Write a comparison for SQLite; a `CompareWriter`."""
-    key, name, value = condition
-    if is_tag(key):
-        return _sqlite_tag(condition, values)
-    sql = column(key)
-    if name == "$eq":
-        values.append(value)
-        return f"({sql} IS ?)"
-    if name == "$in":
-        assert isinstance(value, tuple)
-        return _sql_among(key, value, values)
-    values.append(value)
-    symbol = _sqlite_symbol(name)
-    return f"({sql} IS NOT NULL AND {sql} {symbol} ?)"
-
-
-def _sqlite_symbol(name: str) -> str:
-    return "REGEXP" if name == "$regex" else ordering(name)
-
-
-def _sqlite_tag(condition: Compare, values: list[object]) -> str:
-    key, name, value = condition
-    sql = "json_extract(CAST(tags AS TEXT), ?)"
-    path = f'$."{name_of(key)}"'
-    if name == "$eq":
-        values += [path, value]
-        return f"({sql} IS ?)"
-    if name == "$in":
-        assert isinstance(value, tuple)
-        present = json.dumps([item for item in value if item is not None])
-        values += [path, path, present]
-        inside = f"{sql} IS NOT NULL AND {sql} IN (SELECT value FROM json_each(?))"
-        if None not in value:
-            return f"({inside})"
-        values.append(path)
-        return f"(({inside}) OR {sql} IS NULL)"
-    values += [path, path, value]
-    kinds = "'text'" if isinstance(value, str) else "'integer', 'real'"
-    return f"(typeof({sql}) IN ({kinds}) AND {sql} {_sqlite_symbol(name)} ?)"
-
-
-def _sql_among(key: str, among: tuple[object, ...], values: list[object]) -> str:
-    sql = column(key)
-    present = [value for value in among if value is not None]
-    if KEYS[key] is Kind.TEXT:
-        # One parameter for all, because there may be more than a statement accepts.
-        values.append(json.dumps(present))
-        places = "SELECT value FROM json_each(?)"
-    else:
-        values.extend(present)
-        places = ", ".join("?" * len(present))
-    inside = f"{sql} IS NOT NULL AND {sql} IN ({places})"
-    if len(present) < len(among):
-        return f"({sql} IS NULL OR ({inside}))"
-    return f"({inside})"

@@ -312,7 +312,10 @@ class Shelf:
             if path is None or not path.exists():
                 path = self._begin(name, parts)
             # Closing makes NFS send the data, and report a full disk.
-            with _removed_if_empty(path), open(path, "ab", opener=_open_private) as file:
+            with (
+                _removed_if_empty(path),
+                open(path, "ab", opener=settings.open_private) as file,
+            ):
                 file.writelines(pieces)
             self._own_file = path
 
@@ -326,7 +329,7 @@ class Shelf:
         if not _about(self.path)[1]:
             about = {"function": name, "parts": {k: each.hex() for k, each in parts.items()}}
             new = path.with_suffix(".new")
-            with _removed_if_empty(new), open(new, "w", opener=_open_private) as file:
+            with _removed_if_empty(new), open(new, "w", opener=settings.open_private) as file:
                 json.dump(about, file, indent=1)
             os.replace(file.name, self.path / _ABOUT)
         return path
@@ -430,10 +433,6 @@ def _is_ours(directory: Path) -> bool:
     return settings.is_private(directory, forbidden=_WRITABLE_BY_OTHERS)
 
 
-def _open_private(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)
-
-
 def _open_own(path: Path) -> BufferedReader:
     """Open a file; raise PermissionError if another user could have written it."""
     file = path.open("rb")
@@ -457,7 +456,9 @@ def _store_limit(root: Path, bytes_max: int) -> None:
     """Record a limit, so that a program which chooses none does not shrink the cache."""
     with contextlib.suppress(OSError):  # storing the results will report it
         root.mkdir(0o700, parents=True, exist_ok=True)
-        with open(root / f"{secrets.token_hex(8)}.new", "w", opener=_open_private) as file:
+        with open(
+            root / f"{secrets.token_hex(8)}.new", "w", opener=settings.open_private
+        ) as file:
             file.write(str(bytes_max))
         os.replace(file.name, root / _LIMIT)
 

@@ -14,10 +14,9 @@ from helpers_store import F, end, map_submission, submission, tid
 from parallelz.ids import Digest
 from parallelz.protocol.messages import TaskOptions
 from parallelz.protocol.outputs import Outputs
-from parallelz.store.ended_record import ended_from
 from parallelz.store.interface import Run
 from parallelz.store.record import FunctionRecord
-from parallelz.store.restored import REFUSAL
+from parallelz.store.restored import REFUSAL, ended_from
 
 pytestmark = pytest.mark.service
 

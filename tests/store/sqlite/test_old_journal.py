@@ -13,7 +13,7 @@ from msgspec.msgpack import encode
 from parallelz.moved_modules import PICKLE_VERSION
 from parallelz.store import record
 from parallelz.store.interface import StoreError
-from parallelz.store.recorder import Recorder
+from parallelz.store.recorder import Recorder, fold_journal
 from parallelz.store.sqlite.store import SqliteStore
 
 
@@ -48,6 +48,7 @@ def test_repeated_records_count_once_and_an_end_needs_no_submission(tmp_path: Pa
     ]
     append(tmp_path / "db", encode(records))
     with closing(SqliteStore(tmp_path / "db")) as store:
+        fold_journal(store)
         found = [(r["name"], r["data"]) for r in store.result(["old-1", "old-2"])]
         assert found == [("f", b"first"), (None, b"alone")]
         assert store.journaled(10) is None
@@ -60,8 +61,9 @@ def test_an_invalid_record_is_reported_and_costs_no_other(
     append(tmp_path / "db", encode([submitted(2)]))
     append(tmp_path / "db", entry)
     with closing(SqliteStore(tmp_path / "db")) as store:
+        fold_journal(store)
         assert store.history() == ["old-2"]
-    assert "lost an invalid record" in caplog.text
+    assert "1 records are lost" in caplog.text
 
 
 def test_an_entry_of_a_later_version_is_refused_and_kept(tmp_path: Path) -> None:

@@ -13,7 +13,8 @@ from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import StoreError
 from parallelz.store.query import KEYS
 from parallelz.store.record import FunctionRecord
-from parallelz.store.sqlite import checkpoint, limits, statements
+from parallelz.store.sqlite import file as history_file
+from parallelz.store.sqlite import limits, writer
 from parallelz.store.sqlite.store import SqliteStore
 
 
@@ -47,7 +48,7 @@ def test_a_batch_is_kept_as_a_whole_or_not_at_all(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with closing(SqliteStore(tmp_path / "db")) as store:
-        monkeypatch.setattr(statements.PUT_END, "_short", "UPDATE nothing")
+        monkeypatch.setattr(writer.PUT_END, "_short", "UPDATE nothing")
         with pytest.raises(StoreError, match="syntax error"):
             store.apply([submission(1), end(2)])
         assert store.history() == []
@@ -194,7 +195,7 @@ def test_looking_for_what_to_forget_or_restore_uses_an_index(tmp_path: Path) -> 
 
 def test_the_log_does_not_start_over_while_a_checkpoint_begins(tmp_path, monkeypatch) -> None:
     """SQLite before 3.51.3 may then skip transactions in the next checkpoint."""
-    begun, written, run = threading.Event(), threading.Event(), checkpoint._run
+    begun, written, run = threading.Event(), threading.Event(), history_file._checkpoint
 
     def pause(statement):
         if "wal_checkpoint" in statement:
@@ -205,7 +206,7 @@ def test_the_log_does_not_start_over_while_a_checkpoint_begins(tmp_path, monkeyp
         db.set_trace_callback(pause)
         run(db, *others)
 
-    monkeypatch.setattr(checkpoint, "_run", run_with_pause)
+    monkeypatch.setattr(history_file, "_checkpoint", run_with_pause)
     with closing(SqliteStore(tmp_path / "db")) as store:
         store.apply([submission(1)])
         header = (tmp_path / "db-wal").read_bytes()[:32]  # changes when the log starts over
@@ -218,8 +219,8 @@ def test_the_log_does_not_start_over_while_a_checkpoint_begins(tmp_path, monkeyp
 
 
 def test_recording_and_queries_continue_during_a_checkpoint(tmp_path, monkeypatch) -> None:
-    disk, run = threading.Event(), checkpoint._run
-    monkeypatch.setattr(checkpoint, "_run", lambda *dbs: disk.wait(60) and run(*dbs))
+    disk, run = threading.Event(), history_file._checkpoint
+    monkeypatch.setattr(history_file, "_checkpoint", lambda *dbs: disk.wait(60) and run(*dbs))
     with closing(SqliteStore(tmp_path / "db")) as store:
         store.hurry()
         store.apply([submission(1)])

@@ -33,8 +33,7 @@ from parallelz.errors import ClientClosed, ClusterError, RemoteError
 from parallelz.ids import EngineId, SessionId, TaskId
 from parallelz.protocol.messages import ErrorInfo, TaskEnded, TaskOptions
 from parallelz.serialize.inputs import How
-from parallelz.store.ended_record import ended_from
-from parallelz.store.restored import Ends, FindEnds
+from parallelz.store.restored import Ends, FindEnds, ended_from
 from parallelz.store.tags import TagValue
 
 POLL_PERIOD_S = 0.1

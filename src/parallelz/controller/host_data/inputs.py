@@ -22,8 +22,7 @@ from parallelz.protocol.answers import content_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.held import first_marker
 from parallelz.protocol.messages import FetchValues, ProvideValue, Reply
-from parallelz.store.ended_record import ended_from
-from parallelz.store.restored import Ends, FindEnds
+from parallelz.store.restored import Ends, FindEnds, ended_from
 
 
 class Inputs:

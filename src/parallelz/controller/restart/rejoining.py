@@ -59,8 +59,7 @@ from parallelz.protocol.messages import (
     TasksDropped,
 )
 from parallelz.protocol.slices import payload_of, with_frames
-from parallelz.store.ended_record import ended_from
-from parallelz.store.restored import Ends, FindEnds, RestoredTask
+from parallelz.store.restored import Ends, FindEnds, RestoredTask, ended_from
 
 logger = logging.getLogger(__name__)
 

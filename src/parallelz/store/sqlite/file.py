@@ -20,6 +20,8 @@ BUSY_TIMEOUT_S = 2.0  # how long a call waits for another process that keeps the
 
 _recovering = threading.Lock()
 
+_CHECKPOINT = "PRAGMA wal_checkpoint(PASSIVE)"
+
 
 def open_for_writing(path: Path) -> sqlite3.Connection:
     """Connect to a history. On a network file system, this locks out all other connections."""
@@ -27,11 +29,6 @@ def open_for_writing(path: Path) -> sqlite3.Connection:
     if mount_of(path).is_network:
         db.execute("PRAGMA locking_mode = EXCLUSIVE")
     return db
-
-
-def open_for_checkpoint(path: Path) -> sqlite3.Connection:
-    """Connect to a history on a local file system, for another thread to use."""
-    return _connect(path, "mode=rw", is_for_this_thread=False)
 
 
 def open_for_reading(path: Path) -> sqlite3.Connection:
@@ -75,3 +72,44 @@ def _connect(
         isolation_level=None,
         check_same_thread=is_for_this_thread,
     )
+
+
+class Checkpointer:
+    """Moves the write-ahead log into the file, in a thread with connections of its own.
+
+    A checkpoint waits for the disk, which may take seconds after a large map. In the recorder's
+    own thread, that would delay all records and queries.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._thread: threading.Thread | None = None
+
+    def start(self, writer: sqlite3.Connection) -> None:
+        """Begin a checkpoint unless one runs; use `writer` if it has the file to itself."""
+        if self._thread is not None and self._thread.is_alive():
+            return
+        if writer.execute("PRAGMA locking_mode").fetchone() == ("exclusive",):
+            writer.execute(_CHECKPOINT).fetchall()
+            return
+        connections = [
+            _connect(self._path, "mode=rw", is_for_this_thread=False) for _ in range(2)
+        ]
+        self._thread = threading.Thread(target=_checkpoint, args=connections, name="checkpoint")
+        self._thread.start()
+
+    def wait(self) -> None:
+        """Wait until no checkpoint is running."""
+        if self._thread is not None:
+            self._thread.join()
+
+
+def _checkpoint(db: sqlite3.Connection, reader: sqlite3.Connection) -> None:
+    # After an error the log keeps its content, and the writer reports what is wrong.
+    with contextlib.closing(db), contextlib.closing(reader), contextlib.suppress(sqlite3.Error):
+        # SQLite before 3.51.3 can corrupt the file if the writer restarts the log just as a
+        # checkpoint begins: https://sqlite.org/wal.html#walresetbug. An open read transaction
+        # blocks the restart or, if the log has been moved already, the checkpoint.
+        reader.execute("BEGIN")
+        reader.execute("PRAGMA user_version").fetchall()
+        db.execute(_CHECKPOINT).fetchall()

@@ -21,7 +21,7 @@ from parallelz.store.interface import (
     rows_max,
 )
 from parallelz.store.rows import INT_MAX, PENDING
-from parallelz.store.sqlite.statements import NEXT_ROWID
+from parallelz.store.sqlite.writer import NEXT_ROWID
 
 logger = logging.getLogger(__name__)
 

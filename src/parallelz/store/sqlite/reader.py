@@ -20,7 +20,7 @@ from parallelz.store.recorded_run import EngineChange, RecordedRun, recorded_run
 from parallelz.store.rows import PENDING, Row
 from parallelz.store.sqlite import schema, select
 from parallelz.store.sqlite.file import open_for_reading
-from parallelz.store.sqlite.statements import NEXT_ROWID
+from parallelz.store.sqlite.writer import NEXT_ROWID
 
 OLDEST_VERSION = 4  # of the tables that the queries here work with, without a migration
 PROGRESS_STEPS = 100_000  # instructions of SQLite's virtual machine, about 1 ms

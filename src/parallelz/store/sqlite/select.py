@@ -10,17 +10,19 @@ from operator import itemgetter
 
 from parallelz.store.interface import ITEM_KEYS, PAGE_COUNT, Page, Span
 from parallelz.store.query import (
+    KEYS,
     Compare,
     Condition,
+    Kind,
     column,
     compiled,
-    sqlite_compare,
+    ordering,
     to_sql,
 )
 from parallelz.store.rows import legible
 from parallelz.store.slices import slices_matching
-from parallelz.store.sqlite.statements import NEXT_ROWID
-from parallelz.store.sqlite.writer import SqliteTables
+from parallelz.store.sqlite.writer import NEXT_ROWID, SqliteTables
+from parallelz.store.tags import is_tag, name_of
 
 RUNS = "SELECT run, started FROM runs ORDER BY run DESC"
 ENGINE_CHANGES = (
@@ -103,7 +105,7 @@ def page(
 
 def sliced_where(db: sqlite3.Connection, condition: Condition) -> tuple[str, list[object]]:
     """Return a condition for `sliced_records`, whose ids have no index, and its parameters."""
-    where, values = to_sql(condition)
+    where, values = to_sql(condition, compare)
     rowids = slices_matching(SqliteTables(db), condition)
     if rowids is None:
         return where, values
@@ -113,11 +115,69 @@ def sliced_where(db: sqlite3.Connection, condition: Condition) -> tuple[str, lis
 
 def _compare_single(condition: Compare, values: list[object]) -> str:
     """Write a comparison for `single_records`, without reading a large value for $exists."""
-    sql = sqlite_compare(condition, values)
+    sql = compare(condition, values)
     key, name, value = condition
     if key in _LARGE_PARTS and name == "$eq" and value is None:
         return f"(CASE WHEN {_HAS_LARGE.format(_LARGE_PARTS[key])} THEN 0 ELSE {sql} END)"
     return sql
+
+
+def compare(condition: Compare, values: list[object]) -> str:
+    """Write a comparison for SQLite; this is a `query.CompareWriter`."""
+    key, name, value = condition
+    if is_tag(key):
+        return _compare_tag(condition, values)
+    sql = column(key)
+    if name == "$eq":
+        values.append(value)
+        return f"({sql} IS ?)"
+    if name == "$in":
+        assert isinstance(value, tuple)
+        return _among(key, value, values)
+    values.append(value)
+    symbol = _symbol(name)
+    return f"({sql} IS NOT NULL AND {sql} {symbol} ?)"
+
+
+def _symbol(name: str) -> str:
+    return "REGEXP" if name == "$regex" else ordering(name)
+
+
+def _compare_tag(condition: Compare, values: list[object]) -> str:
+    key, name, value = condition
+    sql = "json_extract(CAST(tags AS TEXT), ?)"
+    path = f'$."{name_of(key)}"'
+    if name == "$eq":
+        values += [path, value]
+        return f"({sql} IS ?)"
+    if name == "$in":
+        assert isinstance(value, tuple)
+        present = json.dumps([item for item in value if item is not None])
+        values += [path, path, present]
+        inside = f"{sql} IS NOT NULL AND {sql} IN (SELECT value FROM json_each(?))"
+        if None not in value:
+            return f"({inside})"
+        values.append(path)
+        return f"(({inside}) OR {sql} IS NULL)"
+    values += [path, path, value]
+    kinds = "'text'" if isinstance(value, str) else "'integer', 'real'"
+    return f"(typeof({sql}) IN ({kinds}) AND {sql} {_symbol(name)} ?)"
+
+
+def _among(key: str, among: tuple[object, ...], values: list[object]) -> str:
+    sql = column(key)
+    present = [value for value in among if value is not None]
+    if KEYS[key] is Kind.TEXT:
+        # One parameter for all, because there may be more than a statement accepts.
+        values.append(json.dumps(present))
+        places = "SELECT value FROM json_each(?)"
+    else:
+        values.extend(present)
+        places = ", ".join("?" * len(present))
+    inside = f"{sql} IS NOT NULL AND {sql} IN ({places})"
+    if len(present) < len(among):
+        return f"({sql} IS NULL OR ({inside}))"
+    return f"({inside})"
 
 
 def _direction(key: str) -> str:

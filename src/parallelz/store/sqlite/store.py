@@ -27,7 +27,7 @@ from parallelz.ids import Digest
 from parallelz.moved_modules import PICKLE_VERSION
 from parallelz.protocol.buffers import Buffer, Gone, SharedBuffer, SharedRef
 from parallelz.protocol.envelope import DECODE_ERRORS
-from parallelz.protocol.messages import EngineInfo
+from parallelz.protocol.messages import EngineInfo, TaskOptions
 from parallelz.store import record, shared_values
 from parallelz.store.choice import DEFAULT_BYTES_MAX, HistoryOptions
 from parallelz.store.interface import (
@@ -54,10 +54,9 @@ from parallelz.store.rows import (
     FunctionRow,
 )
 from parallelz.store.slices import restored_slice, write
-from parallelz.store.sqlite import old_journal, schema
+from parallelz.store.sqlite import schema
 from parallelz.store.sqlite import select as sqlite_select
-from parallelz.store.sqlite.checkpoint import Checkpointer
-from parallelz.store.sqlite.file import open_for_writing
+from parallelz.store.sqlite.file import Checkpointer, open_for_writing
 from parallelz.store.sqlite.journal_files import Extent, JournalFiles
 from parallelz.store.sqlite.limits import (
     Pruning,
@@ -182,7 +181,6 @@ class SqliteStore(Store):
             db.execute("PRAGMA secure_delete = FAST")
             db.execute(f"PRAGMA journal_size_limit = {LOG_BYTES}")
             _limit_log(db, LOG_BYTES)
-            old_journal.fold(db)
             if self._run is not None:
                 self._run_number = _register(db, *self._run)
             db.execute("SELECT 1 FROM task_rows LIMIT 1")  # creates the write-ahead log
@@ -351,7 +349,7 @@ class SqliteStore(Store):
         entry_count = run = last = nbytes = 0
         with self._failures(), contextlib.closing(self._connected().cursor()) as cursor:
             for number, of_run, count, data, version, where in cursor.execute(_JOURNAL):
-                if version != record.VERSION:
+                if version > record.VERSION:
                     raise StoreError(
                         f"the journal in {self._path} has version {version}, which this"
                         " parallelz cannot read; update parallelz, or move the file away"
@@ -363,7 +361,8 @@ class SqliteStore(Store):
                     break
                 run, last = of_run, number
                 entry_count += 1
-                records += _records_of(data)
+                raws = _records_of(data)
+                records += map(_upgraded, raws) if version == 1 else raws
                 if extent is not None:
                     frames += self._files.read(extent) or map(_lost_frame, extent.sizes)
         return Journaled(run, last, entry_count, records, frames) if entry_count else None
@@ -483,7 +482,7 @@ class SqliteStore(Store):
             sliced = db.execute(f"{counting} GROUP BY stored_row", values).fetchall()
             whole = [each for each in sliced if not db.execute(_SPLIT, each).rowcount]
             db.executemany(_DELETE, whole)
-            where, values = to_sql(condition)
+            where, values = to_sql(condition, sqlite_select.compare)
             matching = f"SELECT number FROM single_records AS tasks WHERE {where}"
             statement = f"DELETE FROM task_rows WHERE rowid IN ({matching})"
             count = db.execute(statement, values).rowcount + sum(int(n) for _, n in whole)
@@ -590,3 +589,19 @@ def _records_of(data: bytes) -> list[msgspec.Raw]:
         return _decode_entry(data)
     except DECODE_ERRORS:
         return [msgspec.Raw(data)]  # will be reported and dropped as an invalid record
+
+
+def _upgraded(raw: msgspec.Raw) -> msgspec.Raw:
+    """Return a record of version 1, which a killed cluster has left, in today's form.
+
+    Since then, messages have only gained fields, except that the first release had the label
+    and the tags of direct tasks in place of their options.
+    """
+    with contextlib.suppress(*DECODE_ERRORS):  # will be reported as an invalid record
+        match msgspec.msgpack.decode(raw):
+            case [kind, client, ["SubmitDirect", *call, str(label), tags], *rest]:
+                message = ["SubmitDirect", *call, TaskOptions(label=label, tags=tags)]
+                return msgspec.Raw(msgspec.msgpack.encode([kind, client, message, *rest]))
+            case _:
+                pass
+    return raw
