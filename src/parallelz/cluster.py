@@ -19,12 +19,12 @@ import os
 import signal
 import sys
 import weakref
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 import msgspec
 
@@ -46,7 +46,6 @@ from parallelz.core.demand import Demand
 from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file
-from parallelz.launch.asynchronous import awaited
 from parallelz.launch.cluster_file import ClusterRunning, LaunchedFacts, NoCluster
 from parallelz.launch.config.files import read_configuration
 from parallelz.launch.config.options import (
@@ -55,7 +54,6 @@ from parallelz.launch.config.options import (
 )
 from parallelz.launch.engine_request import check_request, default_count, with_room_for
 from parallelz.launch.engine_sets import EngineSets
-from parallelz.launch.import_guard import refuse_in_imports
 from parallelz.launch.launcher import (
     EngineSet,
     Fork,
@@ -74,13 +72,34 @@ from parallelz.scaling.job_replacement import JobReplacer
 from parallelz.serialize.reducers.unsendable import never_sent
 from parallelz.system import streams
 from parallelz.system.calls import fill_standard_streams
-from parallelz.system.greenlets import check_threads
+from parallelz.system.lending import lenders
 
 __all__ = ["Cluster", "ClusterRunning", "NoCluster"]
 
 
 _started: dict[str, Cluster] = {}  # running clusters of this process, by `_socket_dir`
 _SILENT_ENDS = (None, SystemExit)  # of a block; after others, Python shows a traceback
+
+P = ParamSpec("P")
+R = TypeVar("R")
+C = TypeVar("C")
+
+
+def awaited(
+    method: Callable[Concatenate[C, P], R],
+) -> Callable[Concatenate[C, P], Coroutine[object, object, R]]:
+    """Return the awaitable version of a method ``name_sync``, which runs it in a thread."""
+
+    async def twin(self: C, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        # Imported here because it is slow; a caller that awaits has it already.
+        import asyncio
+
+        return await asyncio.to_thread(method, self, *args, **kwargs)
+
+    twin.__name__ = method.__name__.removesuffix("_sync")
+    twin.__qualname__ = method.__qualname__.removesuffix("_sync")
+    twin.__doc__ = f"Do the same as `{method.__name__}`, and return a coroutine."
+    return twin
 
 
 # `make options` writes the options, here and among the arguments, from their declarations.
@@ -265,7 +284,6 @@ class Cluster:
     ) -> None:
         arguments = locals()  # `cluster_config` selects the options
         settings.check_system()
-        check_threads()
         self.profile_dir = settings.profile_dir(profile, profile_dir)
         self.cluster_id = settings.to_cluster_id(named("cluster_id", to_text, cluster_id or ""))
         self._may_rename = cluster_id is None
@@ -778,7 +796,7 @@ class Cluster:
     def _launch_controller(self) -> LaunchedController:
         if self._controller is not None:
             raise ClusterRunning(f"{self!r} was started already")
-        refuse_in_imports()
+        _refuse_in_imports()
         fill_standard_streams()
         launcher = controller_launcher(self._config.cluster.controller)
         self.profile_dir = settings.writable_profile_dir(self.profile_dir)
@@ -890,3 +908,24 @@ class Cluster:
                 self.stop_cluster_sync()
         elif self._controller is not None:
             self._controller.leave()
+
+
+def _refuse_in_imports() -> None:
+    """Raise RuntimeError if this is an engine that is importing a module of the user."""
+    if lenders and (module := _module_in_import()):
+        raise RuntimeError(
+            f"this engine imports your module {module!r}, which starts a cluster. Each engine"
+            " would start another one. Start it in a function, or in the script that imports"
+            " the module"
+        )
+
+
+def _module_in_import() -> str:
+    """Return the name of the module whose import has led to this call; "" if there is none."""
+    frame = sys._getframe()
+    while frame.f_back is not None:
+        name = frame.f_globals.get("__name__", "")
+        if frame.f_code.co_name == "<module>" and name != "__main__":
+            return str(name)
+        frame = frame.f_back
+    return ""

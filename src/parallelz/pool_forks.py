@@ -13,6 +13,7 @@ from types import FrameType
 
 from parallelz.cluster import Cluster
 from parallelz.errors import ClusterError
+from parallelz.ipython_shell import running_shell
 from parallelz.serialize.by_value.inherited import Heritage
 from parallelz.serialize.modules import user_modules
 from parallelz.system.forking import fork_program, library_with_threads, open_descriptors
@@ -27,7 +28,7 @@ def may_fork(cluster: Cluster, context: object) -> bool:
     """Return whether to fork the workers; warn a script that would expect that in vain."""
     config = cluster._config
     is_local = {config.cluster.engines, config.cluster.controller} <= {None, "local"}
-    in_kernel = "ipykernel" in sys.modules and hasattr(_shell(), "kernel")
+    in_kernel = "ipykernel" in sys.modules and hasattr(running_shell(), "kernel")
     if not is_local or in_kernel or lenders or _chosen_method(context) not in (None, "fork"):
         return False
     if sys.platform != "linux":
@@ -51,10 +52,6 @@ def _warn_once(why: str) -> None:
         " open files and locks, and what it has changed in modules. To accept this, pass"
         " context=multiprocessing.get_context('spawn')"
     )
-
-
-def _shell() -> object:
-    return sys.modules["IPython"].get_ipython() if "IPython" in sys.modules else None
 
 
 def _chosen_method(context: object) -> str | None:

@@ -97,11 +97,17 @@ def ipython_dir() -> Path:
 
 
 def check_system() -> None:
-    """Raise ClusterError on Windows, which cannot run controllers or engines."""
+    """Raise ClusterError on Windows, or if gevent has replaced threads: waits would hang."""
     if sys.platform == "win32":
         raise ClusterError(
             "parallelz cannot run a cluster on Windows; it needs Linux or macOS. On this"
             " computer, use it in WSL, the Windows Subsystem for Linux (`wsl --install`)"
+        )
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey is not None and monkey.is_module_patched("threading"):
+        raise ClusterError(
+            "gevent has replaced the threads of Python, which parallelz needs. Keep them:"
+            " gevent.monkey.patch_all(thread=False)"
         )
 
 

@@ -29,7 +29,7 @@ def test_a_run_can_be_written_also_when_it_is_over(
 ) -> None:
     def write(name: str, *options: str) -> int:
         words = ["timeline", str(tmp_path / name), "--profile-dir", str(tmp_path), *options]
-        return ipclusterz.run(ipclusterz.build_parser().parse_args(words))
+        return ipclusterz.main(words)
 
     assert write("run.json") == 11
     with Cluster(n=1, profile_dir=tmp_path) as rc:

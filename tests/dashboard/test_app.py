@@ -19,8 +19,7 @@ from parallelz.client.performance.metrics import CONTENT_TYPE
 from parallelz.dashboard import records
 from parallelz.dashboard.access import TOKEN_HEADER, Access
 from parallelz.dashboard.app import make_app
-from parallelz.dashboard.live_state import LiveState
-from parallelz.dashboard.watched import WatchedCluster
+from parallelz.dashboard.live_state import LiveState, WatchedCluster
 from parallelz.store.sqlite.reader import EndedTasks
 
 

@@ -13,6 +13,8 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+from parallelz.system.streams import redirect
+
 READY = b"ready\n"
 
 
@@ -46,7 +48,8 @@ def enter() -> Callable[[Path], None]:
     def leave(log: Path) -> None:
         sys.stdout.flush()
         sys.stderr.flush()
-        _redirect(log)
+        redirect(0)
+        redirect(1, 2, path=log, flags=os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
         os.write(writer, READY)
         os.close(writer)
 
@@ -67,14 +70,3 @@ def _wait_for(pid: int, reader: int) -> int:
         os.close(reader)
     code = os.waitstatus_to_exitcode(status)
     return code if code >= 0 else 128 - code
-
-
-def _redirect(log: Path) -> None:
-    """Redirect output to the log, and input to nothing."""
-    nothing = os.open(os.devnull, os.O_RDONLY)
-    output = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    os.dup2(nothing, 0)
-    os.dup2(output, 1)
-    os.dup2(output, 2)
-    os.close(nothing)
-    os.close(output)

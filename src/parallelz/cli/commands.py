@@ -19,8 +19,8 @@ from typing import Any, BinaryIO, cast
 import msgspec
 
 from parallelz import settings
-from parallelz.cli import background, common, configured, streams
-from parallelz.client.client import Client
+from parallelz.cli import background, common, configured
+from parallelz.cli.watching import client_of
 from parallelz.client.showing import counted
 from parallelz.cluster import Cluster
 from parallelz.errors import ClusterError, ParallelzError
@@ -28,9 +28,9 @@ from parallelz.launch import cluster_file, clusters
 from parallelz.launch.cluster_file import ClusterFacts, ClusterRunning, LaunchedFacts, NoCluster
 from parallelz.launch.config.sections import COMMANDS
 from parallelz.launch.launcher import EngineSet, Launcher
+from parallelz.system import streams
 
 FOLLOW_PERIOD_S = 0.2  # polling, because some file systems do not announce changes
-STATUS_TIMEOUT_S = 5.0
 SIGNAL_CHECK_PERIOD_S = 0.5
 
 
@@ -194,8 +194,7 @@ def status(args: argparse.Namespace) -> int:
     try:
         facts = cluster_file.read_running(settings.cluster_file(directory, args.cluster_id))
     except NoCluster as error:
-        common.say(f"ipclusterz: {error}", file=sys.stderr)
-        return common.ALREADY_STOPPED
+        raise common.NothingThere(error) from None
     processes = _processes(facts)
     states = {name: _state_of(facts, each) for name, each in processes.items()}
     in_order = all(state == "running" for state in states.values())
@@ -204,8 +203,7 @@ def status(args: argparse.Namespace) -> int:
     away_ids: list[int] = []
     recorder: Mapping[str, object] = {}
     if asks:
-        file = settings.connection_file(directory, args.cluster_id, "client")
-        with Client(str(file), timeout=STATUS_TIMEOUT_S) as client:
+        with client_of(args) as client:
             engine_ids = client.ids
             dump = client.dump()
         recorder = cast("Mapping[str, object]", dump["recorder"])
@@ -283,13 +281,9 @@ def history_line(recorder: Mapping[str, object], facts: ClusterFacts) -> str:
 
 def list_clusters(args: argparse.Namespace) -> int:
     """List clusters with their states."""
-    if args.profile or args.profile_dir:
-        directories = [common.chosen_profile_dir(args)]
-    else:
-        directories = settings.profile_dirs()
     found: list[ClusterFacts] = []
     errors: list[ClusterError] = []
-    for directory in directories:
+    for directory in _profile_dirs(args):
         there, unreadable = clusters.find(directory)
         found += there
         errors += unreadable
@@ -314,17 +308,19 @@ def list_clusters(args: argparse.Namespace) -> int:
 def clean(args: argparse.Namespace) -> int:
     """Remove the files of clusters that have ended."""
     streams.outlive_readers()
-    if args.profile or args.profile_dir:
-        directories = [common.chosen_profile_dir(args)]
-    else:
-        directories = settings.profile_dirs()
     errors: list[ClusterError] = []
-    for directory in directories:
+    for directory in _profile_dirs(args):
         cleaned = clusters.clean(directory, force=args.force)
         for cluster_id in cleaned.cluster_ids:
             common.say(f"Removed the files of {_title(cluster_id)} in {directory}")
         errors += cleaned.errors
     return _print_errors(errors)
+
+
+def _profile_dirs(args: argparse.Namespace) -> list[Path]:
+    """Return the chosen profile, or all if none is chosen."""
+    is_chosen = args.profile or args.profile_dir
+    return [common.chosen_profile_dir(args)] if is_chosen else settings.profile_dirs()
 
 
 def _print_errors(errors: Iterable[Exception]) -> int:

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any, NoReturn, TextIO
 
 from parallelz import settings
-from parallelz.cli import streams
 from parallelz.controller import options as controller_options
 from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError, ParallelzError
@@ -23,10 +22,15 @@ from parallelz.options.flags import add_flags, refusing
 from parallelz.options.values import nearest
 from parallelz.protocol.safe_strings import printable
 from parallelz.store.choice import POSTGRESQL, is_postgresql, to_store
+from parallelz.system import streams
 
 DONE, FAILED, MISUSED, ALREADY_STARTED, ALREADY_STOPPED = 0, 1, 2, 10, 11
 INTERRUPTED = 128 + signal.SIGINT
 UNREAD = 128 + 13  # the status after SIGPIPE, which Windows lacks
+
+
+class NothingThere(ParallelzError):
+    """The cluster that a command should show is not running."""
 
 
 class Parser(argparse.ArgumentParser):
@@ -163,15 +167,14 @@ def run_command(
         status = run(args)
         sys.stdout.flush()
         return status
-    except MisusedOption as error:
-        say(f"{prog}: {error}", file=sys.stderr)
-        return MISUSED
     except (ParallelzError, TimeoutError, OSError) as error:
         if isinstance(error, BrokenPipeError) and not streams.has_reader():
-            streams.drop_output()
+            streams.redirect(sys.stdout.fileno())  # also for the buffer at the end of Python
             return UNREAD
         say(f"{prog}: {error}", file=sys.stderr)
-        return FAILED
+        if isinstance(error, NothingThere):
+            return ALREADY_STOPPED
+        return MISUSED if isinstance(error, MisusedOption) else FAILED
     except KeyboardInterrupt:
         return INTERRUPTED
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from parallelz.launch.config.sections import (
     Configuration,
     MisusedOption,
 )
-from parallelz.settings import config_file
+from parallelz.settings import config_file, writable_profile_dir
 
 
 def add_options(parser: argparse.ArgumentParser, command: Command) -> None:
@@ -62,7 +63,7 @@ def parse(parser: common.Parser, argv: Sequence[str] | None) -> argparse.Namespa
         After printing help or an error.
     """
     try:
-        others, settings = split_settings(_arguments(argv))
+        others, settings = split_settings(sys.argv[1:] if argv is None else argv)
     except MisusedOption as error:
         parser.error(str(error))
     args, unknown = parser.parse_known_args(others)
@@ -74,14 +75,6 @@ def parse(parser: common.Parser, argv: Sequence[str] | None) -> argparse.Namespa
         chosen.error(f"--{first.section}.{first.option} has no meaning here")
     args.settings = settings
     return args
-
-
-def _arguments(argv: Sequence[str] | None) -> Sequence[str]:
-    if argv is not None:
-        return argv
-    import sys
-
-    return sys.argv[1:]
 
 
 def read(args: argparse.Namespace) -> Configuration:
@@ -97,9 +90,7 @@ def read(args: argparse.Namespace) -> Configuration:
 
 def generate(args: argparse.Namespace) -> int:
     """Write the commented file of a command; return the exit status."""
-    from parallelz import settings
-
-    directory = settings.writable_profile_dir(common.chosen_profile_dir(args))
+    directory = writable_profile_dir(common.chosen_profile_dir(args))
     if write_files(directory, (args.configures,), overwrite=args.overwrite):
         return common.DONE
     print("To replace it, use --generate-config --overwrite")

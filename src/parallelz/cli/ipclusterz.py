@@ -13,8 +13,13 @@ from parallelz.options.flags import add_flags, refusing
 from parallelz.options.values import to_count, to_port, to_seconds
 from parallelz.store.choice import to_store
 
-OWN_MODULES = ("adopt", "cache", "dashboard", "demo", "metrics", "results", "timeline", "top")
-"""The subcommands that have a module with their name. The others are in `commands`."""
+MODULES = {
+    **{name: name for name in ("demo", "metrics", "top")},
+    **dict.fromkeys(("adopt", "timeline"), "history"),
+    **dict.fromkeys(("cache", "results"), "stored_results"),
+    "dashboard": "watching",
+}
+"""The module of each subcommand that is not in `commands`."""
 
 DESCRIPTION = """\
 Start, watch and stop clusters. A cluster is a controller and engines, which run your tasks.
@@ -265,8 +270,7 @@ def build_parser() -> common.Parser:
 
     _add(commands, "create", CREATE, CREATE_EPILOG)
 
-    _add_cache(commands)
-    _add_results(commands)
+    _add_stored_results(commands)
     _add_adopt(commands)
     _add_demo(commands)
     return parser
@@ -279,7 +283,7 @@ def run(args: argparse.Namespace) -> int:
 
 def function_of(command: str) -> Callable[[argparse.Namespace], int]:
     """Import the function of a subcommand, late, so that help and errors appear immediately."""
-    module = command if command in OWN_MODULES else "commands"
+    module = MODULES.get(command, "commands")
     name = "list_clusters" if command == "list" else command
     return getattr(importlib.import_module(f"parallelz.cli.{module}"), name)  # type: ignore[no-any-return]
 
@@ -309,35 +313,25 @@ def _add(
     return command
 
 
-def _add_cache(commands: argparse._SubParsersAction[common.Parser]) -> None:
-    command = _add(commands, "cache", CACHE, CACHE_EPILOG)
-    command.add_argument(
-        "action",
-        nargs="?",
-        choices=("list", "clear"),
-        default="list",
-        help="what to do (default: %(default)s)",
-    )
-    command.add_argument(
+def _add_stored_results(commands: argparse._SubParsersAction[common.Parser]) -> None:
+    cache = _add(commands, "cache", CACHE, CACHE_EPILOG)
+    results = _add(commands, "results", RESULTS, RESULTS_EPILOG)
+    for command, action in ((cache, "clear"), (results, "delete")):
+        command.add_argument(
+            "action",
+            nargs="?",
+            choices=("list", action),
+            default="list",
+            help="what to do (default: %(default)s)",
+        )
+        _add_output(command)
+    cache.add_argument(
         "--dir",
         metavar="DIR",
         help="the directory that was given as cache= (default: IPython's)",
     )
-    command.add_argument("--function", metavar="NAME", help="only the results of this function")
-    _add_output(command)
-
-
-def _add_results(commands: argparse._SubParsersAction[common.Parser]) -> None:
-    command = _add(commands, "results", RESULTS, RESULTS_EPILOG)
-    command.add_argument(
-        "action",
-        nargs="?",
-        choices=("list", "delete"),
-        default="list",
-        help="what to do (default: %(default)s)",
-    )
-    command.add_argument("names", nargs="*", metavar="NAME", help="only these maps")
-    _add_output(command)
+    cache.add_argument("--function", metavar="NAME", help="only the results of this function")
+    results.add_argument("names", nargs="*", metavar="NAME", help="only these maps")
 
 
 def _add_adopt(commands: argparse._SubParsersAction[common.Parser]) -> None:

@@ -13,8 +13,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from parallelz import settings
-from parallelz.cli import common, configured, streams
+from parallelz.cli import common, configured
 from parallelz.options.option import to_json
+from parallelz.system import streams
 
 DESCRIPTION = """\
 Run only a controller, the process that engines and clients connect to. It runs until Ctrl-C.

@@ -12,11 +12,11 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from parallelz import settings
-from parallelz.cli import common, configured, streams
-from parallelz.engine.options import IpenginezOptions
+from parallelz.cli import common, configured
+from parallelz.engine.options import IpenginezOptions, restart_with_hash_seed
 from parallelz.options.flags import add_flags
 from parallelz.options.option import as_flags, changed, to_json
-from parallelz.system.hash_seed import restart_with_hash_seed
+from parallelz.system import streams
 
 LOG_AGE_MAX_S = 30 * 24 * 3600
 

@@ -14,9 +14,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from parallelz.cli import common
 from parallelz.cli.watching import watching_client
 from parallelz.client.client import Client
-from parallelz.client.overview_poller import OverviewPoller
 from parallelz.client.performance.metrics import CONTENT_TYPE, metrics_text
-from parallelz.client.performance.sampling import Meter, memory_by_role
+from parallelz.client.performance.sampling import Sampler, memory_by_role
 from parallelz.errors import ClusterError
 
 ANSWER_TIMEOUT_S = 5.0  # half of Prometheus's timeout
@@ -28,8 +27,7 @@ class Scraper:
     """Returns the metrics of a cluster. Several threads can use it."""
 
     def __init__(self, client: Client) -> None:
-        self._poller = OverviewPoller(client.connection)
-        self._meter = Meter()
+        self._sampler = Sampler(client.connection)
         self._lock = threading.Lock()
 
     def scrape(self) -> str:
@@ -41,11 +39,10 @@ class Scraper:
             If the cluster was stopped.
         """
         with self._lock, warnings.catch_warnings(action="ignore"):  # about a controller outage
-            overview = self._poller.poll(ANSWER_TIMEOUT_S)
-            if overview is None:
-                return metrics_text(None, {})
-            usage = self._meter.measure(overview)
-            return metrics_text(overview, memory_by_role(overview, usage))
+            now = self._sampler.sample(ANSWER_TIMEOUT_S)
+        if now is None:
+            return metrics_text(None, {})
+        return metrics_text(now.overview, memory_by_role(now.overview, now.usage))
 
 
 class MetricsHandler(BaseHTTPRequestHandler):
@@ -89,10 +86,7 @@ class _Server(ThreadingHTTPServer):
 
 def metrics(args: argparse.Namespace) -> int:
     """Serve until Ctrl-C or until the cluster ends."""
-    client = watching_client(args)
-    if client is None:
-        return common.ALREADY_STOPPED
-    with client:
+    with watching_client(args) as client:
         handler = partial(MetricsHandler, Scraper(client))
         try:
             server = _Server((args.ip, args.port), handler)

@@ -19,15 +19,13 @@ import time
 import warnings
 from pathlib import Path
 
-import msgspec
-
 from parallelz import settings
 from parallelz.cli import common
 from parallelz.cli.top_screen import ENGINE_TITLE, lines_of
 from parallelz.cli.watching import watching_client
 from parallelz.client.client import Client
-from parallelz.client.overview_poller import OverviewPoller
-from parallelz.client.performance.sampling import NO_USAGE, Meter, Moment, rates_of
+from parallelz.client.performance import sampling
+from parallelz.client.performance.sampling import as_dict
 from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file
 from parallelz.protocol.safe_strings import span_text
@@ -41,8 +39,8 @@ class ClusterEnded(ClusterError):
     """The cluster has ended."""
 
 
-class Sampler:
-    """Keeps the last two samples of a cluster.
+class Sampler(sampling.Sampler):
+    """Notices the end of a cluster, and shows its samples as text.
 
     Parameters
     ----------
@@ -53,14 +51,10 @@ class Sampler:
     """
 
     def __init__(self, client: Client, path: Path) -> None:
-        self._poller = OverviewPoller(client.connection)
+        super().__init__(client.connection)
         self._path = path
-        self._meter = Meter()
-        self.before: Moment | None = None
-        self.now: Moment | None = None
-        self.silent_since_s: float | None = None  # not None: the controller is unreachable
 
-    def sample(self) -> None:
+    def refresh(self) -> None:
         """Take a new sample.
 
         Raises
@@ -68,29 +62,20 @@ class Sampler:
         ClusterEnded
             If the cluster has ended.
         """
-        asked_s = time.monotonic()
         try:
             # Drop the warning about an absent controller, because the screen shows that.
             with warnings.catch_warnings(action="ignore"):
-                overview = self._poller.poll(ANSWER_TIMEOUT_S)
+                now = self.sample(ANSWER_TIMEOUT_S)
         except ClusterError as error:
             raise ClusterEnded(f"the cluster has ended: {error}") from error
-        if overview is not None:
-            self.silent_since_s = None
-            usage = self._meter.measure(overview)
-            self.before, self.now = self.now, Moment(time.monotonic(), overview, usage)
-            return
-        if self.silent_since_s is None:
-            self.silent_since_s = asked_s
-        facts = cluster_file.read(self._path)
-        if facts is None or not facts.is_running:
+        if now is None and cluster_file.read_if_running(self._path) is None:
             raise ClusterEnded("the cluster has ended: its processes are gone")
 
     def text(self, height: int | None = None, width: int | None = None) -> list[str]:
         """Return the lines to show on a screen of this size; None: no limit."""
         lines = []
-        if self.silent_since_s is not None:
-            away = span_text(time.monotonic() - self.silent_since_s)
+        if self.silent_s:
+            away = span_text(self.silent_s)
             lines.append(f"waiting for the controller, which has not answered for {away}")
         if self.now is not None:
             room = None if height is None else max(height - len(lines), 0)
@@ -100,10 +85,7 @@ class Sampler:
 
 def top(args: argparse.Namespace) -> int:
     """Show a cluster until the user quits or the cluster ends."""
-    client = watching_client(args)
-    if client is None:
-        return common.ALREADY_STOPPED
-    with client:
+    with watching_client(args) as client:
         path = settings.cluster_file(common.chosen_profile_dir(args), args.cluster_id)
         sampler = Sampler(client, path)
         if args.once or args.output == "json":
@@ -119,13 +101,13 @@ def top(args: argparse.Namespace) -> int:
 
 
 def _show_once(sampler: Sampler, args: argparse.Namespace) -> None:
-    sampler.sample()
+    sampler.refresh()
     time.sleep(min(args.refresh, FIRST_PERIOD_S))  # rates need some time between samples
-    sampler.sample()
+    sampler.refresh()
     if sampler.now is None:
         raise TimeoutError(f"the controller does not answer within {2 * ANSWER_TIMEOUT_S:g} s")
     if args.output == "json":
-        print(json.dumps(_as_dict(sampler.before, sampler.now), indent=1))
+        print(json.dumps(as_dict(sampler.before, sampler.now), indent=1))
     else:
         print(_printed(sampler))
 
@@ -136,23 +118,9 @@ def _printed(sampler: Sampler) -> str:
     return "\n".join(sampler.text(width=width))
 
 
-def _as_dict(before: Moment | None, now: Moment) -> dict[str, object]:
-    rates = rates_of(before, now)
-    engines = [
-        {
-            **msgspec.to_builtins(each),
-            "tasks_per_s": rates.by_engine.get(each.engine_id),
-            **(now.usage.get(each.engine_id) or NO_USAGE)._asdict(),
-        }
-        for each in now.overview.engines
-    ]
-    overview = msgspec.to_builtins(now.overview)
-    return {**overview, "tasks_per_s": rates.tasks, "engines": engines}
-
-
 def _show_as_texts(sampler: Sampler, period_s: float) -> None:
     while True:
-        sampler.sample()
+        sampler.refresh()
         print(_printed(sampler), end="\n\n", flush=True)
         time.sleep(period_s if sampler.before else min(period_s, FIRST_PERIOD_S))
 
@@ -182,7 +150,7 @@ def _draw_until_quit(screen: curses.window, sampler: Sampler, period_s: float) -
     while key not in QUIT_KEYS:
         now_s = time.monotonic()
         if now_s >= due_s:
-            sampler.sample()
+            sampler.refresh()
             due_s = now_s + (period_s if sampler.before else min(period_s, FIRST_PERIOD_S))
         _draw(screen, sampler)
         screen.timeout(max(round(1000 * (due_s - time.monotonic())), 0))

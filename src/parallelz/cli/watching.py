@@ -1,10 +1,12 @@
-"""A client for commands that only watch a running cluster."""
+"""How commands that only watch a cluster find it, and ``ipclusterz dashboard``."""
 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import logging
-import sys
+import os
+from pathlib import Path
 
 from parallelz import settings
 from parallelz.cli import common
@@ -14,18 +16,60 @@ from parallelz.launch import cluster_file
 CONNECT_TIMEOUT_S = 5.0
 
 
-def watching_client(args: argparse.Namespace) -> Client | None:
-    """Return a client of the chosen cluster, or say that it is not running and return None.
+def running_cluster(
+    args: argparse.Namespace, *, accepts_history: bool = False
+) -> cluster_file.ClusterFacts | None:
+    """Return the facts of the chosen cluster, or None if only its history is left.
+
+    Raises
+    ------
+    NothingThere
+        If it is not running, unless it has a history and the caller accepts that.
+    """
+    which = common.chosen_profile_dir(args), args.cluster_id
+    facts = cluster_file.read_if_running(settings.cluster_file(*which))
+    if facts is None and not (accepts_history and settings.database_file(*which).exists()):
+        raise common.NothingThere(cluster_file.no_cluster(settings.cluster_file(*which)))
+    return facts
+
+
+def client_of(args: argparse.Namespace) -> Client:
+    """Return a client of the chosen cluster, without waiting long for it."""
+    file = settings.connection_file(common.chosen_profile_dir(args), args.cluster_id, "client")
+    return Client(str(file), timeout=CONNECT_TIMEOUT_S)
+
+
+def watching_client(args: argparse.Namespace) -> Client:
+    """Return a client of the chosen cluster, which must be running.
 
     Signals that end a command are obeyed from then on, and nothing is logged to the terminal.
     """
-    directory = common.chosen_profile_dir(args)
-    path = settings.cluster_file(directory, args.cluster_id)
-    facts = cluster_file.read(path)
-    if facts is None or not facts.is_running:
-        print(f"ipclusterz: {cluster_file.no_cluster(path)}", file=sys.stderr)
-        return None
+    running_cluster(args)
     common.end_on_signals()
     logging.getLogger("parallelz").addHandler(logging.NullHandler())
-    file = settings.connection_file(directory, args.cluster_id, "client")
-    return Client(str(file), timeout=CONNECT_TIMEOUT_S)
+    return client_of(args)
+
+
+def dashboard(args: argparse.Namespace) -> int:
+    """Serve the dashboard; print its address, and open a browser if there is one."""
+    from parallelz.dashboard.access import kept_token
+    from parallelz.dashboard.live_state import WatchedCluster
+    from parallelz.dashboard.server import LOOPBACK, DashboardServer
+
+    has_cluster = running_cluster(args, accepts_history=True) is not None
+    common.end_on_signals()
+    cluster = WatchedCluster(str(common.chosen_profile_dir(args)), args.cluster_id)
+    token = kept_token(Path(args.token_file).expanduser()) if args.token_file else ""
+    server = DashboardServer(cluster, args.ip, args.port, args.host_name, token)
+    if not has_cluster:
+        print("No cluster is running, so this shows past runs")
+    print(f"The dashboard is at {server.url}")
+    if "SSH_CONNECTION" in os.environ and args.ip == LOOPBACK:
+        tunnel = f"ssh -N -L {server.port}:127.0.0.1:{server.port} THIS-HOST"
+        print(f"To open it on your own computer, run there first: {tunnel}")
+    print("Ctrl-C ends it; the cluster goes on", flush=True)
+    if not args.no_browser:
+        server.open_browser()
+    with contextlib.suppress(KeyboardInterrupt):  # the usual way to end it
+        server.run()
+    return common.DONE

@@ -51,7 +51,7 @@ class Dashboard:
 
     def __init__(self, order: Order) -> None:
         process = subprocess.Popen(
-            [sys.executable, "-m", "parallelz.dashboard.process"],
+            [sys.executable, "-m", "parallelz.dashboard.server"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
         )

@@ -28,6 +28,7 @@ from parallelz.controller.options import ControllerOptions, controller_command
 from parallelz.errors import ClusterError, ParallelzError
 from parallelz.options.option import from_json
 from parallelz.system.log_tee import LOG_FORMAT
+from parallelz.system.streams import redirect
 from parallelz.transport import remote_controller as remote
 from parallelz.transport.remote_controller import Lines, StartOrder
 from parallelz.transport.security import (
@@ -243,9 +244,7 @@ class Guard:
 def _take_descriptors() -> tuple[Lines, int]:
     """Reserve standard input and output for the keeper; prints go to the log."""
     orders, answers = os.dup(0), os.dup(1)
-    nothing = os.open(os.devnull, os.O_RDONLY)
-    os.dup2(nothing, 0)
-    os.close(nothing)
+    redirect(0)
     os.dup2(2, 1)
     # Lose log lines rather than wait for a connection that is stuck.
     os.set_blocking(2, False)

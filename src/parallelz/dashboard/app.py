@@ -24,9 +24,8 @@ from parallelz.client.performance.report import report_about
 from parallelz.client.performance.trace import trace_of
 from parallelz.dashboard import logs
 from parallelz.dashboard.access import Access
-from parallelz.dashboard.live_state import LiveState
+from parallelz.dashboard.live_state import LiveState, WatchedCluster
 from parallelz.dashboard.records import FOUND_COUNT, Records
-from parallelz.dashboard.watched import WatchedCluster
 from parallelz.errors import ParallelzError, RemoteError
 from parallelz.protocol.states import STATES
 

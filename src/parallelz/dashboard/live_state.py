@@ -11,30 +11,29 @@ import threading
 import time
 from collections import deque
 from collections.abc import Iterable, Mapping
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
 
 from parallelz import settings
 from parallelz.client.client import Client
-from parallelz.client.overview_poller import OverviewPoller
 from parallelz.client.performance.flame_graph import ON_CLICK
 from parallelz.client.performance.metrics import metrics_text
 from parallelz.client.performance.page import html_page
 from parallelz.client.performance.profile import profile_now
 from parallelz.client.performance.sampling import (
-    NO_USAGE,
-    Meter,
-    Moment,
+    Sampler,
+    as_dict,
     memory_by_role,
     rates_of,
 )
 from parallelz.client.performance.stacks import stacks_now
 from parallelz.client.wire.connection import Connection
-from parallelz.dashboard.watched import WatchedCluster
 from parallelz.errors import ParallelzError
 from parallelz.ids import EngineId
 from parallelz.protocol.answers import Overview
+from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.messages import EngineInfo, Usage
 from parallelz.protocol.states import queued_at, task_counts
 
@@ -48,6 +47,35 @@ CALM_COUNT = 100  # tasks
 DOWN_S = 5.0  # a controller that is silent for longer counts as down in metrics
 
 SPAN_S = 300.0
+
+
+class WatchedCluster(msgspec.Struct, frozen=True):
+    """The cluster of a dashboard.
+
+    Attributes
+    ----------
+    profile_dir, cluster_id
+        Where its files are. An empty `profile_dir` means that they are not on this host.
+    connection
+        How to connect to it. None: as the connection file says, even after a restart.
+    """
+
+    profile_dir: str = ""
+    cluster_id: str = ""
+    connection: ConnectionInfo | None = None
+
+    @property
+    def directory(self) -> Path | None:
+        """The profile directory, if it is on this host."""
+        return Path(self.profile_dir) if self.profile_dir else None
+
+    @property
+    def title(self) -> str:
+        """Its name for display."""
+        if self.directory is None:
+            return self.connection.host if self.connection else ""
+        profile = self.directory.name.removeprefix("profile_")
+        return f"{profile}, {self.cluster_id}" if self.cluster_id else profile
 
 
 class Spread(NamedTuple):
@@ -94,14 +122,10 @@ class LiveState:
         self._cluster = cluster
         self._lock = threading.Lock()
         self._client: Client | None = None
-        self._poller: OverviewPoller | None = None
-        self._meter = Meter()
+        self._sampler: Sampler | None = None
         self._trouble = ""  # why there is no connection
         self._retry_s = 0.0
         self._asked_s = float("-inf")
-        self._silent_since_s: float | None = None  # not None: the controller does not answer
-        self._before: Moment | None = None
-        self._now: Moment | None = None
         self._history = UsageHistory()
         self._is_closed = threading.Event()
 
@@ -158,8 +182,8 @@ class LiveState:
     def is_calm(self) -> bool:
         """Return whether few tasks arrive or end at present."""
         with self._lock:
-            self._refresh()
-            before, now = self._before, self._now
+            sampler = self._refresh()
+            before, now = (sampler.before, sampler.now) if sampler else (None, None)
         if before is None or now is None:
             return False
         rate = rates_of(before, now).tasks
@@ -175,21 +199,17 @@ class LiveState:
     def metrics(self) -> str:
         """Return the state in the text format of Prometheus."""
         with self._lock:
-            self._refresh()
-            now = self._now
-            if now is None or self._silent_s() > DOWN_S:
+            sampler = self._refresh()
+            if sampler is None or (now := sampler.now) is None or sampler.silent_s > DOWN_S:
                 return metrics_text(None, {})
             return metrics_text(now.overview, memory_by_role(now.overview, now.usage))
 
-    def _silent_s(self) -> float:
-        """Return for how long the controller has not answered."""
-        return time.monotonic() - self._silent_since_s if self._silent_since_s else 0.0
-
-    def _refresh(self) -> None:
-        """Take a new sample, unless the last one is young."""
+    def _refresh(self) -> Sampler | None:
+        """Take a new sample, unless the last one is young; return None without a cluster."""
         if time.monotonic() - self._asked_s >= PERIOD_S:
             self._sample()
             self._asked_s = time.monotonic()
+        return self._sampler
 
     def _connect(self) -> None:
         if (
@@ -213,69 +233,47 @@ class LiveState:
         except (ParallelzError, OSError) as error:
             self._trouble = str(error)
         else:
-            self._poller = OverviewPoller(self._client.connection)
+            self._sampler = Sampler(self._client.connection)
             self._trouble = ""
 
     def _disconnect(self, why: str) -> None:
         self._trouble = why
-        self._before = self._now = self._silent_since_s = self._poller = None
+        self._sampler = None
         if self._client is not None:
             client, self._client = self._client, None
             client.close()
 
     def _sample(self) -> None:
         self._connect()
-        if self._poller is None:
+        if self._sampler is None:
             return
-        asked_s = time.monotonic()
         try:
-            overview = self._poller.poll(ANSWER_TIMEOUT_S)
+            now = self._sampler.sample(ANSWER_TIMEOUT_S)
         except ParallelzError as error:
             self._disconnect(f"the cluster has ended: {error}")
             return
-        if overview is None:
-            self._silent_since_s = self._silent_since_s or asked_s
-            return
-        self._silent_since_s = None
-        usage = self._meter.measure(overview)
-        self._before, self._now = self._now, Moment(time.monotonic(), overview, usage)
-        self._history.add(time.time(), rates_of(self._before, self._now).tasks, usage)
+        if now is not None:
+            self._history.add(time.time(), rates_of(self._sampler.before, now).tasks, now.usage)
 
     def _described(self) -> dict[str, object]:
+        sampler, client = self._sampler, self._client
         head: dict[str, object] = {
             "cluster": self._cluster.title,
             "absence": self._trouble,
-            "silent_s": self._silent_s(),
+            "silent_s": 0.0 if sampler is None else sampler.silent_s,
             "now_s": time.time(),
         }
-        now, client = self._now, self._client
-        if now is None or client is None:
+        if sampler is None or sampler.now is None or client is None:
             return head
-        rates = rates_of(self._before, now)
-        infos = client.connection.ledger.engines
-        engines = []
-        for each in now.overview.engines:
-            info = infos.get(EngineId(each.engine_id))
+        shown, overview = as_dict(sampler.before, sampler.now), sampler.now.overview
+        del shown["usage"]  # it is with the engines
+        for load, engine in zip(overview.engines, shown["engines"], strict=True):
+            info = client.connection.ledger.engines.get(EngineId(load.engine_id))
             resources = {} if info is None else info.resources
-            engines.append(
-                {
-                    **msgspec.to_builtins(each),
-                    **(now.usage.get(each.engine_id) or NO_USAGE)._asdict(),
-                    "tasks_per_s": rates.by_engine.get(each.engine_id),
-                    "queued_count": queued_at(each),
-                    "labels": [] if info is None else info.labels,
-                    "resources": [f"{amount:g} {name}" for name, amount in resources.items()],
-                }
-            )
-        overview = msgspec.to_builtins(now.overview)
-        del overview["usage"]  # it is with the engines
-        return {
-            **head,
-            **overview,
-            "engines": engines,
-            "counts": task_counts(now.overview)._asdict(),
-            "tasks_per_s": rates.tasks,
-        }
+            engine["queued_count"] = queued_at(load)
+            engine["labels"] = [] if info is None else info.labels
+            engine["resources"] = [f"{amount:g} {name}" for name, amount in resources.items()]
+        return {**head, **shown, "counts": task_counts(overview)._asdict()}
 
 
 def _unfinished_count(overview: Overview) -> int:

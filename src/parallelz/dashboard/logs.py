@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 
 from parallelz import settings
-from parallelz.dashboard.watched import WatchedCluster
+from parallelz.dashboard.live_state import WatchedCluster
 
 PART_BYTES_MAX = 256 * 1024
 HEAD_BYTES = 16 * 1024

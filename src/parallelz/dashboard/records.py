@@ -23,10 +23,9 @@ from parallelz.client.state import Story, story, why
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.history_queries import Record, ask_recorder, known_records
 from parallelz.dashboard.failures import KEYS, Failure, group, members
-from parallelz.dashboard.live_state import LiveState
+from parallelz.dashboard.live_state import LiveState, WatchedCluster
 from parallelz.dashboard.map_indices import Place, places_in_maps
 from parallelz.dashboard.stream import COLUMNS, TASKS_KEPT_MAX, TaskStream
-from parallelz.dashboard.watched import WatchedCluster
 from parallelz.errors import ParallelzError, RemoteError
 from parallelz.ids import TaskId
 from parallelz.launch import cluster_file
@@ -71,14 +70,10 @@ class Records:
     def _history(self) -> SqliteReader | RemoteHistory:
         directory = self._cluster.directory
         if directory is not None:
-            facts = cluster_file.read(
-                settings.cluster_file(directory, self._cluster.cluster_id)
-            )
-            is_elsewhere = (
-                facts is not None and facts.is_running and not facts.shares_history_file
-            )
-            path = settings.database_file(directory, self._cluster.cluster_id)
-            if path.exists() and not is_elsewhere:
+            which = directory, self._cluster.cluster_id
+            facts = cluster_file.read_if_running(settings.cluster_file(*which))
+            path = settings.database_file(*which)
+            if path.exists() and (facts is None or facts.shares_history_file):
                 return SqliteReader(path)
         return RemoteHistory(self._connection())
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+import signal
 import socket
 import sys
 import threading
@@ -12,9 +13,12 @@ import warnings
 import webbrowser
 from collections.abc import Callable, Iterable
 
+import msgspec
+
+from parallelz.client.dashboard import Opened, Order
 from parallelz.dashboard.access import Access, is_in_jupyter
-from parallelz.dashboard.watched import WatchedCluster
-from parallelz.errors import ClusterError
+from parallelz.dashboard.live_state import LiveState, WatchedCluster
+from parallelz.errors import ClusterError, ParallelzError
 
 LOOPBACK = "127.0.0.1"
 EVERYWHERE = ("0.0.0.0", "::")
@@ -61,8 +65,6 @@ class DashboardServer:
                 f"the dashboard needs the package {error.name}; install it with"
                 " `pip install 'parallelz[dashboard]'`"
             ) from error
-        from parallelz.dashboard.live_state import LiveState
-
         self._socket = _listen(ip, port)
         self.port: int = self._socket.getsockname()[1]
         # A proxy forwards the host name from the browser's address, which is unknown here.
@@ -133,3 +135,38 @@ def _listen(ip: str, port: int | None) -> socket.socket:
         else:
             return listener
     raise ClusterError(f"the dashboard cannot listen on {ip} port {port}: {trouble}")
+
+
+def main() -> int:
+    """Serve the dashboard that a client has opened.
+
+    The first line of the input says which cluster it shows, because others can read command
+    lines. The answer is a line with its address. It ends when its input ends.
+    """
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the client's own work
+    order = msgspec.json.decode(sys.stdin.buffer.readline(), type=Order)
+    cluster = WatchedCluster(order.profile_dir, order.cluster_id, order.connection)
+    try:
+        server = DashboardServer(cluster, port=order.port)
+    except ParallelzError as error:
+        _tell(Opened("", 0, str(error)))
+        return 1
+    is_open = order.opens_browser and server.open_browser()
+    _tell(Opened(server.url, server.port, is_open=is_open))
+
+    def await_end() -> None:
+        sys.stdin.buffer.read()
+        server.stop()
+
+    threading.Thread(target=await_end, name="parallelz-end", daemon=True).start()
+    server.run()
+    return 0
+
+
+def _tell(opened: Opened) -> None:
+    sys.stdout.buffer.write(msgspec.json.encode(opened) + b"\n")
+    sys.stdout.buffer.flush()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

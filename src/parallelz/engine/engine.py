@@ -51,9 +51,8 @@ from parallelz.engine.tasks.import_hooks import watch_imports
 from parallelz.engine.tasks.interrupts import INTERRUPT_TASK_SIGNAL, Interrupts
 from parallelz.engine.tasks.kept_results import KeptResults
 from parallelz.engine.tasks.live_output import LiveSender
-from parallelz.engine.tasks.main_thread_call import MainThreadCall
 from parallelz.engine.tasks.results import Results, hand_over
-from parallelz.engine.tasks.runner import Outcome, Runner
+from parallelz.engine.tasks.runner import MainThreadCall, Outcome, Runner
 from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
 from parallelz.engine.widgets.relay import relay
 from parallelz.errors import UnknownFunction

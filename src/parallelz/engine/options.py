@@ -1,11 +1,13 @@
-"""The options of engines, and their validation."""
+"""What all engines of a set have in common: their options, and their hash seed."""
 
 from __future__ import annotations
 
+import contextlib
 import json
 import math
 import os
 import re
+import sys
 from collections.abc import Mapping, Sequence
 from typing import Annotated
 
@@ -32,6 +34,13 @@ HOST_ENGINES_MAX = 2048
 CODE_BYTES_MAX = 130_000  # it travels in an environment variable, which Linux limits to 128 KiB
 
 _NAME = re.compile(r"[^\s,=]+")
+
+HASH_SEED_VARIABLE = "PYTHONHASHSEED"
+HASH_SEED = "20201"
+"""All engines get one hash seed, so that sets of strings have one order on any cluster.
+
+Seeded results depend on this number. It is unusual, to tell it from a user's choice.
+"""
 
 
 def port_range(ports: str) -> tuple[int, int]:
@@ -326,3 +335,21 @@ def to_code(code: str) -> str:
 
 def _parts(text: str) -> list[str]:
     return [part.strip() for part in text.split(",")] if text.strip() else []
+
+
+def hash_seed_variables() -> dict[str, str]:
+    """Return what to add to the environment of engines."""
+    return {HASH_SEED_VARIABLE: os.environ.get(HASH_SEED_VARIABLE) or HASH_SEED}
+
+
+def has_default_hash_seed() -> bool:
+    """Return whether this process has the seed that engines get if the user chooses none."""
+    return os.environ.get(HASH_SEED_VARIABLE) == HASH_SEED
+
+
+def restart_with_hash_seed() -> None:
+    """Start this program again if it has no hash seed, which Python reads only at its start."""
+    if not os.environ.get(HASH_SEED_VARIABLE) and sys.executable:
+        with contextlib.suppress(OSError):
+            command = [sys.executable, *sys.orig_argv[1:]]
+            os.execve(sys.executable, command, os.environ | hash_seed_variables())

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TextIO
 
 from parallelz.engine.crash_log.log import CrashLog
-from parallelz.engine.options import EngineOptions, check_engine_count
+from parallelz.engine.options import EngineOptions, check_engine_count, restart_with_hash_seed
 from parallelz.engine.runtime.hints import note_replacement
 from parallelz.engine.supervisor.children import Plan, run_engine
 from parallelz.engine.supervisor.job_end import drain_delay_s
@@ -27,7 +27,6 @@ from parallelz.ids import SessionId
 from parallelz.options.option import from_arguments
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.serialize.modules import uploaded_files
-from parallelz.system.hash_seed import restart_with_hash_seed
 from parallelz.system.log_tee import LOG_FORMAT, copy_log
 from parallelz.transport.security import read_connection_file
 from parallelz.transport.sockets import mpi_program, new_session_id

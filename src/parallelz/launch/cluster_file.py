@@ -345,8 +345,8 @@ def establish_one(
 
 def _is_taken(profile_dir: Path, cluster_id: str) -> bool:
     """Return whether a cluster has this id; warn if the default one may only seem to run."""
-    facts = read(settings.cluster_file(profile_dir, cluster_id))
-    if facts is None or not facts.is_running:
+    facts = read_if_running(settings.cluster_file(profile_dir, cluster_id))
+    if facts is None:
         return False
     if not cluster_id and not facts.is_local and not facts.is_locked:
         logger.warning(
@@ -355,6 +355,12 @@ def _is_taken(profile_dir: Path, cluster_id: str) -> bool:
             *(facts.host, facts.how_to_end()),
         )
     return True
+
+
+def read_if_running(path: Path) -> ClusterFacts | None:
+    """Read the file of a cluster that may be running, on any host; otherwise return None."""
+    facts = read(path)
+    return facts if facts is not None and facts.is_running else None
 
 
 def read_running(path: Path) -> ClusterFacts:
@@ -367,8 +373,8 @@ def read_running(path: Path) -> ClusterFacts:
     ClusterError
         If its processes are on another host.
     """
-    facts = read(path)
-    if facts is None or not facts.is_running:
+    facts = read_if_running(path)
+    if facts is None:
         raise no_cluster(path)
     if not facts.is_local:
         unless = "" if facts.is_locked else ". If it has ended, run `ipclusterz clean --force`"

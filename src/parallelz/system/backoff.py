@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 PAUSE_MIN_S = 1.0
 PAUSE_MAX_S = 60.0
 
@@ -27,10 +29,10 @@ class Backoff:
         self._max_s = max_s
         self._steady_s = max_s if steady_s is None else steady_s
 
-    def after(self, lasted_s: float = 0.0) -> float:
-        """Return the next pause, given the lifetime of the last process."""
+    def after(self, lasted_s: float = 0.0, *, limit_s: float = math.inf) -> float:
+        """Return the next pause, given the lifetime of the last process; at most `limit_s`."""
         if lasted_s > self._steady_s:
             self._next_s = self._first_s
-        pause_s = self._next_s
+        pause_s = min(self._next_s, limit_s)
         self._next_s = min(2 * pause_s, self._max_s)
         return pause_s

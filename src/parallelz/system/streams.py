@@ -1,12 +1,19 @@
-"""Writes to `sys.stdout` and `sys.stderr`, whatever the program has put there.
+"""The standard streams, whatever the program has put there and whoever reads them.
 
-Many programs replace them by an object that also writes a log file, and that has no methods but
-`write` and perhaps `flush`. In a process without a console, they are None.
+Many programs replace `sys.stdout` and `sys.stderr` by an object that also writes a log file,
+and that has no methods but `write` and perhaps `flush`. Without a console, they are None.
 """
 
 from __future__ import annotations
 
+import io
+import os
+import select
 import sys
+from pathlib import Path
+from typing import Any, TextIO
+
+from parallelz.system.calls import fill_standard_streams
 
 
 def write(kind: str, text: str) -> None:
@@ -20,3 +27,52 @@ def write(kind: str, text: str) -> None:
 def is_terminal() -> bool:
     """Return whether stderr is a terminal."""
     return bool(getattr(sys.stderr, "isatty", bool)())
+
+
+def redirect(*descriptors: int, path: str | Path = os.devnull, flags: int = os.O_RDWR) -> None:
+    """Make these descriptors lead to a file; a new one is private."""
+    file = os.open(path, flags, 0o600)
+    for descriptor in descriptors:
+        os.dup2(file, descriptor)
+    if file not in descriptors:
+        os.close(file)
+
+
+class _UnreadOutput(io.FileIO):
+    """An output stream that drops what it cannot write."""
+
+    def write(self, data: Any, /) -> int:  # noqa: ANN401 - any buffer
+        try:
+            return super().write(data)
+        except OSError:
+            return memoryview(data).nbytes
+
+
+def outlive_readers() -> None:
+    """Make this process continue when its standard output or error cannot be written.
+
+    A command that starts or changes something must finish its work even if nobody reads its
+    output. In ``ipclusterz start --daemonize | head -n 1`` the reader ends before the last
+    line, and the disk of a log may be full.
+    """
+    fill_standard_streams()
+    sys.stdout = _outliving(1, sys.stdout)
+    sys.stderr = _outliving(2, sys.stderr)
+
+
+def _outliving(descriptor: int, stream: TextIO | None) -> TextIO:
+    if stream is not None:  # None: it was closed when Python started
+        stream.flush()
+    return io.TextIOWrapper(
+        io.BufferedWriter(_UnreadOutput(descriptor, "w", closefd=False)),
+        encoding=getattr(stream, "encoding", "utf-8"),
+        errors="backslashreplace",
+        line_buffering=True,
+    )
+
+
+def has_reader() -> bool:
+    """Return whether anybody may still read the standard output of this process."""
+    poller = select.poll()
+    poller.register(sys.stdout.fileno(), 0)  # only errors, which are always reported
+    return not poller.poll(0)

@@ -20,8 +20,7 @@ from helpers_variants import extended
 from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.options import EngineOptions
 from parallelz.engine.runtime.startup import EXIT_STARTUP
-from parallelz.engine.supervisor.children import Child
-from parallelz.engine.supervisor.supervisor import PAUSE_MIN_S
+from parallelz.engine.supervisor.children import PAUSE_MIN_S, Child
 from parallelz.ids import SessionId, TaskId
 from parallelz.options.option import as_arguments, to_json
 from parallelz.protocol.messages import (

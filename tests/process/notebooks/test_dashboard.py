@@ -66,7 +66,7 @@ def test_a_client_opens_it_and_ends_it(cluster: Client, cluster_profile_dir: Pat
         assert ask("failures")[-1]["count"] >= 1
 
         (process,) = psutil.Process().children()[-1:]
-        assert "parallelz.dashboard.process" in process.cmdline()
+        assert "parallelz.dashboard.server" in process.cmdline()
         assert dashboard.url.partition("=")[2] not in " ".join(process.cmdline())
     assert not process.is_running()
     assert repr(dashboard) == "<Dashboard: closed>"

@@ -39,7 +39,7 @@ def test_parallelz_is_not_own_even_if_a_function_imports_a_part_of_it_late(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It may be installed from a checkout, as for these tests."""
-    late = "parallelz.dashboard.process"
+    late = "parallelz.dashboard.server"
     monkeypatch.delitem(sys.modules, late, raising=False)
     (tmp_path / "imports_late.py").write_text(f"def f():\n    import {late}")
     monkeypatch.syspath_prepend(tmp_path)

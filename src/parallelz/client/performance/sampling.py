@@ -1,13 +1,17 @@
-"""Compares two samples of a cluster: rates of tasks, and what processes use."""
+"""Takes samples of a cluster and compares them: rates of tasks, and what processes use."""
 
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+import msgspec
 import psutil
 
+from parallelz.client.overview_poller import OverviewPoller
+from parallelz.client.wire.connection import Connection
 from parallelz.ids import EngineId
 from parallelz.protocol.answers import Overview
 from parallelz.protocol.messages import Usage
@@ -77,6 +81,48 @@ class Meter:
                 reported = found.get(each.engine_id, NO_USAGE)
                 found[each.engine_id] = reported._replace(cpu_percent=cpu, memory_bytes=memory)
         return found
+
+
+class Sampler:
+    """Keeps the last two samples of a cluster, `before` and `now`."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._poller = OverviewPoller(connection)
+        self._meter = Meter()
+        self._silent_since_s: float | None = None
+        self.before: Moment | None = None
+        self.now: Moment | None = None
+
+    @property
+    def silent_s(self) -> float:
+        """For how long the controller has not answered; 0 if it has."""
+        return time.monotonic() - self._silent_since_s if self._silent_since_s else 0.0
+
+    def sample(self, timeout_s: float) -> Moment | None:
+        """Take a new sample, or return None; see `OverviewPoller.poll`."""
+        asked_s = time.monotonic()
+        overview = self._poller.poll(timeout_s)
+        if overview is None:
+            self._silent_since_s = self._silent_since_s or asked_s
+            return None
+        self._silent_since_s = None
+        usage = self._meter.measure(overview)
+        self.before, self.now = self.now, Moment(time.monotonic(), overview, usage)
+        return self.now
+
+
+def as_dict(before: Moment | None, now: Moment) -> dict[str, Any]:
+    """Return the overview with rates, and each engine with its usage, ready for JSON."""
+    rates = rates_of(before, now)
+    engines = [
+        {
+            **msgspec.to_builtins(each),
+            "tasks_per_s": rates.by_engine.get(each.engine_id),
+            **(now.usage.get(each.engine_id) or NO_USAGE)._asdict(),
+        }
+        for each in now.overview.engines
+    ]
+    return {**msgspec.to_builtins(now.overview), "tasks_per_s": rates.tasks, "engines": engines}
 
 
 def memory_by_role(overview: Overview, usage: Mapping[EngineId, Usage]) -> dict[str, int]:

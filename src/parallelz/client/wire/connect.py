@@ -14,7 +14,6 @@ from parallelz import settings
 from parallelz.client.wire.connection import Connection
 from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.system.greenlets import check_threads
 from parallelz.transport.security import check_role, read_connection_file
 from parallelz.transport.task_cluster import client_file_of_task
 from parallelz.transport.tunnel import SSHServer, Tunnel
@@ -50,7 +49,6 @@ def connect(
             " engines, call Cluster(n=4).start_and_connect_sync()"
         )
     settings.check_system()
-    check_threads()
     until_s = time.monotonic() + timeout_s
     server = None if sshserver is None else SSHServer.of(sshserver, sshkey)
     if server is None and sshkey is not None:

@@ -14,11 +14,11 @@ from collections.abc import Callable, Iterable, Iterator
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
+from parallelz.engine.options import has_default_hash_seed
 from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.payload import SIMPLE_TYPES
 from parallelz.serialize.reducers.arrays import array_type
-from parallelz.system.hash_seed import has_default_hash_seed
 
 OBJECTS_MAX = 200  # that are searched inside the arguments or the variables of one call
 

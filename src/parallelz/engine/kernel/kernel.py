@@ -19,7 +19,7 @@ from parallelz.engine.kernel import cells
 from parallelz.engine.kernel.cells import Reply
 from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.cell_output import CellOutput
-from parallelz.engine.tasks.main_thread_call import MainThreadCall
+from parallelz.engine.tasks.runner import MainThreadCall
 
 OUTPUT_PERIOD_S = 0.05
 BUSY_NOTICE_S = 1.0

@@ -13,6 +13,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
+from types import FrameType
 from typing import Any, Protocol, TextIO
 
 import msgspec
@@ -20,6 +21,7 @@ import msgspec
 from parallelz.engine.isolation import inheriting
 from parallelz.engine.runtime.descriptors import CapturedDescriptor, quote, unbuffer_c_stdout
 from parallelz.engine.runtime.truncated_text import TruncatedText
+from parallelz.engine.runtime.user_frames import is_below_task
 from parallelz.ids import TaskId
 from parallelz.protocol.buffers import view_of
 from parallelz.protocol.messages import LiveOutput
@@ -36,6 +38,10 @@ DISPLAYS_COUNT_MAX = 1000
 DISPLAYS_BYTES_MAX = 32 * 1024 * 1024  # per task; the value of a cell may be as large again
 RECORDS_COUNT_MAX = 100_000  # per task
 PUBLISHED_BYTES_MAX = 1024 * 1024  # per task
+
+_PICKLERS = {"cloudpickle", "dill", "pickle"}
+
+_returned: list[object] = []
 
 
 class TaskStream(io.TextIOBase):
@@ -627,3 +633,36 @@ def publish_data(data: Mapping[str, object]) -> None:
         If the task has published more than 1 MiB in total.
     """
     output.publish(data)
+
+
+def track_figures() -> None:
+    """From now on, record which figures the engine pickles, anywhere inside a result.
+
+    They stay out of the task's output, where they would appear a second time: matplotlib
+    reopens an open figure in the process that unpickles it, and the user's pyplot displays it.
+    """
+    figure_class = sys.modules["matplotlib.figure"].Figure
+    get_state = figure_class.__getstate__
+
+    def noting(figure: object) -> Any:  # noqa: ANN401 - matplotlib's state
+        if _is_pickled_by_engine(sys._getframe(1)):
+            _returned.append(figure)
+        return get_state(figure)
+
+    figure_class.__getstate__ = noting
+
+
+def _is_pickled_by_engine(frame: FrameType | None) -> bool:
+    """Return False if the task itself copies, saves or publishes the figure."""
+    while frame and frame.f_globals.get("__name__", "").partition(".")[0] in _PICKLERS:
+        frame = frame.f_back
+    return is_below_task(frame)
+
+
+def close_returned() -> None:
+    """Close the figures in the result of the task that has just finished."""
+    pyplot = sys.modules.get("matplotlib.pyplot")
+    while _returned:
+        figure = _returned.pop()
+        if pyplot is not None:
+            pyplot.close(figure)

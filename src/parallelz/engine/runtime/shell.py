@@ -19,9 +19,8 @@ from IPython.core.interactiveshell import InteractiveShell
 from IPython.core.profiledir import ProfileDir
 from traitlets.config import Config
 
-from parallelz.engine.runtime.figures import close_returned
 from parallelz.engine.runtime.namespace import Main
-from parallelz.engine.runtime.output import output
+from parallelz.engine.runtime.output import close_returned, output
 
 CELLS_COUNT_MAX = 1000  # for tracebacks and `In`
 

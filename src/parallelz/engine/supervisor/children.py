@@ -37,17 +37,20 @@ from parallelz.options.option import as_arguments, as_flags, as_variables
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.sidecars import start as sidecars
 from parallelz.system import processes
+from parallelz.system.backoff import Backoff
 from parallelz.system.cores import CORES_VARIABLE, thread_variables, usable_core_count
 from parallelz.system.descriptors import LIMIT_ADVICE, allow_open_files, open_files_max
 from parallelz.system.forking import flush_streams
 from parallelz.system.joblib_hook import backend_of_engines, register_with_joblib
 from parallelz.system.processes import ProcessTree
+from parallelz.system.streams import redirect
 from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.sockets import new_session_id
 from parallelz.transport.value_files import ValueFiles
 
 logger = logging.getLogger(__name__)
 
+PAUSE_MIN_S = 0.05  # before a dead engine is replaced
 OTHER_FILES_COUNT = 64  # that a supervisor may need besides crash logs
 PASSED_ON = [
     getattr(signal, name)
@@ -110,7 +113,7 @@ class Child:
         self.files = files
         self.slot = Slot()
         self.end_reason = ""
-        self.pause_s = 0.0  # before its start, after its predecessor had died
+        self.backoff = Backoff(PAUSE_MIN_S)  # its successors inherit it
         self.kill_due_s = math.inf
         self._process = process
         self._started_s = processes.clock()
@@ -255,8 +258,7 @@ def fork(
         draw_other_numbers()  # a site's configuration may import numpy at the start of Python
         if plan.has_groups:
             os.setpgid(0, 0)
-            # Reading from a terminal would stop the engine.
-            os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+            redirect(0)  # reading from a terminal would stop the engine
         if inheriting.program is not None:
             inheriting.begin_engine(alive_fd, started.fd)
         code = run_engine(plan, session_id, alive_fd, started, files)
@@ -325,10 +327,7 @@ def run_engine(
     path = None
     if plan.log_dir is not None:
         path = log_path(plan.log_dir, log_name or str(os.getpid()))
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-        os.dup2(descriptor, 1)
-        os.dup2(descriptor, 2)
-        os.close(descriptor)
+        redirect(1, 2, path=path, flags=os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     share_cores = partial(
         _share_cores, plan, dict(os.environ), has_supervisor=started is not None
     )

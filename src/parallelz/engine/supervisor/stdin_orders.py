@@ -19,6 +19,7 @@ import msgspec
 
 from parallelz.errors import ConnectionFileError
 from parallelz.protocol.connection import ConnectionInfo
+from parallelz.system.streams import redirect
 
 logger = logging.getLogger(__name__)
 
@@ -84,9 +85,7 @@ def from_stdin() -> Iterator[tuple[Orders, ConnectionInfo]]:
         The later orders, and the content of the first one.
     """
     fd = os.dup(0)
-    empty = os.open(os.devnull, os.O_RDONLY)
-    os.dup2(empty, 0)
-    os.close(empty)
+    redirect(0)
     orders = Orders(fd)
     try:
         yield orders, orders.first()

@@ -34,6 +34,7 @@ from parallelz.engine.slots import Slot
 from parallelz.engine.stack_dump import CHECK_PERIOD_S, StackDump
 from parallelz.engine.supervisor.children import (
     PASSED_ON,
+    PAUSE_MIN_S,
     Child,
     Plan,
     allow_files_for,
@@ -68,6 +69,7 @@ from parallelz.protocol.messages import (
 )
 from parallelz.protocol.roles import ToSupervisor
 from parallelz.system import processes
+from parallelz.system.backoff import Backoff
 from parallelz.system.processes import ProcessTree
 from parallelz.transport.peer import PeerLink, PeerPoller, WatchedFd, endpoint_for
 from parallelz.transport.shared_memory import Leases, directory_for
@@ -80,16 +82,14 @@ TELL_TIMEOUT_S = 5.0  # how long to wait for a controller, to report the last de
 MEMORY_CHECK_PERIOD_S = 0.5
 DRAIN_PERIOD_S = 1.0
 PROGRAMS_GRACE_S = 0.5  # for the programs of a dead engine
-PAUSE_MIN_S = 0.05  # before a dead engine is replaced
 BUSY_PAUSE_MAX_S = 1.0  # if the last engines died in their first task
-PAUSE_MAX_S = 60.0  # if they died without running a task
 
 
 class _Successor(NamedTuple):
     """When to start the replacement of a dead engine."""
 
     start_s: float
-    pause_s: float
+    backoff: Backoff
     slot: Slot
 
 
@@ -436,10 +436,11 @@ class Supervisor:
         elif self._has_successor(child, code):
             count = child.started.count
             has_worked = count > 1 or (count == 1 and code == 0)  # or retired after one task
-            pause_s = 0.0 if has_worked else child.pause_s
-            pause_max_s = BUSY_PAUSE_MAX_S if count else PAUSE_MAX_S
+            backoff = Backoff(PAUSE_MIN_S) if has_worked else child.backoff
             has_retired = has_worked and code == 0 and inheriting.program is not None
-            self._plan_successor(child.slot, pause_s, 0.0 if has_retired else pause_max_s)
+            limit_s = BUSY_PAUSE_MAX_S if count else math.inf
+            pause_s = 0.0 if has_retired else backoff.after(limit_s=limit_s)
+            self._successors.append(_Successor(time.monotonic() + pause_s, backoff, child.slot))
             link.put(self._described())
         else:
             self._gone.add(child.session_id)
@@ -503,21 +504,19 @@ class Supervisor:
         can_start = (self._can_start or code == -signal.SIGKILL) and code != EXIT_REFUSED
         return self._plan.options.restart and is_unasked and can_start
 
-    def _plan_successor(self, slot: Slot, pause_s: float, pause_max_s: float) -> None:
-        """Plan a replacement; the pause doubles with each engine that dies."""
-        pause_s = min(max(2 * pause_s, PAUSE_MIN_S), pause_max_s)
-        self._successors.append(_Successor(time.monotonic() + pause_s, pause_s, slot))
-
     def _start_what_is_due(self, now_s: float, link: PeerLink[ToSupervisor]) -> float:
         """Start replacements whose pause is over; return when the next one is due."""
         if self._depot is not None:
             self._depot.replace_if_dead(now_s, self._alive_fd)
         for due in [due for due in self._successors if due.start_s <= now_s]:
             self._successors.remove(due)
-            self._replace(link, due.slot, due.pause_s)
+            self._replace(link, due.slot, due.backoff)
         return min((due.start_s for due in self._successors), default=math.inf)
 
-    def _replace(self, link: PeerLink[ToSupervisor], slot: Slot, pause_s: float = 0.0) -> None:
+    def _replace(
+        self, link: PeerLink[ToSupervisor], slot: Slot, backoff: Backoff | None = None
+    ) -> None:
+        backoff = backoff or Backoff(PAUSE_MIN_S)
         try:
             if inheriting.program is None:
                 child = spawn(self._plan, slot, self._alive_fd)
@@ -525,9 +524,11 @@ class Supervisor:
                 child = fork(self._plan, slot, self._alive_fd, self._kept_fd)
         except OSError as error:  # such as too many open files, which may pass
             logger.error("! cannot start a replacement yet; trying again: %s", error)
-            self._plan_successor(slot, pause_s, PAUSE_MAX_S)
+            self._successors.append(
+                _Successor(time.monotonic() + backoff.after(), backoff, slot)
+            )
             return
-        child.pause_s = pause_s
+        child.backoff = backoff
         logger.info("= started a replacement with pid %d", child.pid)
         self._add(child, slot)
         link.put(self._described())

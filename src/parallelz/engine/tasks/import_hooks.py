@@ -16,7 +16,7 @@ from typing import Any
 from parallelz.engine.isolation import inheriting
 from parallelz.engine.isolation.randomness import prevent_seeding_on_import
 from parallelz.engine.runtime import current_shell
-from parallelz.engine.runtime.figures import track_figures
+from parallelz.engine.runtime.output import track_figures
 from parallelz.serialize.modules.files import is_own_file
 from parallelz.system.after_import import call_after_import
 

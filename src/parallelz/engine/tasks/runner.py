@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import math
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future
 from types import FrameType
-from typing import Any, NamedTuple, cast
+from typing import Any, Generic, NamedTuple, TypeVar, cast
 
 import msgspec
 
@@ -23,7 +25,6 @@ from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.user_frames import files_to_skip
 from parallelz.engine.tasks.import_hooks import Imports
-from parallelz.engine.tasks.main_thread_call import MainThreadCall
 from parallelz.engine.tasks.monitor import TaskMonitor
 from parallelz.engine.tasks.thread_pools import call_with_threads
 from parallelz.engine.tasks.tracing import Tracing
@@ -59,6 +60,27 @@ INTERRUPTS_COUNT_MAX = 1000
 
 Outcome = tuple[PlainResult | TaskFinished, Sequence[Buffer]]
 """The report about a task, and the buffers of its result."""
+
+T = TypeVar("T")
+
+_numbers = itertools.count(1)
+
+
+class MainThreadCall(Generic[T]):
+    """A function that the main thread calls between two tasks.
+
+    Attributes
+    ----------
+    future
+        The result. Cancelling it prevents a call that has not begun.
+    task
+        The target of interrupts, so that they hit this call and nothing else.
+    """
+
+    def __init__(self, function: Callable[[], T]) -> None:
+        self.function = function
+        self.future: Future[T] = Future()
+        self.task = QueuedTask(SessionId("visit"), next(_numbers), 1, None, b"")
 
 
 class Runner:

@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from parallelz import settings
+from parallelz.engine.options import hash_seed_variables
 from parallelz.errors import ClusterError
 from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts, LaunchedFacts
 from parallelz.launch.launcher import (
@@ -42,7 +43,6 @@ from parallelz.system.backoff import Backoff
 from parallelz.system.calls import open_pidfd
 from parallelz.system.cores import usable_core_count
 from parallelz.system.forking import wait_for
-from parallelz.system.hash_seed import hash_seed_variables
 from parallelz.system.signal_delay import signal_delay
 
 logger = logging.getLogger(__name__)

@@ -1,4 +1,4 @@
-"""``ipclusterz results``: lists or deletes the maps that were submitted with ``save_as=``."""
+"""``ipclusterz results`` and ``cache``: what ``save_as=`` and ``cache=`` have stored."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from parallelz.errors import ParallelzError
 from parallelz.options.values import size_text
 from parallelz.protocol.safe_strings import printable
 from parallelz.store import saved_maps
+from parallelz.store.result_cache import Cache
 
 
 def results(args: argparse.Namespace) -> int:
@@ -70,3 +71,29 @@ def _row_of(saved: saved_maps.SavedMap) -> dict[str, Any]:
         "failed": sum(ended is not None and ended.status != "ok" for ended in ends),
         "nbytes": saved.nbytes,
     }
+
+
+def cache(args: argparse.Namespace) -> int:
+    """List or clear a cache."""
+    chosen = Cache(args.dir)
+    if args.action == "clear":
+        freed = chosen.clear(args.function)
+        if args.output == "json":
+            print(json.dumps({"freed_bytes": freed}))
+        else:
+            print(f"Deleted {size_text(freed)} of cached results in {chosen.directory}")
+        return common.DONE
+    entries = [each for each in chosen.list() if args.function in (None, each.function)]
+    if args.output == "json":
+        rows = [each._asdict() | {"last_used": each.last_used.isoformat()} for each in entries]
+        print(json.dumps(rows, indent=2))
+        return common.DONE
+    if entries:
+        print(f"{'LAST USED':16}  {'RESULTS':>10}  {'SIZE':>8}  FUNCTION")
+    for function, count, nbytes, used in entries:
+        print(
+            f"{used:%Y-%m-%d %H:%M}  {count:10,}  {size_text(nbytes):>8}  {printable(function)}"
+        )
+    total = size_text(sum(each.nbytes for each in entries))
+    print(f"{total} in {chosen.directory}; the limit is {size_text(chosen.bytes_max)}")
+    return common.DONE
