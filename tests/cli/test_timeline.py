@@ -29,9 +29,9 @@ def test_a_run_can_be_written_also_when_it_is_over(
 ) -> None:
     def write(name: str, *options: str) -> int:
         words = ["timeline", str(tmp_path / name), "--profile-dir", str(tmp_path), *options]
-        return ipclusterz.main(words)
+        return ipclusterz.run(ipclusterz.build_parser().parse_args(words))
 
-    assert write("run.json") == 11
+    assert ipclusterz.main(["timeline", "run.json", "--profile-dir", str(tmp_path)]) == 11
     with Cluster(n=1, profile_dir=tmp_path) as rc:
         rc.load_balanced_view().map_sync(abs, range(3), chunksize=1)
         assert write("run.json") == 0
