@@ -10,7 +10,7 @@ each move is a single call.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from itertools import islice, starmap
 from typing import NamedTuple
 
@@ -115,6 +115,8 @@ class Board:
         self.ended = EndedTasksByClient()
         # Placed tasks that must wait for their inputs again if they return to a queue.
         self.without_inputs: dict[TaskId, None] = {}
+        # Direct tasks have no options. They wait for these in their queue, to keep their order.
+        self.direct_inputs: dict[TaskId, Sequence[TaskId]] = {}
         # By task: the reason of the last engine that refused it.
         self.refusals: dict[TaskId, str] = {}
         self.fetch_inputs: Callable[[Batch, str], None]  # `Intake` sets it
@@ -165,9 +167,7 @@ class Board:
         """Queue a batch for engines, or end it if no engine can ever run it."""
         options = batch.options
         batch.ready_s = self.now_s
-        if self.without_inputs and batch.id in self.without_inputs:
-            del self.without_inputs[batch.id]
-            self.fetch_inputs(batch, cause)
+        if self.without_inputs and self._awaits_inputs(batch, cause):
             return
         if self.roster.prefetches and not first:
             for stocked in self.roster.overtaken_by(batch, self.now_s):
@@ -199,6 +199,14 @@ class Board:
             return
         if batch.id not in self.alarms.by_task:
             self.alarms.set(batch.id, Alarm.UNPLACED, self.now_s + options.wait_timeout_s)
+
+    def _awaits_inputs(self, batch: Batch, cause: str) -> bool:
+        """Fetch the inputs that a task lacks; return whether it must stay out of its queue."""
+        if batch.id not in self.without_inputs:
+            return False
+        del self.without_inputs[batch.id]
+        self.fetch_inputs(batch, cause)
+        return not batch.is_direct
 
     def refuse_alike(self, task: Batch, engine: Engine) -> None:
         """Keep the next ready tasks with the function of `task` away from an engine.
@@ -427,8 +435,9 @@ class Board:
         if batch.state is READY:
             self._leave_queue(batch)
         self.move(batch, ENDED, status if error is None else error.evalue or status)
-        if self.without_inputs or self.refusals or self.alarms.by_task:
+        if self.without_inputs or self.direct_inputs or self.refusals or self.alarms.by_task:
             task_id = batch.id
+            self.direct_inputs.pop(task_id, None)
             self.without_inputs.pop(task_id, None)
             self.refusals.pop(task_id, None)
             self.alarms.clear(task_id)
@@ -493,7 +502,7 @@ class Board:
         """Make tasks ready, or end them, if their dependencies are decided."""
         for wait in waits:
             task = wait.task
-            if task.state is not WAITING:
+            if task.state is ENDED or not task.unresolved:
                 continue  # another of its dependencies ended it first
             error = self.apply(wait)
             if error is not None:
@@ -501,7 +510,9 @@ class Board:
                 self.end(task, "impossible", error=error, how=how, root=wait.root)
                 continue
             task.unresolved -= 1
-            if not task.unresolved:
+            if task.state is READY and task.engine_ids:
+                self.check_direct_tasks(self.roster.engines[task.engine_ids[0]])
+            elif not task.unresolved:
                 last = wait.last
                 self.make_ready(task, "submitted" if last is None else f"after {last.task_id}")
 
@@ -532,7 +543,10 @@ class Board:
         if not batch.is_direct:
             self.roster.lane_of(batch).queue.remove(batch)
         elif batch.engine_ids is not None and batch.engine_ids[0] in self.roster.engines:
-            self.roster.engines[batch.engine_ids[0]].direct.remove(batch)
+            engine = self.roster.engines[batch.engine_ids[0]]
+            engine.direct.remove(batch)
+            if batch.unresolved:  # it has held up the others
+                self.check_direct_tasks(engine)
 
     def fail_stopped(self, task: Batch, engine: Engine, ran_s: float | None = None) -> None:
         """End a task that was stopped while it was running."""
@@ -565,7 +579,8 @@ class Board:
         for batch in self.tasks.batches():
             is_placed = batch.state is PLACED
             assert (batch.engine_id is not None) == is_placed, batch
-            assert (batch.state is WAITING) == bool(batch.unresolved), batch
+            may_wait = batch.state is READY and batch.id in self.direct_inputs
+            assert may_wait or (batch.state is WAITING) == bool(batch.unresolved), batch
             assert queued.get(id(batch), 0) == (batch.state is READY), batch
             assert batch.state is not ENDED, batch
             assert batch.count == 1 or not is_particular(batch.options), batch

@@ -145,7 +145,7 @@ class Dispatcher:
 
     def _fill_direct(self, engine: Engine) -> None:
         while (task := engine.direct.head()) is not None:
-            if not self._roster.has_room_for(engine, task):
+            if task.unresolved or not self._roster.has_room_for(engine, task):
                 return
             engine.direct.remove(task)
             engine.may_be_needed = True
@@ -177,7 +177,8 @@ class Dispatcher:
     def may_have(self, engine: Engine, task: Batch) -> bool:
         """Whether a ready task may run on this engine, which must still accept such tasks."""
         if task.is_direct:
-            return engine.takes_direct and task.engine_ids == (engine.id,)
+            is_own = task.engine_ids == (engine.id,)
+            return is_own and engine.takes_direct and not task.unresolved
         is_leaving = engine.is_draining or engine.is_dismissed
         return (
             not is_leaving

@@ -187,12 +187,14 @@ class Intake:
         return waits
 
     def _fetch_inputs(self, task: Batch, cause: str) -> None:
-        """Make a task that must run again wait for its inputs: its lost engine had them."""
-        assert task.options is not None
-        if task.state is not WAITING:
-            self._board.move(task, WAITING, cause)
-        for _ in self._waits_for_inputs(task, task.options.inputs):
-            task.unresolved += 1
+        """Make a task wait for its inputs: it is direct, or they were lost on the way."""
+        if task.options is None:
+            inputs = self._board.direct_inputs[task.id]
+        else:
+            inputs = task.options.inputs
+            if task.state is not WAITING:
+                self._board.move(task, WAITING, cause)
+        task.unresolved += len(self._waits_for_inputs(task, inputs))
 
     def _wait(
         self, task: Batch, dependency: Dependency, unknown: list[TaskId], *, is_place: bool
@@ -236,6 +238,9 @@ class Intake:
             task = Batch(source, number, event.digest, None, (engine_id,))
             task.label = "" if event.options is None else event.options.label
             self._tasks.add(task)
+            if event.options is not None and event.options.inputs:
+                self._board.direct_inputs[task.id] = event.options.inputs
+                self._board.without_inputs[task.id] = None
             if self.early_stops and self.early_stops.take(task.id, source, number, engine_id):
                 self._board.end(task, "aborted")
             elif not (self.recovery.is_needed and self.recovery.takes(task)):

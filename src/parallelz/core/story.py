@@ -194,6 +194,8 @@ def _why_ready(scheduler: Scheduler, batch: Batch, before_count: int, now_s: flo
     roster = scheduler.roster
     if not roster.engines:
         return NO_ENGINES
+    if batch.unresolved:
+        return "a result among its arguments is being looked up, or computed again"
     if batch.is_direct:
         assert batch.engine_ids is not None
         engine = roster.engines[batch.engine_ids[0]]

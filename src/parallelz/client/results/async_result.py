@@ -896,11 +896,7 @@ class AsyncResult(Future[Any]):
             with contextlib.suppress(ClusterError, ClientClosed):
                 self._wait_until(self._has_arrived, PICKLE_WAIT_S)
             return (DetachedResult, self._detached().parts())
-        # A task that failed is an input, too: the new task ends with its error, not the call.
-        has_value = self.ready() and not self._count_failures()
-        if has_value and is_better_as_input(self._connection, self._notable_places()):
-            has_value = not is_as_sent(self._values, self._slices)
-        if has_value:
+        if self._goes_by_value(call):
             return arguments.in_place(self.get)
         is_accepted = call.accepts(self._connection.ledger)
         if not is_accepted or (how := self._input_form()) is None:
@@ -909,6 +905,15 @@ class AsyncResult(Future[Any]):
             return arguments.in_place(self.get)
         self._connection.held.note_reader(self, self._submissions())
         return call.refer_to(self._places, how)
+
+    def _goes_by_value(self, call: arguments.OpenCall) -> bool:
+        """Return whether a call gets the value from this process, or raises the error."""
+        if call.is_direct:
+            self.wait()
+        if not self.ready() or self._count_failures():
+            return call.is_direct  # otherwise the new task ends with the error, not the call
+        is_away = is_better_as_input(self._connection, self._notable_places())
+        return not (is_away and is_as_sent(self._values, self._slices))
 
     # -- joining and splitting -------------------------------------------------------------
 

@@ -24,8 +24,7 @@ Numbered = Iterable[tuple[int, Place]]
 
 # Why a result among the arguments of a call cannot stay on its host.
 NO_INPUTS = (
-    "only tasks of a load-balanced view of the same client, without a cache or save_as, can"
-    " take them from their hosts"
+    "only tasks of the same client, without a cache or save_as, can take them from their hosts"
 )
 JOINED_HERE = "this process joins them; pass the results of split()"
 
@@ -66,18 +65,18 @@ def is_better_as_input(connection: Connection, tasks: Numbered) -> bool:
     That is so on other hosts, and for large parts of a running map: it would produce further
     parts faster than they are copied, while their consumers are not even submitted.
     """
-    for _, (submission, index) in tasks:
-        if (connection.held or submission.pending_count) and (
-            answer := submission.answers[index]
-        ):
-            if isinstance(answer.buffers, HeldResult):
-                return True
-            if (
-                submission.pending_count
-                and sum(map(size_of, answer.buffers)) > PAYLOAD_BYTES_MAX
-            ):
-                return True
-    return False
+    return any(
+        (connection.held and held_among([(number, place)]))
+        or (place[0].pending_count and buffer_bytes(place) > PAYLOAD_BYTES_MAX)
+        for number, place in tasks
+    )
+
+
+def buffer_bytes(place: Place) -> int:
+    """Return the size of the buffers of a task's result, wherever they are."""
+    answer = place[0].answers[place[1]]
+    buffers = () if answer is None else answer.buffers
+    return buffers.nbytes if isinstance(buffers, HeldResult) else sum(map(size_of, buffers))
 
 
 def is_as_sent(values: dict[int, object] | None, slices: SliceValues | None) -> bool:

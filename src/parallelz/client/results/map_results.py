@@ -13,7 +13,13 @@ from typing import TypedDict
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.detached import DetachedResult
 from parallelz.client.results.failure_table import failed_items, note_on, numbers_text
-from parallelz.client.results.held import held_among, is_as_sent, is_read_only, warn_of_download
+from parallelz.client.results.held import (
+    buffer_bytes,
+    held_among,
+    is_as_sent,
+    is_read_only,
+    warn_of_download,
+)
 from parallelz.client.results.outcomes import Failed, is_parallelz_error
 from parallelz.client.results.task_group import (
     Arrival,
@@ -27,7 +33,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing import arguments
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import failure_count
-from parallelz.protocol.buffers import INLINE_BYTES_MAX, size_of
+from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.serialize.inputs import How
 from parallelz.settings import PAYLOAD_BYTES_MAX
 
@@ -48,10 +54,13 @@ class _ItemOf:
     """One item of a chunk, as an argument."""
 
     def __init__(self, chunk: AsyncResult, place: int) -> None:
-        self._parts = (chunk, place)
+        self._chunk, self._place = chunk, place
 
     def __reduce__(self) -> tuple[object, ...]:
-        return operator.getitem, self._parts
+        call = arguments.current()
+        if call is not None and self._chunk._goes_by_value(call):
+            return arguments.in_place(lambda: self._chunk.get()[self._place])
+        return operator.getitem, (self._chunk, self._place)
 
 
 class AsyncMapResult(AsyncResult):
@@ -277,9 +286,7 @@ class AsyncMapResult(AsyncResult):
         ):
             return True
         self._wait_until(partial(submission.has_ended, index))
-        first = submission.answers[index]
-        assert first is not None
-        is_large = sum(map(size_of, first.buffers)) > PAYLOAD_BYTES_MAX
+        is_large = buffer_bytes((submission, index)) > PAYLOAD_BYTES_MAX
         return is_large or bool(held_among(self._notable_places()))
 
     def _may_have_changed(self, number: int) -> bool:
@@ -289,17 +296,23 @@ class AsyncMapResult(AsyncResult):
         return self._sliced.has_loaded and self._sliced.around(number) is not None
 
     def _ended_arguments(self) -> Iterator[object]:
-        """Yield the arguments after the end of each task, which decides what they are."""
-        lengths = self._chunk_lengths
+        """Yield the arguments after the end of each task, which decides what they are.
+
+        A chunk of large items decides for later ones, so that their consumers need not wait.
+        """
+        lengths, is_large = self._chunk_lengths, False
         for number, (part, place) in enumerate(zip(self.split(), self._places, strict=True)):
-            part.wait()
-            held = [] if self._may_have_changed(number) else held_among([(number, place)])
+            if not is_large:
+                part.wait()
+            is_changed = self._may_have_changed(number)
             if lengths is None:
-                yield part if held else self._item(number)
+                is_held = held_among([(number, place)]) and not is_changed
+                yield part if is_held else self._item(number)
                 continue
             # Each task unpickles its whole chunk, which is cheap only if the items are large.
-            is_large = held and held[0][1].nbytes >= lengths[number] * INLINE_BYTES_MAX
-            if is_large and not self._returns_exceptions:
+            if not (is_large or self._returns_exceptions):
+                is_large = buffer_bytes(place) >= lengths[number] * INLINE_BYTES_MAX
+            if is_large and not is_changed:
                 yield from (_ItemOf(part, at) for at in range(lengths[number]))
             else:
                 why = "this process must take their chunks apart; use one task per item"
@@ -392,3 +405,9 @@ def as_arguments(sequences: Iterable[Iterable[object]]) -> tuple[Iterable[object
     The results of those maps then need not come here first.
     """
     return tuple(s.as_arguments() if isinstance(s, AsyncMapResult) else s for s in sequences)
+
+
+def has_results(items: Iterable[object]) -> bool:
+    """Return whether a list or tuple has results among its items."""
+    kinds = set(map(type, items)) if isinstance(items, list | tuple) else ()
+    return any(issubclass(kind, AsyncResult | _ItemOf) for kind in kinds)

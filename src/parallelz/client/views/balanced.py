@@ -11,7 +11,7 @@ from typing import SupportsIndex, TypeVar
 from msgspec.structs import force_setattr
 
 from parallelz.client.results.async_result import AsyncResult
-from parallelz.client.results.map_results import AsyncMapResult, MapOptions
+from parallelz.client.results.map_results import AsyncMapResult, MapOptions, has_results
 from parallelz.client.results.task_group import places_of
 from parallelz.client.suggestions import OF_BALANCED_VIEWS, explaining
 from parallelz.client.views.caching import CachedCalls, refuse_cache
@@ -247,10 +247,13 @@ class LoadBalancedView(View):
     def _map(
         self, f: UserFunction, kind: int, sequences: Columns, size: int, how: MapOptions
     ) -> AsyncMapResult:
+        chunks = list(chunks_of_columns(sequences, size)) if size > 1 else []
+        if how["return_exceptions"] and any(map(has_results, itertools.chain(*chunks))):
+            size = 1  # or one that fails would fail its whole chunk
+            sequences = tuple(itertools.chain(*each) for each in zip(*chunks, strict=True))
         with numbering_items(size):
             if size == 1:
                 return self._map_items(f, kind, sequences, how)
-            chunks = list(chunks_of_columns(sequences, size))
             calls = [chunk_call(kind, each, how["return_exceptions"]) for each in chunks]
             indices = self._stream_indices()
             parts = (indices[start : start + size] for start in itertools.count(0, size))

@@ -31,6 +31,8 @@ class OpenCall:
     ----------
     ledger
         Tasks in this ledger can be inputs. None: wait for all results instead.
+    is_direct
+        Only results that are ready can be inputs, because later tasks could not pass the call.
 
     Attributes
     ----------
@@ -38,10 +40,10 @@ class OpenCall:
         The tasks whose results are arguments, and what keeps these results, in order.
     """
 
-    __slots__ = ("_ledger", "_numbers", "holds", "inputs")
+    __slots__ = ("_ledger", "_numbers", "holds", "inputs", "is_direct")
 
-    def __init__(self, ledger: Ledger | None) -> None:
-        self._ledger = ledger
+    def __init__(self, ledger: Ledger | None, *, is_direct: bool = False) -> None:
+        self._ledger, self.is_direct = ledger, is_direct
         self._numbers: dict[TaskId, int] = {}
         self.inputs: list[TaskId] = []
         self.holds: list[Hold] = []
@@ -124,14 +126,14 @@ _waiting = _Waiting()
 
 
 def pickling(
-    ledger: Ledger | None, dump: Callable[..., T], *args: object
+    ledger: OpenCall | Ledger | None, dump: Callable[..., T], *args: object
 ) -> tuple[T, OpenCall | None]:
     """Return ``dump(*args)``, which pickles a call, and the call if it has inputs.
 
     Parameters
     ----------
     ledger
-        None: wait for all results among the arguments.
+        None: wait for all results among the arguments. A direct call passes its `OpenCall`.
 
     Raises
     ------
