@@ -23,7 +23,7 @@ from parallelz.launch import cluster_file
 from parallelz.launch.cluster_file import LaunchedFacts, ProcessId
 from parallelz.launch.local.engines import keep_previous
 from parallelz.settings import connection_file
-from parallelz.transport.network import NetworkOptions
+from parallelz.transport.addresses import NetworkOptions
 
 pytestmark = pytest.mark.process
 

@@ -12,7 +12,7 @@ import pytest
 import zmq
 from helpers_controller import RawPeer, running_controller
 
-from parallelz.controller.links.liveness import Verdict
+from parallelz.controller.membership import Verdict
 from parallelz.controller.requests import JOIN_GRACE_S
 from parallelz.ids import Digest, EngineId, SessionId, TaskId
 from parallelz.protocol.envelope import pack

@@ -34,9 +34,9 @@ from parallelz.protocol.messages import (
     TaskFinished,
     Welcome,
 )
-from parallelz.transport import attempts, peer, strangers, zmq_server
+from parallelz.transport import peer, strangers, zmq_client, zmq_server
+from parallelz.transport.addresses import NetworkOptions
 from parallelz.transport.frames import MESSAGE_BYTES_MAX, PIECE_BYTES_MAX
-from parallelz.transport.network import NetworkOptions
 from parallelz.transport.peer import PeerLink
 from parallelz.transport.security import ClusterSecrets, new_secrets
 from parallelz.transport.sockets import context
@@ -54,7 +54,7 @@ MIB = 1024 * 1024
 def short_patience(monkeypatch: pytest.MonkeyPatch) -> None:
     """Do not wait for as long as others would."""
     monkeypatch.setattr(zmq_server, "HANDSHAKE_TIMEOUT_MS", 500)
-    monkeypatch.setattr(attempts, "FAILURES_S", 0.5)
+    monkeypatch.setattr(zmq_client, "FAILURES_S", 0.5)
 
 
 @pytest.fixture

@@ -41,14 +41,7 @@ class Watched:
 
     def look(self, after_s: float = 1.0, *, is_growing: bool = False) -> Change:
         self.now_s += after_s
-        seen = overview(
-            self.core,
-            self.now_s,
-            function_of=lambda batch: "f",
-            client_of=str,
-            controller_pid=1,
-            trouble="",
-        )
+        seen = overview(self.core, self.now_s, str)
         return self.demand.look(seen, self.now_s, is_growing=is_growing)
 
 

@@ -44,14 +44,8 @@ class Seen:
         self.core.handle(event, source, self.now_s)
 
     def look(self) -> Overview:
-        return overview(
-            self.core,
-            self.now_s + 1.0,
-            function_of=lambda task: f"f{task.number}",
-            client_of=lambda session_id: session_id.upper(),
-            controller_pid=7,
-            trouble="",
-        )
+        self.core.board.function_of = lambda task: f"f{task.number}"
+        return overview(self.core, self.now_s + 1.0, str.upper)
 
 
 def test_engines_say_what_they_run_and_for_how_long() -> None:
@@ -79,7 +73,7 @@ def test_queues_are_counted_by_what_they_need_and_by_client() -> None:
         Queue("has the label 'gpu'", ME, "ME", 1, "no engine has the label 'gpu'", "f5"),
         Queue("was named alone", ME, "ME", 1, busy, "f6"),
     }
-    assert look.awaited == "one waits for me-6, which is queued"
+    assert look.awaited == "f7 waits for f6 (me-6), which is queued"
     assert (look.ready_count, look.waiting_count) == (7, 1)
     assert look.engines[0].direct_count == 1
 

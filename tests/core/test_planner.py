@@ -87,8 +87,7 @@ class Play:
         return why(self.core, task(number), self.now_s)
 
     def overview(self):
-        names = {"function_of": lambda _: "f", "client_of": str}
-        return overview(self.core, self.now_s, controller_pid=1, trouble="", **names)
+        return overview(self.core, self.now_s, str)
 
     def change(self, count_max):
         demand = Demand(0, count_max, idle_s=100.0)

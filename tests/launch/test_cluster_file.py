@@ -21,7 +21,7 @@ from parallelz.controller.options import ControllerOptions
 from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file, clusters
 from parallelz.launch.cluster_file import ClusterRunning, NoCluster
-from parallelz.transport.network import NetworkOptions
+from parallelz.transport.addresses import NetworkOptions
 
 TraceFunction = Callable[[FrameType, str, Any], Any]
 

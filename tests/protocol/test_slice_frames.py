@@ -3,8 +3,8 @@
 import pytest
 
 from parallelz.protocol.buffers import SharedBuffer, view_of
+from parallelz.protocol.held import missing
 from parallelz.protocol.messages import SubmitMap
-from parallelz.protocol.missing_buffer import missing
 from parallelz.protocol.slices import copied_out, for_message, item_sizes, with_frames
 from parallelz.transport.pool import Pool
 from parallelz.transport.shared_memory import Leases

@@ -16,7 +16,7 @@ from random import Random
 
 from parallelz.controller.controller import Controller
 from parallelz.controller.history.recording import Recording
-from parallelz.controller.links.liveness import Verdict
+from parallelz.controller.membership import Verdict
 from parallelz.core.placement import SCHEMES, LeastLoad, Room
 from parallelz.errors import ParallelzError
 from parallelz.protocol.connection import ConnectionInfo

@@ -260,7 +260,7 @@ class SimLink(LinkEnd[Message]):
         self._outbox: deque[list[WireFrame]] = deque()
         self._inbox: deque[list[WireFrame]] = deque()
         self._news: deque[bool] = deque()  # of the connection: True when there is one
-        self._greet()
+        self.greet()
         network.connect(self)
 
     def _send(self, frames: Sequence[WireFrame]) -> None:
@@ -298,9 +298,9 @@ class SimLink(LinkEnd[Message]):
         """Take in what has arrived, as `PeerLink.receive` does."""
         while self._news:
             if self._news.popleft():
-                self._connected()
+                self.line_connected()
             else:
-                self._disconnected()
+                self.line_disconnected()
         items: list[tuple[Message, Sequence[Buffer]]] = []
         for _ in range(min(len(self._inbox), count_max)):
             first, *buffers = self._inbox.popleft()

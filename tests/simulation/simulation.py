@@ -20,7 +20,7 @@ from random import Random
 from typing import TypeVar
 
 from parallelz.controller.controller import Controller
-from parallelz.controller.links.liveness import Verdict
+from parallelz.controller.membership import Verdict
 from parallelz.core.board import STORY_LENGTH_MAX
 from parallelz.errors import ParallelzError
 from parallelz.ids import SessionId

@@ -12,10 +12,10 @@ from typing import ClassVar, TypeVar
 
 from parallelz.controller.controller import Controller
 from parallelz.controller.history.recording import Recording
-from parallelz.controller.links.liveness import Verdict, judge
+from parallelz.controller.membership import Verdict, judge
 from parallelz.protocol.messages import Message, PeerInfo, Role
 from parallelz.protocol.roles import ToClient, ToEngine, ToSupervisor
-from parallelz.transport.network import NetworkOptions
+from parallelz.transport.addresses import NetworkOptions
 from parallelz.transport.peer import PeerLink, PeerPoller, endpoint_for, new_session_id
 from parallelz.transport.security import ClusterSecrets, new_secrets
 from parallelz.transport.sockets import term_context

@@ -10,8 +10,13 @@ import pytest
 
 from parallelz.errors import ClusterError
 from parallelz.transport import addresses
-from parallelz.transport.addresses import Listening, listening, needs_ipv6, urls_to_try
-from parallelz.transport.network import NetworkOptions
+from parallelz.transport.addresses import (
+    Listening,
+    NetworkOptions,
+    listening,
+    needs_ipv6,
+    urls_to_try,
+)
 from parallelz.transport.security import new_secrets, renewed
 
 

@@ -25,7 +25,7 @@ class HeldLink(LinkEnd):
         self.now_s = 0.0
         self.sent = []
         super().__init__(HELLO, ToClient, clock=lambda: self.now_s)
-        self._greet()
+        self.greet()
 
     def _send(self, frames):
         self.sent.append(decode(frames[0]))
@@ -57,7 +57,7 @@ def test_nothing_leaves_before_the_answer_to_the_greeting():
 
 def test_what_came_before_a_break_is_taken_after_it():
     link = welcomed()
-    link._disconnected()
+    link.line_disconnected()
     assert link.hear(Goodbye("the last words"), number=1) == [Goodbye("the last words")]
 
 
@@ -95,9 +95,9 @@ def test_what_was_lost_in_a_break_is_sent_again_after_it():
     for text in ("1", "2"):
         link.put(Goodbye(text))
         link.flush()
-    link._disconnected()
-    link._connected()
-    link._connected()
+    link.line_disconnected()
+    link.line_connected()
+    link.line_connected()
     link.hear(Welcome("c", 1))
     assert link.sent[-1].number == 2
 
@@ -127,7 +127,7 @@ def test_an_acknowledgement_is_told_again_after_a_break_that_may_have_lost_it():
     link = welcomed()
     link.hear(Goodbye("x"), number=1)
     link.tick(link.tick(1.0))
-    link._disconnected()
+    link.line_disconnected()
     link.hear(Welcome("c", 0))
     link.sent.clear()
     link.tick(link.tick(2.0))

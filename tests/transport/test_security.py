@@ -10,7 +10,7 @@ from parallelz import Client
 from parallelz.errors import ConnectionFileError
 from parallelz.protocol.connection import ConnectionInfo, Heartbeat
 from parallelz.settings import connection_file, make_profile_dir
-from parallelz.transport.network import NetworkOptions
+from parallelz.transport.addresses import NetworkOptions
 from parallelz.transport.peer import endpoint_for
 from parallelz.transport.security import (
     ClusterSecrets,

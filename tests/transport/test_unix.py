@@ -24,10 +24,9 @@ from parallelz.protocol.connection import Heartbeat
 from parallelz.transport import security, unix_server
 from parallelz.transport.host_router import HostRouter, open_router
 from parallelz.transport.peer import endpoint_for
-from parallelz.transport.reader import header_of
 from parallelz.transport.security import ClusterSecrets, new_secrets
 from parallelz.transport.sockets import context, term_context
-from parallelz.transport.stream import Stream, new_buffer
+from parallelz.transport.stream import Stream, header_of, new_buffer
 from parallelz.transport.unix import is_supported, unix_socket_path
 from parallelz.transport.unix_client import UnixClient
 from parallelz.transport.zmq_server import Arrival, Router
@@ -50,12 +49,6 @@ class Owner:
 
     def line_disconnected(self) -> None:
         self.told.append("disconnected")
-
-    def line_moved(self) -> None:
-        self.told.append("moved")
-
-    def line_refused(self, reason: str) -> None:
-        self.told.append(reason)
 
 
 @pytest.fixture
@@ -329,7 +322,7 @@ def test_an_interrupted_call_costs_the_connection_and_not_its_order(
     (hello,) = receive(router, 1)
     router.send(hello.routing_id, [b"answer", b"of two frames"])
     with monkeypatch.context() as patch:
-        patch.setattr("parallelz.transport.reader.MessageReader.feed", interrupted)
+        patch.setattr("parallelz.transport.stream.MessageReader.feed", interrupted)
         with pytest.raises(KeyboardInterrupt):
             line.receive(10, owner)
     assert not line.pollables

@@ -15,21 +15,19 @@ from pathlib import Path
 
 import msgspec
 
-from parallelz.controller.deadlock import DeadlockDetector
-from parallelz.controller.expected_engines import ExpectedEngines
 from parallelz.controller.history.recording import Recording
 from parallelz.controller.host_data.transfers import TransferMessage
 from parallelz.controller.limits import USUAL_LIMITS, ControllerLimits
-from parallelz.controller.links.liveness import Verdict, judge
 from parallelz.controller.links.sessions import Link, Session, Sessions
 from parallelz.controller.links.throttled_log import ThrottledLog
-from parallelz.controller.membership import Membership
+from parallelz.controller.membership import Membership, Verdict, judge
 from parallelz.controller.memory import MemoryReturn
 from parallelz.controller.outbox import Outbox
 from parallelz.controller.requests import Requests
 from parallelz.controller.restart.rejoining import Rejoining
 from parallelz.controller.restart.restoring import Restoring
 from parallelz.controller.shared_memory import SharedMemory
+from parallelz.controller.stalls import DeadlockDetector, ExpectedEngines
 from parallelz.controller.tasks import Tasks
 from parallelz.core.events import Tick
 from parallelz.core.scheduler import Scheduler
@@ -44,31 +42,23 @@ from parallelz.protocol.envelope import (
     pack,
 )
 from parallelz.protocol.messages import (
-    AskState,
     BatchFinished,
-    DebuggerSaid,
     DefineFunction,
     DrainChildren,
     DrainEngines,
     EngineDied,
     EngineReturned,
     EnginesFailed,
-    EnginesMeasured,
     Goodbye,
     Hello,
     Leaving,
-    LiveOutput,
     Message,
-    NamespaceCleared,
     Notice,
     PeerInfo,
     ProvideValue,
-    Reply,
     ResumeTasks,
     Role,
     SayHello,
-    SignalSent,
-    StacksTaken,
     StopEngine,
     StoreTrouble,
     SubmitDirect,
@@ -77,7 +67,6 @@ from parallelz.protocol.messages import (
     Supervises,
     TaskFinished,
     TasksDropped,
-    WidgetsChanged,
 )
 from parallelz.protocol.roles import (
     FromClient,
@@ -376,37 +365,8 @@ class Controller:
                 self._tasks.data.inputs.provide(message, buffers)
             case _ if isinstance(message, TransferMessage):
                 self._tasks.data.handle(session, message)
-            case AskState():
-                self._tasks.place(now_s)  # or tasks that have just arrived would seem to wait
-                self._requests.handle(session, message, now_s)
             case _:
-                self._handle_request(session, message, buffers, now_s)
-
-    def _handle_request(  # noqa: C901 - likewise
-        self, session: Session, message: Message, buffers: Sequence[Buffer], now_s: float
-    ) -> None:
-        """Pass on a client's request, or what an engine or the recorder has to tell clients."""
-        match message:
-            case LiveOutput():
-                self._requests.show_live(session, message)
-            case WidgetsChanged():
-                self._requests.show_widgets(session, message)
-            case DebuggerSaid():
-                self._requests.pass_on_debugger(session, message)
-            case NamespaceCleared():
-                if session.engine is not None:
-                    self._requests.done_by(session.engine.engine_id, message.request_key)
-            case SignalSent():
-                for engine_id in self._sessions.engine_ids([message.session_id]):
-                    self._requests.done_by(engine_id, message.request_key)
-            case EnginesMeasured():
-                self._requests.usage.take(session, message.usage)
-            case StacksTaken():
-                self._requests.stacks.answer(message)
-            case Reply():
-                self._requests.history_answered(message, buffers, now_s)
-            case _:
-                self._requests.handle(session, message, now_s)  # type: ignore[arg-type]
+                self._requests.handle(session, message, buffers, now_s)
 
     def _handled(self, link: Link, number: int, now_s: float) -> None:
         """Acknowledge an envelope when its content is safe; later, if its peer is returning."""

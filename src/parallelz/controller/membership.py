@@ -7,6 +7,7 @@ waits for its report.
 
 from __future__ import annotations
 
+import enum
 import logging
 import math
 import zlib
@@ -14,10 +15,10 @@ from collections.abc import Callable
 from functools import partial
 
 import msgspec
+import psutil
 
 from parallelz.controller.history.recording import Recording
 from parallelz.controller.limits import USUAL_LIMITS, ControllerLimits
-from parallelz.controller.links.liveness import Verdict
 from parallelz.controller.links.sessions import Link, Session, Sessions
 from parallelz.controller.links.throttled_log import ThrottledLog
 from parallelz.controller.requests import Requests
@@ -57,6 +58,38 @@ RESERVED_FILES_COUNT = 100  # that engines leave to clients and to the controlle
 STRANGERS_COUNT = 100  # connections whose peers have not said hello yet
 
 _decode_greeting = msgspec.msgpack.Decoder(Envelope[Hello]).decode
+
+
+class Verdict(enum.Enum):
+    """The state of a peer whose connection broke."""
+
+    DEAD = "dead"
+    STOPPED = "stopped by a signal"
+    TRACED = "held by a debugger"
+    AWAY = "away"
+
+
+def judge(peer: PeerInfo, host_id: str) -> Verdict:
+    """Return the state of a peer. On other hosts it is always `AWAY`.
+
+    libzmq answers heartbeats in a thread of its own. So a connection breaks if the process has
+    ended or is stopped, or if the network fails, but not if user code holds the GIL.
+    """
+    if peer.host_id != host_id or peer.pid <= 0:
+        return Verdict.AWAY
+    try:
+        status = psutil.Process(peer.pid).status()
+    except psutil.NoSuchProcess:
+        return Verdict.DEAD
+    except (psutil.AccessDenied, OSError):  # or no more files can be opened
+        return Verdict.AWAY
+    if status in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD):
+        return Verdict.DEAD
+    if status == psutil.STATUS_STOPPED:
+        return Verdict.STOPPED
+    if status == psutil.STATUS_TRACING_STOP:
+        return Verdict.TRACED
+    return Verdict.AWAY
 
 
 class Membership:

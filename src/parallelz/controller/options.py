@@ -13,7 +13,7 @@ from parallelz.core.placement import SchedulerOptions
 from parallelz.options.option import as_arguments, as_flags
 from parallelz.protocol.connection import Heartbeat
 from parallelz.store.choice import HistoryOptions
-from parallelz.transport.network import NetworkOptions
+from parallelz.transport.addresses import NetworkOptions
 
 
 class ControllerOptions(msgspec.Struct, frozen=True, omit_defaults=True, rename="pascal"):

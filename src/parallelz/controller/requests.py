@@ -6,6 +6,7 @@ import math
 import os
 from collections.abc import Mapping, Sequence
 from functools import partial
+from typing import NamedTuple
 
 import msgspec
 from msgspec import structs
@@ -27,6 +28,7 @@ from parallelz.core.story import (
     why_stuck,
 )
 from parallelz.ids import EngineId, SessionId, TaskId, session_of
+from parallelz.protocol.answers import Overview
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import (
     PROTOCOL_VERSION,
@@ -42,18 +44,21 @@ from parallelz.protocol.messages import (
     ConfirmTasks,
     DebuggerSaid,
     DrainEngines,
+    EnginesMeasured,
     ErrorInfo,
     InterruptEngines,
     InterruptTask,
     LiveOutput,
     MeasureEngines,
     Message,
+    NamespaceCleared,
     Notice,
     Reply,
     RunMeanwhile,
     SendSignal,
     ShutdownEngines,
     SignalEngines,
+    SignalSent,
     StacksTaken,
     StopEngine,
     TakeStacks,
@@ -62,25 +67,6 @@ from parallelz.protocol.messages import (
     Usage,
     WidgetsChanged,
     WidgetsUsed,
-)
-
-Request = (
-    AbortTasks
-    | CancelTasks
-    | DrainEngines
-    | AbandonTasks
-    | RunMeanwhile
-    | InterruptEngines
-    | SignalEngines
-    | ClearEngines
-    | ShutdownEngines
-    | AskQueues
-    | AskState
-    | AskStacks
-    | AskHistory
-    | ConfirmTasks
-    | WidgetsUsed
-    | TellDebugger
 )
 
 END_GRACE_S = 2.0
@@ -92,7 +78,16 @@ LEFT_BEHIND = (
 )
 LIVE_KEPT_MAX = 100  # unacknowledged envelopes, beyond which a client gets no live output
 
-PERIOD_S = 5.0
+MEASURING_PERIOD_S = 5.0
+
+
+class _Order(NamedTuple):
+    """A request whose reply waits for engines."""
+
+    client: Session
+    request_id: int
+    waiting: set[EngineId]
+    loss: ErrorInfo | None = None  # the reply if an engine is gone; None: that counts as done
 
 
 class Requests:
@@ -105,10 +100,8 @@ class Requests:
         self._sessions = sessions
         self._tasks = tasks
         self._recording = recording
-        # By key: who asked, the request, and the engines that have yet to answer.
-        self._orders: dict[str, tuple[Session, int, set[EngineId]]] = {}
-        self.stacks = StackRequests(sessions)
-        self.usage = EngineUsage(sessions)
+        self._orders: dict[str, _Order] = {}  # by key
+        self._usage = EngineUsage(sessions)
         # Tasks whose debuggers have spoken, and their engines, by client.
         self._debugged: dict[SessionId, dict[TaskId, EngineId]] = {}
         self.hub_is_to_stop = False
@@ -119,24 +112,45 @@ class Requests:
     @property
     def open_count(self) -> int:
         """Number of requests that wait for other peers."""
-        own_count = len(self._orders) + len(self._postponed) + len(self.stacks)
+        own_count = len(self._orders) + len(self._postponed)
         return own_count + self._recording.question_count
 
-    def handle(  # noqa: C901, PLR0912 - one arm for each request, and nothing else
-        self, session: Session, message: Request, now_s: float
+    def handle(
+        self, session: Session, message: Message, buffers: Sequence[Buffer], now_s: float
     ) -> None:
-        """Carry out the request of a client, or pass it on."""
+        """Pass on what another peer has to tell clients, or carry out a client's request."""
+        match message:
+            case LiveOutput():
+                self._show_live(session, message)
+            case WidgetsChanged():
+                self._show_widgets(session, message)
+            case DebuggerSaid():
+                self._pass_on_debugger(session, message)
+            case NamespaceCleared():
+                self._done_by(session.id, message.request_key)
+            case SignalSent():
+                self._done_by(message.session_id, message.request_key)
+            case EnginesMeasured():
+                self._usage.take(session, message.usage)
+            case StacksTaken():
+                if (order := self._orders.pop(message.request_key, None)) is not None:
+                    order.client.control.put(Reply(order.request_id, message.data))
+            case Reply():
+                self._history_answered(message, buffers, now_s)
+            case _:
+                self._carry_out(session, message, now_s)
+
+    def _carry_out(  # noqa: C901, PLR0912 - likewise
+        self, session: Session, message: Message, now_s: float
+    ) -> None:
         match message:
             case AbortTasks() | CancelTasks() | DrainEngines():
                 self._tasks.handle(message, session.id, now_s)
                 session.control.put(Reply(message.request_id))
             case AbandonTasks():
-                expected_engines = f"no job is left to start others: {message.cause}\n"
+                outlook = f"no job is left to start others: {message.cause}\n"
                 missed = EnginesMissed(
-                    expected_engines,
-                    is_final=True,
-                    lost=message.lost,
-                    expected=(*message.expected,),
+                    outlook, is_final=True, lost=message.lost, expected=(*message.expected,)
                 )
                 self._tasks.handle(missed, session.id, now_s)
                 session.control.put(Reply(message.request_id))
@@ -156,10 +170,11 @@ class Requests:
                 data = msgspec.msgpack.encode(status)
                 session.control.put(Reply(message.request_id, data))
             case AskState():
+                self._tasks.place(now_s)  # or tasks that have just arrived would seem to wait
                 data = msgspec.msgpack.encode(self._state(session, message, now_s))
                 session.control.put(Reply(message.request_id, data))
             case AskStacks():
-                self.stacks.ask(session, message)
+                self._ask_stacks(session, message)
             case AskHistory():
                 if not self._recording.ask(session, message):
                     text = "this cluster keeps no history: it was started with --store none"
@@ -173,6 +188,8 @@ class Requests:
             case WidgetsUsed():
                 used = structs.replace(message, session_id=session.id)
                 self._send_to_engines([message.engine_id], used)
+            case _:
+                pass  # the controller has handled it
 
     def _confirm(self, session: Session, message: ConfirmTasks) -> None:
         """Confirm tasks when they are safe. If their client leaves, store large arguments."""
@@ -226,9 +243,7 @@ class Requests:
             )
         self._tasks.handle(EnginesDismissed(engine_ids, reason), session.id, now_s)
         waiting = set(engine_ids) if message.waits and not message.hub else set()
-        key = f"{session.id}/{message.request_id}"
-        self._orders[key] = (session, message.request_id, waiting)
-        self._settle(key)
+        self._await(_Order(session, message.request_id, waiting))
 
     def dismiss(self, engine: Session, reason: str, now_s: float) -> None:
         """Stop relying on an engine that is about to end."""
@@ -261,19 +276,27 @@ class Requests:
             case "stuck":
                 return why_stuck(self._scheduler, session.id, now_s)
             case "overview":
-                state = overview(
-                    self._scheduler,
-                    now_s,
-                    function_of=self._tasks.function_of,
-                    client_of=self._client_of,
-                    controller_pid=os.getpid(),
-                    trouble=self._recording.trouble,
-                    received_bytes=self.received_bytes,
-                    unrecorded_bytes=self._recording.unrecorded_bytes,
-                    usage=self.usage.latest(now_s),
-                    progress=self._tasks.progress(now_s),
-                )
-                return msgspec.structs.replace(state, hosts=self._tasks.data.loads())
+                return self._overview(now_s)
+
+    def _overview(self, now_s: float) -> Overview:
+        """Return the core's overview with what only the controller knows."""
+        state = overview(self._scheduler, now_s, self._client_of)
+        functions, maps = self._tasks.progress(now_s)
+        unrecorded_bytes = self._recording.unrecorded_bytes
+        return structs.replace(
+            state,
+            controller_pid=os.getpid(),
+            trouble=self._recording.trouble,
+            totals=structs.replace(
+                state.totals,
+                received_bytes=self.received_bytes,
+                unrecorded_bytes=unrecorded_bytes,
+            ),
+            usage=self._usage.latest(now_s),
+            functions=functions,
+            maps=maps,
+            hosts=self._tasks.data.loads(),
+        )
 
     def _why(self, task_id: TaskId, now_s: float) -> str:
         sentence = why(self._scheduler, task_id, now_s)
@@ -291,7 +314,7 @@ class Requests:
             return ""
         return f"{session.peer.user or '?'}@{session.peer.host} pid {session.peer.pid}"
 
-    def history_answered(self, reply: Reply, buffers: Sequence[Buffer], now_s: float) -> None:
+    def _history_answered(self, reply: Reply, buffers: Sequence[Buffer], now_s: float) -> None:
         """Pass an answer of the recorder on to the client that asked."""
         if self._recording.answered(reply, buffers, now_s):
             return
@@ -302,14 +325,27 @@ class Requests:
 
     def _order(self, session: Session, message: ClearEngines | SignalEngines) -> None:
         """Pass a request on to engines; reply when each has confirmed it or is gone."""
-        key = f"{session.id}/{message.request_id}"
         waiting = {e for e in message.engine_ids if e in self._sessions.by_engine}
-        self._orders[key] = (session, message.request_id, waiting)
+        key = self._await(_Order(session, message.request_id, waiting))
         if isinstance(message, SignalEngines):
             self._signal(key, message)
         else:
             self._send_to_engines(message.engine_ids, ClearNamespace(key))
-        self._settle(key)
+
+    def _ask_stacks(self, session: Session, message: AskStacks) -> None:
+        """Ask an engine, or its supervisor, what the engine is doing."""
+        told = engine = self._sessions.by_engine.get(message.engine_id)
+        why_not = "it is gone"
+        if engine is not None and message.from_outside:
+            told = self._sessions.supervisor_of(engine)
+            why_not = "it does not answer, and has no supervisor that could look at it"
+        if engine is None or told is None:
+            error = ErrorInfo("EngineError", why_not)
+            session.control.put(Reply(message.request_id, error=error))
+            return
+        loss = ErrorInfo("EngineError", "it has just ended")
+        key = self._await(_Order(session, message.request_id, {message.engine_id}, loss))
+        told.control.put(TakeStacks(key, engine.id, message.seconds))
 
     def _signal(self, key: str, message: SignalEngines) -> None:
         for engine_id in message.engine_ids:
@@ -319,7 +355,7 @@ class Requests:
                 control = (self._sessions.supervisor_of(engine) or engine).control
                 control.put(SendSignal(key, engine.id, message.signal))
 
-    def show_live(self, engine: Session, message: LiveOutput) -> None:
+    def _show_live(self, engine: Session, message: LiveOutput) -> None:
         """Pass live output of a task on to its client, unless the client is absent or slow."""
         client = self._sessions.by_id.get(session_of(message.task_id))
         if client is None or client.role != "client" or engine.engine is None:
@@ -328,7 +364,7 @@ class Requests:
         if link.routing_id is not None and link.sender.kept_count <= LIVE_KEPT_MAX:
             link.put(structs.replace(message, engine_id=engine.engine.engine_id))
 
-    def show_widgets(self, engine: Session, message: WidgetsChanged) -> None:
+    def _show_widgets(self, engine: Session, message: WidgetsChanged) -> None:
         """Pass on how widgets have changed, or tell the engine that the client is gone."""
         if engine.engine is None:
             return
@@ -340,7 +376,7 @@ class Requests:
         else:
             client.control.put(structs.replace(message, engine_id=engine_id))
 
-    def pass_on_debugger(self, engine: Session, message: DebuggerSaid) -> None:
+    def _pass_on_debugger(self, engine: Session, message: DebuggerSaid) -> None:
         """Forward the output of a task's debugger; if its client is gone, answer for it."""
         if engine.engine is None:
             return
@@ -361,26 +397,31 @@ class Requests:
         for task_id, engine_id in self._debugged.pop(client.id, {}).items():
             self._send_to_engines([engine_id], TellDebugger(task_id, engine_id, "nobody"))
 
-    def done_by(self, engine_id: EngineId, key: str) -> None:
-        """Record that an engine has carried out a request; reply after the last one."""
+    def _await(self, order: _Order) -> str:
+        """Reply when no engine is left to wait for; return the key for their answers."""
+        key = f"{order.client.id}/{order.request_id}"
+        self._orders[key] = order
+        self._settle(key, ())
+        return key
+
+    def _done_by(self, engine: SessionId, key: str) -> None:
         if key in self._orders:
-            self._orders[key][2].discard(engine_id)
-            self._settle(key)
+            self._settle(key, self._sessions.engine_ids([engine]))
+
+    def _settle(self, key: str, engine_ids: Sequence[EngineId]) -> None:
+        order = self._orders[key]
+        order.waiting.difference_update(engine_ids)
+        if not order.waiting:
+            del self._orders[key]
+            order.client.control.put(Reply(order.request_id, error=order.loss))
 
     def engine_is_gone(self, engine_id: EngineId) -> None:
         """Stop waiting for an engine that is gone."""
-        self.stacks.engine_is_gone(engine_id)
         for key in list(self._orders):
-            self.done_by(engine_id, key)
+            self._settle(key, [engine_id])
         for debugged in self._debugged.values():
             for task_id in [task_id for task_id, e in debugged.items() if e == engine_id]:
                 del debugged[task_id]
-
-    def _settle(self, key: str) -> None:
-        session, request_id, waiting = self._orders[key]
-        if not waiting:
-            del self._orders[key]
-            session.control.put(Reply(request_id))
 
     def _send_to_engines(self, engine_ids: list[EngineId], message: Message) -> None:
         for engine_id in engine_ids:
@@ -402,8 +443,8 @@ class EngineUsage:
 
         So the first caller after a pause gets nothing, but no caller waits.
         """
-        if now_s >= self._asked_s + PERIOD_S:
-            if now_s > self._asked_s + 2 * PERIOD_S:
+        if now_s >= self._asked_s + MEASURING_PERIOD_S:
+            if now_s > self._asked_s + 2 * MEASURING_PERIOD_S:
                 self._by_supervisor.clear()
             self._asked_s = now_s
             for supervisor in self._sessions.of_role("supervisor"):
@@ -420,48 +461,3 @@ class EngineUsage:
     def take(self, supervisor: Session, usage: Mapping[SessionId, Usage]) -> None:
         """Store the measurements of a supervisor."""
         self._by_supervisor[supervisor.id] = usage
-
-
-class StackRequests:
-    """Passes questions about what an engine is doing on to the engine or to its supervisor.
-
-    It keeps the requests that no peer has answered yet.
-    """
-
-    def __init__(self, sessions: Sessions) -> None:
-        self._sessions = sessions
-        self._open: dict[str, tuple[Session, int, EngineId]] = {}  # who asked, by request key
-
-    def __len__(self) -> int:
-        return len(self._open)
-
-    def ask(self, session: Session, message: AskStacks) -> None:
-        """Forward the request of a client."""
-        engine = self._sessions.by_engine.get(message.engine_id)
-        if engine is None:
-            self._refuse(session, message.request_id, "it is gone")
-            return
-        told = self._sessions.supervisor_of(engine) if message.from_outside else engine
-        if told is None:
-            text = "it does not answer, and has no supervisor that could look at it"
-            self._refuse(session, message.request_id, text)
-            return
-        key = f"{session.id}/{message.request_id}"
-        self._open[key] = (session, message.request_id, message.engine_id)
-        told.control.put(TakeStacks(key, engine.id, message.seconds))
-
-    def answer(self, message: StacksTaken) -> None:
-        """Forward the answer of an engine or a supervisor."""
-        if message.request_key in self._open:
-            session, request_id, _ = self._open.pop(message.request_key)
-            session.control.put(Reply(request_id, message.data))
-
-    def engine_is_gone(self, engine_id: EngineId) -> None:
-        """Answer the open requests about an engine that is gone."""
-        for key, (session, request_id, asked_id) in list(self._open.items()):
-            if asked_id == engine_id:
-                del self._open[key]
-                self._refuse(session, request_id, "it has just ended")
-
-    def _refuse(self, session: Session, request_id: int, why: str) -> None:
-        session.control.put(Reply(request_id, error=ErrorInfo("EngineError", why)))

@@ -70,7 +70,7 @@ class EnginesDismissed(Item, frozen=True):
 class EnginesMissed(Item, frozen=True):
     """Some tasks have no engine that could run them. Says whether new engines will come."""
 
-    expected_engines: str  # a clause, such as "others are being started"
+    outlook: str  # a clause, such as "others are being started"
     is_final: bool = False  # no process will start any
     lost: Offer | None = None  # if only such engines will not come; see `AbandonTasks`
     expected: tuple[Offer, ...] = ()

@@ -7,9 +7,8 @@ lanes and clients, never on the number of tasks.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from heapq import nlargest
-from types import MappingProxyType
 from typing import Literal, NamedTuple
 
 from parallelz.core.batch import Batch
@@ -19,9 +18,8 @@ from parallelz.core.needs import ANY
 from parallelz.core.roster import Engine, Lane
 from parallelz.core.scheduler import Scheduler
 from parallelz.core.story import why_queued, why_some_wait
-from parallelz.ids import EngineId, SessionId
-from parallelz.protocol.answers import EngineLoad, FailedTask, Overview, Progress, Queue, Totals
-from parallelz.protocol.messages import Usage
+from parallelz.ids import SessionId
+from parallelz.protocol.answers import EngineLoad, FailedTask, Overview, Queue, Totals
 from parallelz.protocol.states import call_name
 
 QUEUES_SHOWN_MAX = 50
@@ -31,39 +29,21 @@ ONE_ENGINE = "was named alone"
 
 
 def overview(
-    scheduler: Scheduler,
-    now_s: float,
-    *,
-    function_of: Callable[[Batch], str],
-    client_of: Callable[[SessionId], str],
-    controller_pid: int,
-    trouble: str,
-    received_bytes: int = 0,
-    unrecorded_bytes: int = 0,
-    usage: Mapping[EngineId, Usage] = MappingProxyType({}),
-    progress: tuple[list[Progress], list[Progress]] = ([], []),
+    scheduler: Scheduler, now_s: float, client_of: Callable[[SessionId], str]
 ) -> Overview:
-    """Return what is running and what is waiting.
+    """Return what is running and what is waiting, without what only the controller knows.
 
-    Parameters
-    ----------
-    function_of, client_of
-        Return the displayed name of a batch's function, and of a client.
-    controller_pid, trouble, received_bytes, unrecorded_bytes
-        See `Overview` and `Totals`.
-    usage
-        What engines use, if it is known.
-    progress
-        The progress of functions and of maps.
+    `client_of` returns the displayed name of a client.
     """
     roster, board = scheduler.roster, scheduler.board
+    function_of = board.function_of
     engines = list(roster.engines.values())
-    ready_count, queues = _queues(scheduler, now_s, function_of, client_of)
+    ready_count, queues = _queues(scheduler, now_s, client_of)
     placed_count = sum(len(engine.placed) for engine in engines)
     waiting_count = len(scheduler.tasks) - ready_count - placed_count
     wishes = [_wish(scheduler, lane, now_s) for lane in roster.lanes.values()]
     return Overview(
-        controller_pid,
+        0,
         [_load(engine, now_s, function_of) for engine in engines],
         queues,
         ready_count,
@@ -79,29 +59,17 @@ def overview(
             )
             for failed in reversed(board.failed)
         ],
-        trouble,
+        "",
         why_some_wait(scheduler, now_s) if waiting_count else "",
-        Totals(
-            board.queued_s,
-            roster.placed_count,
-            roster.ran_s,
-            roster.ran_count,
-            received_bytes,
-            unrecorded_bytes,
-        ),
-        dict(usage),
-        sum(wish.engine_count for wish in wishes),
-        *progress,
+        Totals(board.queued_s, roster.placed_count, roster.ran_s, roster.ran_count),
+        balanced_count=sum(wish.engine_count for wish in wishes),
         step_count=max(wish.step_count for wish in wishes),
         is_outgrown=any(wish.is_outgrown for wish in wishes),
     )
 
 
 def _queues(
-    scheduler: Scheduler,
-    now_s: float,
-    function_of: Callable[[Batch], str],
-    client_of: Callable[[SessionId], str],
+    scheduler: Scheduler, now_s: float, client_of: Callable[[SessionId], str]
 ) -> tuple[int, list[Queue]]:
     """Return how many tasks are queued at the controller, and the longest of their queues."""
     roster = scheduler.roster
@@ -133,7 +101,7 @@ def _queues(
             client_of(who),
             count,
             causes[needs],
-            _calls(queues[needs, who].first_of(who), function_of),
+            _calls(queues[needs, who].first_of(who), scheduler.board.function_of),
         )
         for (needs, who), count in longest
     ]

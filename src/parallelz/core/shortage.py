@@ -126,12 +126,12 @@ class Shortage:
         return has_none or lane.needs in self._without_engines
 
     def _end(self, lane: Lane, event: EnginesMissed) -> None:
-        text = f"{self._cause(lane)}, and {event.expected_engines} ({HOW_TO_START})"
+        text = f"{self._cause(lane)}, and {event.outlook} ({HOW_TO_START})"
         for batch in lane.queue.batches():
             self._board.end(batch, "engine-lost", error=ErrorInfo("EngineError", text))
 
     def _warn(self, lane: Lane, event: EnginesMissed) -> None:
-        text = f"tasks wait: {self._cause(lane)}; {event.expected_engines}"
+        text = f"tasks wait: {self._cause(lane)}; {event.outlook}"
         for session_id in lane.queue.clients():
             self._board.actions.append(Warn(session_id, text))
 

@@ -1,16 +1,20 @@
-"""Markers: what stands in a message for a large buffer that is held on a host.
+"""What stands in a message for a large buffer that is held on a host, or is missing.
 
 All buffers of a payload together are one *value*, a block of bytes with a key that nobody can
-guess. Each buffer is replaced by a marker, a tiny frame that gives its position in that block.
-So messages, the crash log and the history carry such a payload like any small one. Real frames
-are much larger than markers, so user data is never mistaken for one.
+guess. Each buffer is replaced by a *marker*, a tiny frame that gives its position in that
+block. So messages, the crash log and the history carry such a payload like any small one. Real
+frames are much larger than markers, so user data is never mistaken for one.
+
+A process that has no memory for a buffer replaces it by `missing`. Otherwise the connection
+would break, and the sender would resend the message forever. So the rest of the message
+arrives, and whoever needs the buffer gets an error.
 """
 
 from __future__ import annotations
 
 import struct
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from parallelz.ids import SessionId, TaskId, session_of
@@ -22,6 +26,11 @@ RERUN_MARK = "+"  # a task that is run again has a session "<client>+<serial>"
 
 _MAGIC = bytes.fromhex("00d41b7e52c9a8f3605e97b1c02a4df8")
 _HEAD = struct.Struct(f"<{len(_MAGIC)}sQQQ")
+
+# Drawn at random, so that no data of users begin like this.
+_MARK = bytes.fromhex("00f1c2e59ab84d3f76107bd0a9e66c5823d4915e0fb7")
+_SIZE = struct.Struct("<Q")
+_MARKED_BYTES = len(_MARK) + _SIZE.size
 
 
 class Marker(NamedTuple):
@@ -82,6 +91,24 @@ def is_key(text: str) -> bool:
     """Return whether a text can be a key, and therefore safely names a file."""
     is_plain = text.isascii() and text.isprintable() and "/" not in text
     return is_plain and "." in text[1:] and text[0] != "." and len(text) <= KEY_LENGTH_MAX
+
+
+def missing(nbytes: int) -> bytes:
+    """Return the placeholder for a buffer of this size."""
+    return _MARK + _SIZE.pack(nbytes)
+
+
+def check_present(buffers: Iterable[Buffer]) -> None:
+    """Raise MemoryError or LookupError if something stands for one of these buffers."""
+    for buffer in buffers:
+        if marker_in(buffer) is not None:
+            raise LookupError("this result is large, and stayed on the host that computed it")
+        if size_of(buffer) == _MARKED_BYTES and view_of(buffer)[: len(_MARK)] == _MARK:
+            (nbytes,) = _SIZE.unpack(view_of(buffer)[len(_MARK) :])
+            raise MemoryError(
+                f"{nbytes:,} bytes did not fit into the memory of a process on their way; see"
+                " `ulimit -v`"
+            )
 
 
 class ValueBytes:

@@ -41,7 +41,7 @@ from parallelz.protocol.buffers import (
     size_of,
     view_of,
 )
-from parallelz.protocol.missing_buffer import check_present
+from parallelz.protocol.held import check_present
 from parallelz.protocol.safe_strings import brief_repr, text_of
 from parallelz.serialize.by_value.class_cache import ClassCache, Classes, arrived_class
 from parallelz.serialize.by_value.pickler import ByValuePickler, Link, Raw, Share, dump_linked

@@ -5,15 +5,70 @@ from __future__ import annotations
 import contextlib
 import socket
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
+
+import msgspec
 
 from parallelz.errors import ClusterError
+from parallelz.options.option import Option
+from parallelz.options.values import to_port
 
 ANY_ADDRESS = "*"
 _ANY_IPV4, _ANY_IPV6 = "0.0.0.0", "::"
 LOOPBACK = "127.0.0.1"
 LOOPBACKS = (LOOPBACK, "::1")
 RESERVE_TIMEOUT_S = 0.2
+
+
+class NetworkOptions(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Ports and addresses: where a controller listens for engines and clients."""
+
+    ip: Annotated[
+        str | None,
+        Option(
+            'also listen on this address, for engines and clients on other hosts; "*" means all'
+            " addresses. Connections from other hosts are always encrypted",
+            default_means="this host only, or all addresses if the engines' launcher needs it",
+            keyword="controller_ip",
+            flags=("--ip",),
+            metavar="ADDRESS",
+        ),
+    ] = None
+    port: Annotated[
+        int,
+        Option(
+            "port for connections from other hosts",
+            to_port,
+            default_means="any free port",
+            keyword="controller_port",
+            flags=("--port",),
+            metavar="N",
+        ),
+    ] = 0
+    location: Annotated[
+        str,
+        Option(
+            "address at which other hosts reach this one, if it cannot find that out itself",
+            default_means="all addresses of its network interfaces",
+            keyword="controller_location",
+            flags=("--location",),
+            metavar="ADDRESS",
+        ),
+    ] = ""
+    reuse: Annotated[
+        bool,
+        Option(
+            "use the keys, the address and the port in the existing connection files again, and"
+            " keep the files when the controller stops, so that copies on other hosts stay"
+            " valid",
+            keyword="controller_reuse",
+            flags=("-r", "--reuse"),
+        ),
+    ] = False
+
+
+THIS_HOST = NetworkOptions()
+"""Only processes on this host can connect."""
 
 
 class Listening(NamedTuple):

@@ -107,6 +107,7 @@ class LinkEnd(ABC, Generic[M]):
         self._is_greeting = True  # hello has not been answered yet
         self._greeted_s = 0.0
         self._ack_by_s = 0.0
+        self._refusals: list[Refused] = []  # for the owner, although no controller sent them
 
     @abstractmethod
     def _send(self, frames: Sequence[WireFrame]) -> None:
@@ -155,7 +156,8 @@ class LinkEnd(ABC, Generic[M]):
         """Number of the last envelope that the controller has acknowledged."""
         return self._sender.acknowledged_count
 
-    def _greet(self) -> None:
+    def greet(self) -> None:
+        """Say hello, and hold back other messages until the controller has answered."""
         self.welcome = None
         self._is_greeting = True
         self._greeted_s = self._clock()
@@ -210,14 +212,14 @@ class LinkEnd(ABC, Generic[M]):
         Before the answer to a hello, it may be from another controller. It comes again later.
         """
         if not self._is_greeting and number > self._receiver.received:
-            self._greet()
+            self.greet()
 
     def _take_greeting(self, message: Message) -> None:
         match message:
             case Welcome():
                 self._take_welcome(message)
             case SayHello():
-                self._greet()
+                self.greet()
             case Refused():
                 logger.error(
                     "the controller refused the %s link: %s", self.link, message.reason
@@ -269,7 +271,7 @@ class LinkEnd(ABC, Generic[M]):
         """Do what is due by now; return when to call this again."""
         if self.welcome is None:
             if now_s - self._greeted_s >= GREETING_PERIOD_S:
-                self._greet()
+                self.greet()
             return self._greeted_s + GREETING_PERIOD_S
         if not self._receiver.unsent_ack_count:
             self._ack_by_s = 0.0
@@ -286,17 +288,25 @@ class LinkEnd(ABC, Generic[M]):
         if self.welcome is not None:
             self._send([pack(0, self._receiver.take_ack(), [])])
 
-    def _connected(self) -> None:
+    def line_connected(self) -> None:
         """Handle a new connection. For the first one, hello was queued before it existed."""
         self.is_connected = True
         self._connections_count += 1
         if self._connections_count > 1:
-            self._greet()
+            self.greet()
 
-    def _disconnected(self) -> None:
+    def line_disconnected(self) -> None:
         """Handle a broken connection. Messages that it had delivered may still be unread."""
         self.is_connected = False
         self.welcome = None
+
+    def line_refused(self, reason: str) -> None:
+        """Handle that the controller does not know our keys."""
+        refused = Refused(reason)
+        self._take_greeting(refused)
+        # A peer that knows a controller waits until that one is back.
+        if not self.controller_id:
+            self._refusals.append(refused)
 
 
 def _not_taken(ref: SharedRef) -> Buffer:

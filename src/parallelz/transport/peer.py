@@ -1,7 +1,7 @@
 """A peer's connection to the controller.
 
-A `PeerLink` is a reliable link (`transport.link`) on a line (`transport.peer_line`) that
-reconnects whenever it breaks. The link then says hello, holds back new messages until the
+A `PeerLink` is a reliable link (`transport.link`) on a line (`unix_client` or `zmq_client`)
+that reconnects whenever it breaks. The link then says hello, holds back new messages until the
 controller has answered, and sends again what was lost. It is owned by one thread at a time.
 """
 
@@ -23,12 +23,10 @@ from parallelz.protocol.messages import (
     LinkName,
     Message,
     PeerInfo,
-    Refused,
     Role,
 )
 from parallelz.transport.endpoint import Endpoint, endpoint_for
 from parallelz.transport.link import LinkEnd
-from parallelz.transport.peer_line import PeerLine
 from parallelz.transport.shared_memory import Leases
 from parallelz.transport.sockets import (
     Waker,
@@ -88,7 +86,9 @@ class PeerLink(LinkEnd[M]):
     Attributes
     ----------
     line
-        Its connection.
+        Its connection. `line.pollables` is what to poll for reading, and another object
+        whenever that changes. `line.left` has the messages that no poll reports, and
+        `line.due_s` says when to call `tick`.
     """
 
     def __init__(
@@ -127,13 +127,12 @@ class PeerLink(LinkEnd[M]):
         super().__init__(hello, incoming, settle=settle)
         if leases is not None:
             self.take_shared, self.took_shared = leases.take, leases.close_latest
-        self.line: PeerLine = (
+        self.line: UnixClient | ZmqClient = (
             UnixClient(endpoint.unix_socket_path, link, endpoint.heartbeat)
             if endpoint.unix_socket_path
             else ZmqClient(endpoint)
         )
-        self._refusals: list[Refused] = []
-        self._greet()
+        self.greet()
         self.line.tick(self._clock(), self)
 
     def _send(self, frames: Sequence[WireFrame]) -> None:
@@ -166,28 +165,6 @@ class PeerLink(LinkEnd[M]):
     def close(self, linger_s: float = 0.0) -> None:
         """Close the link. Flushed messages have at most `linger_s` seconds to leave."""
         self.line.close(linger_s)
-
-    # -- for the line ----------------------------------------------------------------------
-
-    def line_connected(self) -> None:
-        """See `LineOwner`."""
-        self._connected()
-
-    def line_disconnected(self) -> None:
-        """See `LineOwner`."""
-        self._disconnected()
-
-    def line_moved(self) -> None:
-        """See `LineOwner`."""
-        self._greet()
-
-    def line_refused(self, reason: str) -> None:
-        """See `LineOwner`."""
-        refused = Refused(reason)
-        self._take_greeting(refused)
-        # A peer that knows a controller waits until that one is back.
-        if not self.controller_id:
-            self._refusals.append(refused)
 
 
 class WatchedFd(NamedTuple):

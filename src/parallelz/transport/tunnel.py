@@ -212,6 +212,8 @@ class Tunnel:
     ----------
     info
         The connection info for peers that use the tunnel.
+    directory
+        A private directory that is removed at the end.
 
     Raises
     ------
@@ -223,9 +225,9 @@ class Tunnel:
         if shutil.which("ssh") is None:
             raise ClusterError("there is no ssh: install OpenSSH's client")
         self._server = server
-        self._directory = Path(tempfile.mkdtemp(prefix="parallelz-ssh-"))
-        self._path = self._directory / "controller.sock"
-        self._log = self._directory / "ssh.log"
+        self.directory = Path(tempfile.mkdtemp(prefix="parallelz-ssh-"))
+        self._path = self.directory / "controller.sock"
+        self._log = self.directory / "ssh.log"
         self._target = target_of(info)
         self._is_closing = threading.Event()
         self._process = self._start()
@@ -239,11 +241,6 @@ class Tunnel:
             target=self._keep_alive, name="keeps up a tunnel", daemon=True
         )
         self._thread.start()
-
-    @property
-    def directory(self) -> Path:
-        """A private directory that is removed at the end."""
-        return self._directory
 
     def disown(self) -> None:
         """Leave the tunnel to the parent of this forked process."""
@@ -332,4 +329,4 @@ class Tunnel:
 
     def _end(self) -> None:
         self._end_process()
-        shutil.rmtree(self._directory, ignore_errors=True)
+        shutil.rmtree(self.directory, ignore_errors=True)

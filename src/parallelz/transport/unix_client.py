@@ -10,14 +10,14 @@ import threading
 import time
 from collections import deque
 from collections.abc import Sequence
+from typing import Any
 
 from parallelz.protocol.buffers import WireFrame
 from parallelz.protocol.connection import Heartbeat
 from parallelz.protocol.messages import LinkName
 from parallelz.system.forks import closed_in_workers
-from parallelz.transport.peer_line import LineOwner
-from parallelz.transport.reader import WireMessage
-from parallelz.transport.stream import Stream, new_buffer
+from parallelz.transport.link import LinkEnd
+from parallelz.transport.stream import Stream, WireMessage, new_buffer
 from parallelz.transport.unix import STOPPED_CHECKS_COUNT, is_stopped
 
 RETRY_PERIOD_S = 0.005  # an attempt to connect takes microseconds
@@ -49,7 +49,7 @@ class UnixClient:
     Attributes
     ----------
     pollables, left, due_s
-        See `PeerLine`.
+        See `PeerLink.line`.
     """
 
     def __init__(self, path: str, link: LinkName, heartbeat: Heartbeat) -> None:
@@ -71,7 +71,7 @@ class UnixClient:
 
     # -- the connection --------------------------------------------------------------------
 
-    def tick(self, now_s: float, owner: LineOwner) -> None:
+    def tick(self, now_s: float, owner: LinkEnd[Any]) -> None:
         """Connect, or check whether the controller is frozen."""
         if self._is_lost:
             self._is_lost = False
@@ -86,7 +86,7 @@ class UnixClient:
         if stream is not None and stream.unsent and self._rest_thread is None:
             self._leave_rest(stream)
 
-    def _connect(self, now_s: float, owner: LineOwner) -> None:
+    def _connect(self, now_s: float, owner: LinkEnd[Any]) -> None:
         self.due_s = now_s + self._retry_period_s
         self._retry_period_s = min(RETRY_FACTOR * self._retry_period_s, RETRY_PERIOD_MAX_S)
         if self._controller_pid and is_stopped(self._controller_pid):
@@ -113,14 +113,14 @@ class UnixClient:
             self.send(first)
         owner.line_connected()
 
-    def _check_stopped(self, now_s: float, owner: LineOwner) -> None:
+    def _check_stopped(self, now_s: float, owner: LinkEnd[Any]) -> None:
         self.due_s = now_s + self._check_period_s
         is_frozen = is_stopped(self._controller_pid)
         self._stopped_count = self._stopped_count + 1 if is_frozen else 0
         if self._stopped_count >= STOPPED_CHECKS_COUNT:
             self._lose(owner)
 
-    def _lose(self, owner: LineOwner) -> None:
+    def _lose(self, owner: LinkEnd[Any]) -> None:
         self._close_stream()
         owner.line_disconnected()
 
@@ -143,7 +143,7 @@ class UnixClient:
 
     # -- messages --------------------------------------------------------------------------
 
-    def receive(self, count_max: int, owner: LineOwner) -> Sequence[WireMessage]:
+    def receive(self, count_max: int, owner: LinkEnd[Any]) -> Sequence[WireMessage]:
         """Return what has arrived, at most `count_max` messages, without waiting."""
         if self.left:
             return [self.left.popleft() for _ in range(min(count_max, len(self.left)))]

@@ -1,20 +1,26 @@
-"""A peer's connection to the controller by ZeroMQ: from other hosts, and through tunnels."""
+"""A peer's connection to the controller by ZeroMQ: from other hosts, and through tunnels.
+
+Some addresses of a controller may be unreachable from here, or belong to another machine. The
+keys show whether the right controller answers. The first address at which it does is kept
+permanently, because a controller that restarts uses the same address.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import time
 from collections.abc import Collection, Iterator, Sequence
+from typing import Any
 
 import zmq
 
 from parallelz.protocol.buffers import Frame, WireFrame
 from parallelz.transport.addresses import needs_ipv6, urls_to_try
-from parallelz.transport.attempts import Attempts
 from parallelz.transport.endpoint import Endpoint
 from parallelz.transport.frames import MESSAGE_BYTES_MAX, receive_frames, send_frames
-from parallelz.transport.peer_line import LineOwner
+from parallelz.transport.link import LinkEnd
 from parallelz.transport.sockets import (
     NO_WAIT,
     context,
@@ -34,6 +40,95 @@ KEY_DENIED = 400  # status code of the ZeroMQ authentication protocol for an unk
 RECONNECT_PERIOD_MS = 20
 RECONNECT_PERIOD_MAX_MS = 1000
 
+TIMEOUT_S = 2.0  # to wait for an answer from one address
+TIMEOUT_MAX_S = 10.0
+FAILURES_COUNT_MAX = 6
+FAILURES_S = 5.0  # shorter than a client's time-out, so that it can say why
+
+
+class Attempts:
+    """The attempts to reach a controller. Does no I/O.
+
+    Parameters
+    ----------
+    urls
+        Its addresses, in the order in which to try them.
+    now_s
+        Seconds since any fixed origin.
+
+    Attributes
+    ----------
+    over_s
+        When to try another address; infinity: never.
+    """
+
+    def __init__(self, urls: Sequence[str], now_s: float) -> None:
+        self._urls = list(urls)
+        self._index = 0
+        self._timeout_s = TIMEOUT_S
+        # By address: when the exchange of keys failed first, and how often since.
+        self._failures: dict[str, tuple[float, int]] = {}
+        self._is_hopeless = False
+        self.over_s = now_s + TIMEOUT_S if len(self._urls) > 1 else math.inf
+
+    @property
+    def url(self) -> str:
+        """The address that is being tried."""
+        return self._urls[self._index]
+
+    def is_of_another(self, url: str) -> bool:
+        """Whether this is one of the other addresses."""
+        return url in self._urls and url != self.url  # libzmq may write names as numbers
+
+    def succeeded(self) -> None:
+        """Record that the right controller answered."""
+        self._failures.clear()
+        self._is_hopeless = False
+        self.over_s = math.inf
+
+    def is_over(self, now_s: float) -> bool:
+        """Whether it is time to try another address."""
+        return now_s >= self.over_s
+
+    def is_closed_for_good(self) -> bool:
+        """Whether to try the next address at once after a refused connection.
+
+        Not after the last one, because that would be a busy loop.
+        """
+        return self.over_s < math.inf and self._index + 1 < len(self._urls)
+
+    def next(self, now_s: float) -> str:
+        """Move on to the next address and return it."""
+        self._index += 1
+        if self._index == len(self._urls):
+            self._index = 0
+            self._timeout_s = min(2 * self._timeout_s, TIMEOUT_MAX_S)
+        self.over_s = now_s + self._timeout_s
+        return self.url
+
+    def failed_handshake(self, now_s: float, *, is_denied: bool) -> str:
+        """Record a failed exchange of keys; return, once, why further attempts are useless.
+
+        Parameters
+        ----------
+        now_s
+            The time.
+        is_denied
+            Whether the controller said that our key is not allowed. Otherwise it only closed
+            the connection, which also happens while a controller is ending.
+        """
+        first_s, count = self._failures.get(self.url, (now_s, 0))
+        self._failures[self.url] = first_s, count + 1
+        is_early = count + 1 < FAILURES_COUNT_MAX or now_s - first_s < FAILURES_S
+        if self._is_hopeless or (is_early and not is_denied):
+            return ""
+        self._is_hopeless = True
+        what = "does not know this key" if is_denied else "ends each exchange of keys"
+        return (
+            f"the controller at {self.url} {what}: the connection file belongs to an earlier"
+            " cluster. Copy the file again (each start makes new keys, unless you use --reuse)"
+        )
+
 
 class ZmqClient:
     """A DEALER socket and its monitor. libzmq reconnects automatically.
@@ -48,7 +143,7 @@ class ZmqClient:
     socket
         The DEALER socket.
     pollables, left
-        See `PeerLine`.
+        See `PeerLink.line`.
     """
 
     def __init__(self, endpoint: Endpoint) -> None:
@@ -89,7 +184,7 @@ class ZmqClient:
         self._is_quiet = self._monitor not in seen
 
     def receive(
-        self, count_max: int, owner: LineOwner
+        self, count_max: int, owner: LinkEnd[Any]
     ) -> Iterator[tuple[Frame, list[WireFrame]]]:
         """Yield what has arrived, at most `count_max` messages, without waiting."""
         if not self._is_quiet:
@@ -106,7 +201,7 @@ class ZmqClient:
         """Send a message; libzmq keeps it while there is no connection."""
         send_frames(self.socket, frames)
 
-    def _watch_connection(self, owner: LineOwner) -> None:
+    def _watch_connection(self, owner: LinkEnd[Any]) -> None:
         attempts = self._attempts
         for event, value, url in read_monitor(self._monitor):
             if attempts.is_of_another(url):
@@ -126,21 +221,21 @@ class ZmqClient:
             elif attempts.is_closed_for_good():
                 self._try_next(owner)
 
-    def _try_next(self, owner: LineOwner) -> None:
+    def _try_next(self, owner: LinkEnd[Any]) -> None:
         before = self._attempts.url
         self.socket.disconnect(before)
         url = self._attempts.next(time.monotonic())
         self.socket.ipv6 = needs_ipv6(url)
         self.socket.connect(url)
         logger.info("= no answer at %s, tries %s", before, self._attempts.url)
-        owner.line_moved()
+        owner.greet()
 
     @property
     def due_s(self) -> float:
         """When to try the next address."""
         return self._attempts.over_s
 
-    def tick(self, now_s: float, owner: LineOwner) -> None:
+    def tick(self, now_s: float, owner: LinkEnd[Any]) -> None:
         """Try the next address if it is time."""
         if self._attempts.is_over(now_s):
             self._try_next(owner)

@@ -25,7 +25,7 @@ from parallelz.launch.launcher import Place
 from parallelz.options.option import from_json
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.store.choice import HistoryOptions
-from parallelz.transport.network import NetworkOptions
+from parallelz.transport.addresses import NetworkOptions
 from parallelz.transport.security import new_secrets
 
 

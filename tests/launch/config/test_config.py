@@ -40,7 +40,7 @@ from parallelz.launch.config.sections import (
 from parallelz.launch.registry import launcher_sections
 from parallelz.options.option import options_of
 from parallelz.store.choice import HistoryOptions
-from parallelz.transport.network import NetworkOptions
+from parallelz.transport.addresses import NetworkOptions
 
 
 def write(profile_dir: Path, text: str, name: str = "ipclusterz_config.py") -> Path:

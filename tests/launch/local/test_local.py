@@ -22,7 +22,7 @@ from parallelz.launch.local.engines import LocalEngines, LocalProcess
 from parallelz.launch.pids import is_alive, process_started
 from parallelz.store.choice import HistoryOptions
 from parallelz.system import calls
-from parallelz.transport.network import NetworkOptions
+from parallelz.transport.addresses import NetworkOptions
 
 PLACE = Place(Path("/p"), "big", 17, "/tmp/parallelz-x")
 

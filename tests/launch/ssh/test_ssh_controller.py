@@ -17,7 +17,7 @@ from parallelz.launch.ssh.controller import (
     profile_dir_there,
 )
 from parallelz.launch.ssh.controller_login import guard_command, seen_from_here
-from parallelz.transport.network import NetworkOptions
+from parallelz.transport.addresses import NetworkOptions
 from parallelz.transport.security import new_secrets
 from parallelz.transport.sockets import host_id
 

@@ -67,16 +67,9 @@ def home_host(profile_dir: Path) -> str:
 def _create(path: Path) -> None:
     """Create a key, unless another recorder of this profile does so at the same time."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    new = path.with_name(f".{path.name}-{secrets.token_hex(4)}")
-    write_private(new, f"version {VERSION}\n{secrets.token_hex(KEY_SIZE)}\n".encode())
-    try:
-        os.link(new, path)
-    except FileExistsError:
-        pass
-    except OSError:  # this file system has no hard links
-        new.replace(path)
-    finally:
-        new.unlink(missing_ok=True)
+    content = f"version {VERSION}\n{secrets.token_hex(KEY_SIZE)}\n"
+    with contextlib.suppress(FileExistsError):
+        write_private(path, content.encode(), may_replace=False)
 
 
 def _key_in(path: Path) -> bytes:

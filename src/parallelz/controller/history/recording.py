@@ -24,10 +24,10 @@ from typing import Protocol
 
 import msgspec
 
-from parallelz.controller.history.retention_warning import RetentionWarning
 from parallelz.controller.history.spill import SpilledArguments
 from parallelz.controller.history.unclaimed import (
     OMITTED,
+    RetentionWarning,
     Unclaimed,
     is_behind,
     is_present,

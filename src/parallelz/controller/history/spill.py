@@ -161,7 +161,7 @@ class SpilledArguments:
         self._put_count = self._written_count = 0
         # To be called when this many files are written.
         self._calls: deque[tuple[int, SessionId, Callable[[str], None]]] = deque()
-        self._throttled_log: dict[SessionId, str] = {}
+        self._complaints: dict[SessionId, str] = {}
         self._check_s = 0.0
         # The files of an earlier controller, until all tasks are restored.
         self._earlier_files: list[int] = []
@@ -238,7 +238,7 @@ class SpilledArguments:
         self._put(arguments)
         if refused_count:
             tasks = "1 task" if refused_count == 1 else f"{refused_count} tasks"
-            self._throttled_log[client] = (
+            self._complaints[client] = (
                 f"there is no room for those of {tasks}, because the limit is"
                 f" {size_text(self._bytes_max)} (Limits.left_arguments_bytes_max)"
             )
@@ -315,7 +315,7 @@ class SpilledArguments:
     def _call(self) -> None:
         while self._calls and self._calls[0][0] <= self._written_count:
             _, client, act = self._calls.popleft()
-            act(self._throttled_log.pop(client, ""))
+            act(self._complaints.pop(client, ""))
 
     def next_deadline_s(self) -> float | None:
         """Return when `check_timers` has something to do."""
@@ -335,7 +335,7 @@ class SpilledArguments:
             if error and file is not None:  # otherwise its tasks have ended meanwhile
                 file.nbytes = 0
                 complaint = f"they cannot be written: {error}"
-                self._throttled_log |= dict.fromkeys(file.clients, complaint)
+                self._complaints |= dict.fromkeys(file.clients, complaint)
                 self._forget_places({number})  # others write these values again
         self._call()
         if self._unneeded:

@@ -1,4 +1,4 @@
-"""Large results that no client may have.
+"""Results that no client may have.
 
 The history keeps only the size of a large result, because its client has it. If the client has
 left, or the task has tags, the history gets the whole result. Such results are written one
@@ -16,6 +16,7 @@ from parallelz.controller.links.pending_acks import Hold, PendingAcks
 from parallelz.controller.links.record_items import RecordItem
 from parallelz.controller.links.sessions import Session
 from parallelz.ids import TaskId
+from parallelz.options.values import size_text
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import SEED_TAG, TRACE_TAG, TaskEnded, TaskOptions
 from parallelz.settings import UNCLAIMED_BYTES_MAX
@@ -27,6 +28,8 @@ OMITTED = (
     " only the client that submitted the task can get it, while it is connected. To"
     " keep such results, submit a map with save_as. Later ones are not logged"
 )
+
+FULL_PART = 2  # warn when they take half of the room
 
 
 class Unclaimed:
@@ -82,6 +85,33 @@ class Unclaimed:
         target = self._add(item)
         self._pending_acks.until_written(hold, target)
         self._pending_acks.ended(task_ids, target)
+
+
+class RetentionWarning:
+    """Warns users before the history removes results whose client was not connected.
+
+    Parameters
+    ----------
+    bytes_max
+        How much the history keeps. None: everything.
+    """
+
+    def __init__(self, bytes_max: int | None) -> None:
+        self._bytes_max = bytes_max
+        self._bytes = 0
+
+    def take(self, nbytes: int) -> str:
+        """Add the size of such a result; return a warning for users, once, or ""."""
+        self._bytes += nbytes
+        if self._bytes_max is None or self._bytes * FULL_PART < self._bytes_max:
+            return ""
+        limit, self._bytes_max = self._bytes_max, None
+        return (
+            f"no client was there to receive {size_text(self._bytes)} of results, so only the"
+            f" history has them. When it takes more than {size_text(limit)}, it removes the"
+            " oldest: get these results soon, or start the cluster with a larger"
+            " history_max_bytes"
+        )
 
 
 def is_behind(client: Session | None) -> bool:

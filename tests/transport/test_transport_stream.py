@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from parallelz.protocol.buffers import WireFrame, view_of
 from parallelz.serialize.payload import load
 from parallelz.transport.frames import PIECE_BYTES_MAX
-from parallelz.transport.reader import HEADER, READ_BYTES, MessageReader, WireMessage, header_of
+from parallelz.transport.stream import HEADER, READ_BYTES, MessageReader, WireMessage, header_of
 
 
 def wire(frames: list[bytes]) -> bytes:

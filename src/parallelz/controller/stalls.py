@@ -1,21 +1,28 @@
-"""Tells the core, while tasks lack engines, whether new engines can be expected."""
+"""Notices tasks that cannot move, so that nobody waits for them in silence."""
 
 from __future__ import annotations
 
-from parallelz.controller.links.sessions import Sessions
+from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.controller.tasks import Tasks
 from parallelz.core.events import EnginesMissed
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import SessionId
-from parallelz.protocol.messages import Offer
+from parallelz.protocol.messages import Notice, Offer
 
 POLL_PERIOD_S = 0.8  # the core warns users at the second poll
 FAILED_GRACE_S = 3.0  # for other supervisors to join
 NOBODY_STARTS = "nobody starts others in their place"
 
+DEADLOCK_PERIOD_S = 0.7
+DEADLOCK = (
+    "nothing moves: each engine runs a task that has submitted tasks itself, and these find no"
+    " engine. Start more engines, or let such tasks wait with get() in their main thread:"
+    " then they lend their engine"
+)
+
 
 class ExpectedEngines:
-    """Reports what supervisors have announced about new engines."""
+    """Tells the core, while tasks lack engines, whether supervisors will start new ones."""
 
     def __init__(self, scheduler: Scheduler, sessions: Sessions, tasks: Tasks) -> None:
         self._scheduler = scheduler
@@ -83,3 +90,56 @@ class ExpectedEngines:
         joined = self._scheduler.roster.by_session
         is_settled = all(child in joined for child in children)
         return EnginesMissed("they wait until one joins", is_settled=is_settled)
+
+
+class DeadlockDetector:
+    """Detects tasks that wait for tasks for which no engine is free, and warns their users.
+
+    A task that waits in its main thread lends its engine (`system.lending`). A task that waits
+    in another way, such as in a coroutine, cannot. If every engine runs such a task, nothing
+    moves.
+    """
+
+    def __init__(self, scheduler: Scheduler, sessions: Sessions) -> None:
+        self._roster = scheduler.roster
+        self._sessions = sessions
+        self._checked_s = 0.0
+        self._ended_count = -1  # at the last check, if nothing seemed to move; otherwise -1
+        self._has_warned = False
+
+    def check_timers(self, now_s: float) -> None:
+        """Check if that is due; warn users if two checks in a row find the same deadlock."""
+        if now_s < self._checked_s + DEADLOCK_PERIOD_S:
+            return
+        self._checked_s = now_s
+        concerned = self._concerned()
+        if not concerned:
+            self._ended_count, self._has_warned = -1, False
+            return
+        ended_count = sum(engine.ended_count for engine in self._roster.engines.values())
+        if ended_count == self._ended_count and not self._has_warned:
+            self._has_warned = True
+            for session in concerned:
+                session.control.put(Notice(DEADLOCK))
+        self._ended_count = ended_count
+
+    def _concerned(self) -> list[Session]:
+        """Return the clients whose tasks seem to block each other; usually none."""
+        roster = self._roster
+        waiting = roster.open.queue
+        if not waiting.count or any(len(e.placed) != 1 for e in roster.engines.values()):
+            return []  # an engine is free, or has lent itself
+        counts = waiting.counts()
+        processes = {
+            (client.peer.host_id, client.peer.pid)
+            for client in self._sessions.of_role("client")
+            if counts[client.id]
+        }
+        concerned: dict[str, Session] = {}
+        for engine in roster.engines.values():
+            if (engine.info.peer.host_id, engine.info.peer.pid) not in processes:
+                return []  # this engine will become free
+            for task in engine.placed:
+                if (owner := self._sessions.by_id.get(task.session_id)) is not None:
+                    concerned[owner.id] = owner
+        return list(concerned.values())

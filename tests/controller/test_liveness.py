@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from parallelz.controller.links.liveness import Verdict, judge
+from parallelz.controller.membership import Verdict, judge
 from parallelz.protocol.messages import PeerInfo
 
 HERE = "this host"

@@ -2,7 +2,7 @@
 
 import math
 
-from parallelz.transport.attempts import FAILURES_COUNT_MAX, FAILURES_S, TIMEOUT_S, Attempts
+from parallelz.transport.zmq_client import FAILURES_COUNT_MAX, FAILURES_S, TIMEOUT_S, Attempts
 
 URLS = ["tcp://10.0.0.1:1", "tcp://10.0.0.2:1", "tcp://127.0.0.1:1"]
 
