@@ -30,7 +30,7 @@ MOVED = {
     "client.balanced": "client.views.balanced",
     "client.broadcast": "client.views.direct",
     "client.dag": "client.interop.dag",
-    "client.dag:HasMetadata": "client.interop.node_runs:HasMetadata",
+    "client.dag:HasMetadata": "client.views.graphs:HasMetadata",
     "client.definitions": "client.wire.definitions",
     "client.dependencies": "client.views.dependencies",
     "client.detached": "client.results.detached",
@@ -97,6 +97,7 @@ MOVED = {
     # Since version 3
     "client.wire.limits": "client.wire.backpressure",
     "client.results.failed_argument": "client.results.outcomes",
+    "client.interop.node_runs": "client.views.graphs",
 }
 """Old ``module`` or ``module:name``, and its successor, both below `parallelz`.
 

@@ -1,9 +1,19 @@
-"""Names that users of other libraries try first, and the calls that do what they mean."""
+"""Advice for errors in the user's own program.
+
+Users of other libraries try some names first; the error gives the call that does what they
+mean. Arrays that came from an engine are read-only; numpy's error cannot say why.
+"""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping
-from typing import NoReturn, TypeVar
+from types import TracebackType
+from typing import Any, NoReturn, TypeVar
+
+from parallelz.ipython_shell import running_shell
+from parallelz.serialize.exceptions import READ_ONLY_HINT, add_read_only_hint
+from parallelz.serialize.modules import user_modules
 
 T = TypeVar("T")
 
@@ -65,6 +75,7 @@ OF_CLUSTERS = {
     "scale": "cluster.start_engines_sync(n), which adds engines",
     "adapt": "Cluster(n=minimum, n_max=maximum)",
 }
+_hinted_shells: list[object] = []
 
 
 class _Missing:
@@ -97,3 +108,36 @@ def _real_names(self: object) -> list[str]:
     """Return the attributes without the missing ones, so that Tab does not offer those."""
     declared = {k: v for base in type(self).__mro__[::-1] for k, v in vars(base).items()}
     return [name for name in object.__dir__(self) if type(declared.get(name)) is not _Missing]
+
+
+# -- hints for uncaught errors ---------------------------------------------------------
+
+
+def give_hints() -> None:
+    """Add hints to uncaught errors from now on. Further calls do nothing."""
+    if not isinstance(sys.excepthook, _ExceptHook):
+        sys.excepthook = _ExceptHook(sys.excepthook)
+    shell = running_shell()
+    if shell is not None and shell not in _hinted_shells:
+        _hinted_shells.append(shell)
+        shell.events.register("post_run_cell", _end_cell)
+
+
+class _ExceptHook:
+    """Adds the hint, then calls the previous hook."""
+
+    def __init__(self, then: Any) -> None:  # noqa: ANN401 - any hook
+        self._then = then
+
+    def __call__(
+        self, kind: type[BaseException], error: BaseException, trace: TracebackType | None
+    ) -> None:
+        add_read_only_hint(error)
+        self._then(kind, error, trace)
+
+
+def _end_cell(result: Any) -> None:  # noqa: ANN401 - of IPython
+    user_modules.end_cell()
+    error = result.error_in_exec
+    if error is not None and add_read_only_hint(error):
+        sys.stderr.write(READ_ONLY_HINT + "\n")  # the traceback has been printed

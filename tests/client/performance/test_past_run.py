@@ -11,7 +11,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from parallelz.client.performance.findings import busy_share, findings
 from parallelz.client.performance.heatmap import (
     COLUMNS_COUNT,
     FAILED_COLOR,
@@ -19,7 +18,7 @@ from parallelz.client.performance.heatmap import (
     picture_of,
 )
 from parallelz.client.performance.past_run import KEYS, PastRun, run_of
-from parallelz.client.performance.report import report_about, write_report
+from parallelz.client.performance.report import busy_share, findings, report_about, write_report
 from parallelz.client.performance.trace import write_trace
 from parallelz.ids import TaskId
 from parallelz.protocol.messages import Dependency, TaskOptions

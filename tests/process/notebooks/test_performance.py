@@ -12,7 +12,7 @@ import pytest
 from helpers_gate import wait_at
 
 from parallelz import Client, LoadBalancedView
-from parallelz.client.performance import stack_requests
+from parallelz.client.performance import stacks
 
 pytestmark = pytest.mark.process
 
@@ -42,7 +42,7 @@ def _wait_until_begun(directory: Path) -> None:
 def test_stacks_and_profile_show_the_lines_of_running_tasks(
     rc: Client, lv: LoadBalancedView, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stack_requests, "TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(stacks, "TIMEOUT_S", TIMEOUT_S)
     ar = lv.apply_async(_count, tmp_path)
     _wait_until_begun(tmp_path)
     shown = str(rc.stacks())
@@ -64,7 +64,7 @@ def test_stacks_and_profile_show_the_lines_of_running_tasks(
 def test_engine_that_holds_the_gil_is_seen_from_outside(
     rc: Client, lv: LoadBalancedView, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stack_requests, "TIMEOUT_S", 0.1)
+    monkeypatch.setattr(stacks, "TIMEOUT_S", 0.1)
     os.mkfifo(tmp_path / "pipe")
     ar = lv.apply_async(_hold_gil, tmp_path)
     _wait_until_begun(tmp_path)

@@ -12,10 +12,9 @@ import os
 from collections.abc import Callable, Hashable, Mapping
 from typing import Any, TypeVar
 
-from parallelz.client.interop.node_runs import HasMetadata, runs_of
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.views.balanced import LoadBalancedView
-from parallelz.client.views.graphs import Graph, predecessors_of
+from parallelz.client.views.graphs import Graph, HasMetadata, predecessors_of, runs_of
 
 N = TypeVar("N", bound=Hashable)
 

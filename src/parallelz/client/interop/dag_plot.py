@@ -11,7 +11,7 @@ from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.collections import LineCollection
 from matplotlib.figure import Figure
 
-from parallelz.client.interop.node_runs import NodeRun
+from parallelz.client.views.graphs import NodeRun
 
 N = TypeVar("N", bound=Hashable)
 

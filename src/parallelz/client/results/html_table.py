@@ -1,11 +1,12 @@
-"""Small tables for notebooks. They have no colours of their own, so they suit every theme."""
+"""Tables for notebooks and reports. They have no colours, so they suit every theme."""
 
 from __future__ import annotations
 
 import html
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 
 ROWS_COUNT_MAX = 16
+SHORT_LENGTH_MAX = 60  # reports give longer cells more room
 
 
 def html_table(
@@ -18,24 +19,37 @@ def html_table(
     kind, text
         The heading; `kind` is bold.
     rows
-        The cells of each row by column. A column without any text is left out, and so are rows
-        after the first `ROWS_COUNT_MAX`.
+        See `table_of`.
     extra
         HTML that follows the heading.
     """
     heading = f"<div><b>{html.escape(kind)}</b> {html.escape(text)}{extra}</div>"
-    shown = rows[:ROWS_COUNT_MAX]
+    return heading + table_of(rows, ROWS_COUNT_MAX)
+
+
+def table_of(
+    rows: Sequence[Mapping[str, object]], count_max: int, blanks: Container[object] = ("",)
+) -> str:
+    """Return a table of the first rows, each of which has its cells by column.
+
+    A column that has only `blanks` is left out. All strings are escaped.
+    """
+    shown = rows[:count_max]
     names = dict.fromkeys(name for row in shown for name in row)
-    columns = [name for name in names if any(str(row.get(name, "")) for row in shown)]
+    columns = [n for n in names if any(row.get(n, "") not in blanks for row in shown)]
     if not columns:
-        return heading
+        return ""
     lines = [_line("th", columns)]
     lines += [_line("td", [row.get(name, "") for name in columns]) for row in shown]
     if len(rows) > len(shown):
         lines.append(_line("td", [f"and {len(rows) - len(shown):,} more"]))
-    return f"{heading}<table>{''.join(lines)}</table>"
+    return f"<table>{''.join(lines)}</table>"
 
 
 def _line(tag: str, cells: Sequence[object]) -> str:
-    start = f'<{tag} style="text-align:left">'  # Jupyter aligns all cells to the right
-    return f"<tr>{''.join(f'{start}{html.escape(str(cell))}</{tag}>' for cell in cells)}</tr>"
+    def cell(text: str) -> str:
+        kind = " class=text" if len(text) > SHORT_LENGTH_MAX else ""
+        # Jupyter aligns all cells to the right.
+        return f'<{tag}{kind} style="text-align:left">{html.escape(text)}</{tag}>'
+
+    return f"<tr>{''.join(cell(str(each)) for each in cells)}</tr>"

@@ -7,9 +7,10 @@ dict with the predecessors of each node. Nothing here is recursive, so graphs ca
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
 from functools import partial
 from graphlib import CycleError, TopologicalSorter
-from typing import Protocol, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
 CYCLE_LENGTH_SHOWN = 10
 
@@ -66,3 +67,37 @@ def as_call(
     if isinstance(job, partial):
         return job.func, job.args, job.keywords
     return job, (), {}
+
+
+# -- when and where the tasks of a graph ran -------------------------------------------
+
+
+class HasMetadata(Protocol):
+    """The part of a result that is used."""
+
+    @property
+    def metadata(self) -> object:
+        """A mapping, with ``started`` and ``completed`` as datetimes after the run."""
+
+
+class NodeRun(NamedTuple):
+    """When and where the task of a node ran."""
+
+    started: datetime
+    completed: datetime
+    engine_id: int
+
+
+def runs_of(graph: Graph[N], results: Mapping[N, HasMetadata]) -> dict[N, NodeRun]:
+    """Return the runs of all nodes whose tasks have completed."""
+    runs = {}
+    for node in predecessors_of(graph):
+        metadata = results[node].metadata if node in results else None
+        if not isinstance(metadata, Mapping):
+            continue
+        match metadata.get("started"), metadata.get("completed"), metadata.get("engine_id"):
+            case datetime() as started, datetime() as completed, int(engine_id):
+                runs[node] = NodeRun(started, completed, engine_id)
+            case _:
+                pass
+    return runs
