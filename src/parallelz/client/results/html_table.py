@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import html
+import re
 from collections.abc import Container, Mapping, Sequence
 
 ROWS_COUNT_MAX = 16
@@ -24,7 +25,9 @@ def html_table(
         HTML that follows the heading.
     """
     heading = f"<div><b>{html.escape(kind)}</b> {html.escape(text)}{extra}</div>"
-    return heading + table_of(rows, ROWS_COUNT_MAX)
+    table = table_of(rows, ROWS_COUNT_MAX)
+    # Jupyter aligns all cells to the right.
+    return heading + re.sub("<t[hd]", r'\g<0> style="text-align:left"', table)
 
 
 def table_of(
@@ -49,7 +52,6 @@ def table_of(
 def _line(tag: str, cells: Sequence[object]) -> str:
     def cell(text: str) -> str:
         kind = " class=text" if len(text) > SHORT_LENGTH_MAX else ""
-        # Jupyter aligns all cells to the right.
-        return f'<{tag}{kind} style="text-align:left">{html.escape(text)}</{tag}>'
+        return f"<{tag}{kind}>{html.escape(text)}</{tag}>"
 
     return f"<tr>{''.join(cell(str(each)) for each in cells)}</tr>"
