@@ -41,76 +41,80 @@ from parallelz.errors import (
     TaskTimeout,
     UnmetDependency,
 )
-from parallelz.public_names import HOMES
 from parallelz.system.joblib_hook import register_with_joblib
 
 __version__ = "0.2.0"
 version_info = (0, 2, 0)
 
 
+_HOMES = {
+    "ALL_COMPLETED": "concurrent.futures",
+    "AsyncHubResult": "parallelz.client.results.recorded",
+    "AsyncMapResult": "parallelz.client.results.map_results",
+    "AsyncResult": "parallelz.client.results.async_result",
+    "BroadcastView": "parallelz.client.views.direct",
+    "Cache": "parallelz.store.result_cache",
+    "Client": "parallelz.client.client",
+    "Cluster": "parallelz.cluster",
+    "Dependency": "parallelz.client.views.dependencies",
+    "DetachedResult": "parallelz.client.results.detached",
+    "DirectView": "parallelz.client.views.direct",
+    "FIRST_COMPLETED": "concurrent.futures",
+    "FIRST_EXCEPTION": "concurrent.futures",
+    "LoadBalancedView": "parallelz.client.views.balanced",
+    "ParallelFunction": "parallelz.client.views.remote",
+    "Pool": "parallelz.pool",
+    "Reference": "parallelz.serialize.references",
+    "RemoteFunction": "parallelz.client.views.remote",
+    "TaskFuture": "parallelz.client.views.executor",
+    "ViewExecutor": "parallelz.client.views.executor",
+    "bind_kernel": "parallelz.engine.kernel.binding",
+    "cores": "parallelz.system.cores",
+    "delete_saved": "parallelz.store.saved_maps",
+    "depend": "parallelz.serialize.conditions",
+    "dependent": "parallelz.serialize.conditions",
+    "interactive": "parallelz.serialize.conditions",
+    "load": "parallelz.client.results.saved",
+    "parallel": "parallelz.client.views.remote",
+    "plot_dag": "parallelz.client.interop.dag",
+    "publish_data": "parallelz.engine.runtime.output",
+    "register_joblib_backend": "parallelz.client.interop.register_joblib",
+    "register_serializer": "parallelz.serialize.payload",
+    "remote": "parallelz.client.views.remote",
+    "require": "parallelz.serialize.conditions",
+    "rng": "parallelz.engine.isolation.seeding",
+    "submit_graph": "parallelz.client.interop.dag",
+    "use_cloudpickle": "parallelz.serialize.reducers.dill_fallback",
+    "use_dill": "parallelz.serialize.reducers.dill_fallback",
+    "use_pickle": "parallelz.serialize.reducers.dill_fallback",
+    "validate_graph": "parallelz.client.interop.dag",
+}
+"""The module of each name that is imported on first use."""
+
 __all__ = [
-    "ALL_COMPLETED",
-    "FIRST_COMPLETED",
-    "FIRST_EXCEPTION",
+    *_HOMES,
     "AlreadyDisplayedError",
-    "AsyncHubResult",
-    "AsyncMapResult",
-    "AsyncResult",
-    "BroadcastView",
-    "Cache",
     "CannotCache",
-    "Client",
     "ClientClosed",
-    "Cluster",
     "ClusterError",
     "CompositeError",
     "ConnectionFileError",
-    "Dependency",
     "DependencyTimeout",
-    "DetachedResult",
-    "DirectView",
     "EngineError",
     "ImpossibleDependency",
     "InitializerFailed",
     "InvalidDependency",
-    "LoadBalancedView",
     "NoEnginesRegistered",
     "NotRecorded",
     "NothingToDebug",
-    "ParallelFunction",
     "ParallelzError",
-    "Pool",
     "QueueFull",
-    "Reference",
     "RemoteError",
-    "RemoteFunction",
     "SerializationError",
     "TaskAborted",
-    "TaskFuture",
     "TaskLost",
     "TaskTimeout",
     "UnmetDependency",
-    "ViewExecutor",
-    "bind_kernel",
-    "cores",
-    "delete_saved",
-    "depend",
-    "dependent",
-    "interactive",
-    "load",
-    "parallel",
-    "plot_dag",
-    "publish_data",
-    "register_joblib_backend",
-    "register_serializer",
-    "remote",
-    "require",
-    "rng",
-    "submit_graph",
-    "use_cloudpickle",
-    "use_dill",
-    "use_pickle",
-    "validate_graph",
     "version_info",
 ]
 
@@ -120,13 +124,13 @@ def __getattr__(name: str) -> object:
         return importlib.import_module(f"parallelz.{name}")
     if name in ("KernelError", "TimeoutError"):  # as in ipyparallel
         return getattr(importlib.import_module("parallelz.error"), name)
-    if name not in HOMES:
+    if name not in _HOMES:
         from parallelz.former_names import advice_on
 
         raise AttributeError(
             advice_on(name) or f"module {__name__!r} has no attribute {name!r}"
         )
-    value: object = getattr(importlib.import_module(HOMES[name]), name)
+    value: object = getattr(importlib.import_module(_HOMES[name]), name)
     globals()[name] = value
     return value
 

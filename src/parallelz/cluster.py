@@ -48,10 +48,7 @@ from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file
 from parallelz.launch.cluster_file import ClusterRunning, LaunchedFacts, NoCluster
 from parallelz.launch.config.files import read_configuration
-from parallelz.launch.config.options import (
-    cluster_config,
-    launcher_options_for,
-)
+from parallelz.launch.config.options import cluster_config, launcher_options_for
 from parallelz.launch.engine_request import check_request, default_count, with_room_for
 from parallelz.launch.engine_sets import EngineSets
 from parallelz.launch.launcher import (
@@ -491,7 +488,7 @@ class Cluster:
             launcher_options = self._config.engine_launcher
         else:
             launcher_options = launcher_options_for(
-                self._config.sections, name, launcher_options
+                self._config.sections, engine_launcher(name), launcher_options
             )
         if n is None and engines is not None:
             n = default_count(engines, launcher_options, options)

@@ -16,7 +16,7 @@ from parallelz.errors import ClusterError
 from parallelz.ipython_shell import running_shell
 from parallelz.serialize.by_value.inherited import Heritage
 from parallelz.serialize.modules import user_modules
-from parallelz.system.forking import fork_program, library_with_threads, open_descriptors
+from parallelz.system.forks import fork_program, library_with_threads, open_descriptors
 from parallelz.system.lending import lenders
 from parallelz.system.warn_user import warn_user
 

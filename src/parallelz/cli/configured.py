@@ -9,12 +9,7 @@ from pathlib import Path
 
 from parallelz.cli import common
 from parallelz.launch.config.files import read_configuration, split_settings
-from parallelz.launch.config.sections import (
-    COMMANDS,
-    Command,
-    Configuration,
-    MisusedOption,
-)
+from parallelz.launch.config.sections import COMMANDS, Command, Configuration, MisusedOption
 from parallelz.settings import config_file, writable_profile_dir
 
 

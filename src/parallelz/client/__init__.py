@@ -14,24 +14,21 @@ from __future__ import annotations
 
 import importlib
 
-from parallelz.public_names import HOMES
-
 _VIEWS = ("BroadcastView", "DirectView", "LoadBalancedView")
 _RESULTS = ("AsyncHubResult", "AsyncMapResult", "AsyncResult")
-_HOMES = {name: HOMES[name] for name in ("Client", *_VIEWS, *_RESULTS)}
-_HOMES["View"] = "parallelz.client.views.view"
+_NAMES = ("Client", "View", *_VIEWS, *_RESULTS)
 
 
 def __getattr__(name: str) -> object:
     package = importlib.import_module("parallelz")
-    if name not in _HOMES and name not in package.__all__:
+    if name not in _NAMES and name not in package.__all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     # Older programs use errors and decorators from here, such as `client.CompositeError`.
-    home = importlib.import_module(_HOMES[name]) if name in _HOMES else package
+    home = importlib.import_module(f"{__name__}.views.view") if name == "View" else package
     value: object = getattr(home, name)
     globals()[name] = value
     return value
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *_HOMES})
+    return sorted({*globals(), *_NAMES})

@@ -88,6 +88,11 @@ class Launcher(ABC):
         self._ended: Future[None] = Future()
 
     @classmethod
+    def section(cls) -> str:
+        """Return the name of its section in configuration files, such as ``Slurm``."""
+        return cls.__name__.removesuffix("Engines")
+
+    @classmethod
     def check(cls, launcher_options: Mapping[str, Any]) -> Any:  # noqa: ANN401 - `Options`
         """Return these options as `Options`; raise ClusterError if they are invalid."""
         if cls.Options is not None:

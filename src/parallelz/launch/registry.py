@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pkgutil
-from collections.abc import Mapping
 
 import msgspec
 
@@ -44,24 +43,6 @@ def launcher_sections() -> dict[str, tuple[str, type[msgspec.Struct]]]:
     dict
         Such as ``{"Slurm": ("slurm", BatchOptions)}``. The call imports all launchers.
     """
-    sections: dict[str, tuple[str, type[msgspec.Struct]]] = {}
-    for launchers in (ENGINE_LAUNCHERS, CONTROLLER_LAUNCHERS):
-        for name in launchers:
-            options = pkgutil.resolve_name(launchers[name]).Options
-            if options is not None:
-                sections[_section(name, launchers)] = (name, options)
-    return sections
-
-
-def section_of(launcher: str) -> str:
-    """Return the name of a launcher's section in configuration files, "" if unknown."""
-    return _section(launcher, ENGINE_LAUNCHERS)
-
-
-def section_of_controller(launcher: str) -> str:
-    """The same as `section_of`, for controllers."""
-    return _section(launcher, CONTROLLER_LAUNCHERS)
-
-
-def _section(launcher: str, launchers: Mapping[str, str]) -> str:
-    return launchers.get(launcher, "").partition(":")[2].removesuffix("Engines")
+    paths = [*ENGINE_LAUNCHERS.items(), *CONTROLLER_LAUNCHERS.items()]
+    launchers = [(name, pkgutil.resolve_name(path)) for name, path in paths]
+    return {each.section(): (name, each.Options) for name, each in launchers if each.Options}

@@ -9,9 +9,7 @@ from parallelz.client.client import Client
 from parallelz.client.wire.connection import Connection
 from parallelz.errors import ClusterError
 from parallelz.launch.engine_sets import EngineSets
-from parallelz.launch.launcher import (
-    LaunchedController,
-)
+from parallelz.launch.launcher import LaunchedController
 from parallelz.launch.pids import has_ended
 
 _DEATH_CHECK_PERIOD_S = 0.1  # how often launchers are checked while engines join

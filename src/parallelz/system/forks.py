@@ -1,10 +1,35 @@
-"""Detaches clients in forked processes, because they belong to the parent."""
+"""Forks of the user's program: whether they are safe, and how they let go of what is ours."""
 
 from __future__ import annotations
 
+import atexit
+import contextlib
+import gc
 import os
+import re
+import signal
+import sys
+import traceback
+import warnings
 import weakref
+from collections.abc import Callable, Container, Iterable
+from pathlib import Path
 from typing import Any, Protocol
+
+from parallelz.system.cores import loaded_libraries
+
+_HANGING = {
+    "CUDA": r"/libcuda\.so",
+    "polars": r"/_?polars",
+    "jax": r"/jaxlib/",
+    "TensorFlow": r"/libtensorflow",
+    "DuckDB": r"/_?duckdb",
+    "OpenMP": r"/lib[gi]?omp",
+    "TBB": r"/libtbb",
+}
+"""Libraries whose copy would wait forever for their threads, and the paths of their code."""
+
+_HARMLESS_THREADS = ("ZMQbg", "jemalloc", "polars-ooc")  # which an import may start
 
 
 class Disownable(Protocol):
@@ -43,3 +68,99 @@ def _disown_all() -> None:
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_disown_all)
+
+
+def library_with_threads() -> str:
+    """Return a library that would hang in a fork of this process; "" if there is none."""
+    if not _has_native_threads():
+        return ""
+    paths = "\n".join(loaded_libraries())
+    found = next((name for name, path in _HANGING.items() if re.search(path, paths)), "")
+    if found:  # the threads may be those of OpenBLAS, which ends them before each fork
+        wait_for(fork_program(lambda: 0))
+    return found if found and _has_native_threads() else ""
+
+
+def _has_native_threads() -> bool:
+    count = -len(sys._current_frames())
+    for task in Path("/proc/self/task").iterdir():
+        with contextlib.suppress(OSError):  # it has just ended
+            flags = int((task / "stat").read_text().rpartition(")")[2].split()[6])
+            is_exiting = flags & 4
+            count += not (
+                is_exiting or (task / "comm").read_text().startswith(_HARMLESS_THREADS)
+            )
+    return count > 0
+
+
+def fork_program(
+    run: Callable[[], int], kept: Container[int] = (), log: int | None = None
+) -> int:
+    """Call a function in a fork, in a new session, and exit with its value; return the pid.
+
+    The program's signal handlers and exit hooks do not run there.
+
+    Parameters
+    ----------
+    kept
+        The file descriptors that stay open, except those of clients and clusters.
+    log
+        Replaces the standard output and error.
+    """
+    flush_streams()  # or both processes would write what is buffered
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", DeprecationWarning)  # about threads
+        pid = os.fork()
+    if pid:
+        return pid
+    code = 1
+    try:
+        os.setsid()
+        gc.freeze()  # a collection would copy the program's memory, and finalize its objects
+        atexit._clear()
+        signal.set_wakeup_fd(-1)
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGCHLD):
+            signal.signal(number, signal.SIG_DFL)
+        if log is not None:
+            os.dup2(log, 1)
+            os.dup2(log, 2)
+            sys.stdout = sys.stderr = open(2, "w", buffering=1, closefd=False)  # noqa: SIM115
+        others = {fd for fd in open_descriptors() if fd not in kept}
+        _blank({0} | others | private_descriptors())
+        code = run()
+    except BaseException:  # noqa: BLE001 - it must not return into the program
+        traceback.print_exc()
+    finally:
+        os._exit(code)
+
+
+def wait_for(pid: int) -> int:
+    """Wait for a child process; return its exit code, as `subprocess` does."""
+    try:
+        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    except ChildProcessError:  # the program ignores SIGCHLD, or has reaped it
+        return 0
+
+
+def flush_streams() -> None:
+    """Flush the standard output and error, if they are open."""
+    for stream in (sys.stdout, sys.stderr):
+        try:  # noqa: SIM105 - `suppress` is slower, and this runs after each task
+            stream.flush()
+        except (AttributeError, OSError, ValueError):
+            pass
+
+
+def open_descriptors() -> set[int]:
+    """Return the file descriptors of this process."""
+    listed = os.listdir("/proc/self/fd")  # with that of the listing, which is closed now
+    return {int(name) for name in listed if os.path.lexists(f"/proc/self/fd/{name}")}
+
+
+def _blank(descriptors: Iterable[int]) -> None:
+    """Close files, but keep their numbers taken, because objects still refer to them."""
+    nothing = os.open(os.devnull, os.O_RDWR)
+    for fd in descriptors:
+        os.dup2(nothing, fd, inheritable=fd <= 2)
+    if nothing > 2:
+        os.close(nothing)

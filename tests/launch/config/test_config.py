@@ -37,7 +37,7 @@ from parallelz.launch.config.sections import (
     Setting,
     sections_of,
 )
-from parallelz.launch.registry import launcher_sections
+from parallelz.launch.registry import engine_launcher, launcher_sections
 from parallelz.options.option import options_of
 from parallelz.store.choice import HistoryOptions
 from parallelz.transport.addresses import NetworkOptions
@@ -469,9 +469,9 @@ def test_engines_have_what_is_configured() -> None:
 
 def test_a_launcher_is_told_what_is_configured_and_given() -> None:
     configuration = {"Slurm": {"queue": "long", "nodes": 2}}
-    told = launcher_options_for(configuration, "slurm", {"queue": "short"})
+    told = launcher_options_for(configuration, engine_launcher("slurm"), {"queue": "short"})
     assert told == {"queue": "short", "nodes": 2}
-    assert launcher_options_for(configuration, "local", None) == {}
+    assert launcher_options_for(configuration, engine_launcher("local"), None) == {}
 
 
 def test_a_heartbeat_that_cannot_be_missed_is_refused() -> None:

@@ -85,7 +85,7 @@ def test_type_checkers_see_the_same_names_as_python(package: ModuleType) -> None
         for node in stub.body
         if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "__all__"
     )
-    public = getattr(package, "__all__", None) or package._HOMES
+    public = getattr(package, "__all__", None) or package._NAMES
     assert sorted(names) == sorted(public)
 
 

@@ -20,7 +20,7 @@ from parallelz.protocol.roles import ToEngine
 from parallelz.serialize.by_value import inherited
 from parallelz.serialize.modules.importer import importable
 from parallelz.system.cores import limit_loaded_libraries, usable_core_count
-from parallelz.system.forking import open_descriptors
+from parallelz.system.forks import open_descriptors
 
 
 class Program(NamedTuple):

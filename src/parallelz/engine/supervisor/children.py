@@ -40,7 +40,7 @@ from parallelz.system import processes
 from parallelz.system.backoff import Backoff
 from parallelz.system.cores import CORES_VARIABLE, thread_variables, usable_core_count
 from parallelz.system.descriptors import LIMIT_ADVICE, allow_open_files, open_files_max
-from parallelz.system.forking import flush_streams
+from parallelz.system.forks import flush_streams
 from parallelz.system.joblib_hook import backend_of_engines, register_with_joblib
 from parallelz.system.processes import ProcessTree
 from parallelz.system.streams import redirect

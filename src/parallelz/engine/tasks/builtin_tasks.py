@@ -8,11 +8,7 @@ from typing import Any
 
 from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.engine.isolation.inheriting import finish_worker
-from parallelz.engine.runtime.current_shell import (
-    hidden_names,
-    main_module,
-    shell,
-)
+from parallelz.engine.runtime.current_shell import hidden_names, main_module, shell
 from parallelz.engine.runtime.namespace import Namespace
 from parallelz.protocol.states import RETIRED
 from parallelz.serialize.execute_reply import ExecuteReply

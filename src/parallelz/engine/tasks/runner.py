@@ -30,12 +30,7 @@ from parallelz.engine.tasks.thread_pools import call_with_threads
 from parallelz.engine.tasks.tracing import Tracing
 from parallelz.engine.tasks.unseeded import watch_new_generators
 from parallelz.engine.tasks.workqueue import QueuedTask
-from parallelz.errors import (
-    ImpossibleDependency,
-    RemoteError,
-    UnknownFunction,
-    UnmetDependency,
-)
+from parallelz.errors import ImpossibleDependency, RemoteError, UnknownFunction, UnmetDependency
 from parallelz.ids import SessionId, TaskId, program_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import ErrorInfo, TaskFinished

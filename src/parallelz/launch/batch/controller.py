@@ -23,12 +23,7 @@ from parallelz.controller.options import controller_command
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.engines import BatchJobs
 from parallelz.launch.batch.environment import DATABASE_VARIABLES, chosen_variables
-from parallelz.launch.batch.job import (
-    BatchControllerOptions,
-    JobPlan,
-    request_of,
-    script_of,
-)
+from parallelz.launch.batch.job import BatchControllerOptions, JobPlan, request_of, script_of
 from parallelz.launch.batch.queue import QueueError
 from parallelz.launch.batch.system import BatchSystem, Job
 from parallelz.launch.launcher import LaunchedController

@@ -11,13 +11,9 @@ from parallelz.controller.options import ControllerOptions
 from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.config.sections import SECTIONS, Configuration
+from parallelz.launch.launcher import Launcher
 from parallelz.launch.names import ClusterOptions
-from parallelz.launch.registry import (
-    controller_launcher,
-    engine_launcher,
-    section_of,
-    section_of_controller,
-)
+from parallelz.launch.registry import controller_launcher, engine_launcher
 from parallelz.options.option import converted, options_of
 from parallelz.protocol.connection import Heartbeat
 from parallelz.transport.addresses import ANY_ADDRESS
@@ -39,14 +35,13 @@ def cluster_config(configuration: Configuration, arguments: Mapping[str, Any]) -
     sections = with_arguments(configuration, arguments)
     cluster = ClusterOptions(**sections.get("Cluster", {}))
     engine = engine_options(sections)
-    for_engines = launcher_options_for(sections, cluster.engines, arguments["launcher_options"])
-    for_controller = controller_launcher_options_for(
-        sections, cluster.controller, arguments["controller_launcher_options"]
-    )
+    engines = engine_launcher(cluster.engines)
     launcher = controller_launcher(cluster.controller)
+    for_engines = launcher_options_for(sections, engines, arguments["launcher_options"])
+    given = arguments["controller_launcher_options"]
+    for_controller = launcher_options_for(sections, launcher, given)
     launcher.check(for_controller)
-    needs_network = launcher.needs_network(for_controller)
-    needs_network |= engine_launcher(cluster.engines).needs_network(for_engines)
+    needs_network = launcher.needs_network(for_controller) | engines.needs_network(for_engines)
     controller = controller_options(sections, needs_network=needs_network)
     return ClusterConfig(sections, cluster, engine, for_engines, controller, for_controller)
 
@@ -125,17 +120,8 @@ def engine_options(configuration: Mapping[str, Mapping[str, Any]]) -> EngineOpti
 
 def launcher_options_for(
     configuration: Mapping[str, Mapping[str, Any]],
-    launcher: str,
+    launcher: type[Launcher],
     given: Mapping[str, Any] | None,
 ) -> dict[str, Any]:
-    """Return the configured options of a launcher of engines, changed by those given."""
-    return {**configuration.get(section_of(launcher), {}), **(given or {})}
-
-
-def controller_launcher_options_for(
-    configuration: Mapping[str, Mapping[str, Any]],
-    launcher: str,
-    given: Mapping[str, Any] | None,
-) -> dict[str, Any]:
-    """The same as `launcher_options_for`, for controllers."""
-    return {**configuration.get(section_of_controller(launcher), {}), **(given or {})}
+    """Return the configured options of a launcher, changed by those given."""
+    return {**configuration.get(launcher.section(), {}), **(given or {})}

@@ -134,11 +134,10 @@ class KubernetesJob(BatchJobs):
             command.append("--output=jsonpath={.spec.containers[0].image}")
             with contextlib.suppress(QueueError):  # the pod may have another name than its host
                 return self.queue.run(command)
-        section = type(self).__name__.removesuffix("Engines")
         version = f"{sys.version_info.major}.{sys.version_info.minor}"
         raise ClusterError(
             f"the launcher kubernetes needs a container image with Python {version} and"
-            f" parallelz: name it with the option image (--{section}.image=IMAGE)"
+            f" parallelz: name it with the option image (--{self.section()}.image=IMAGE)"
         )
 
     def _hand_over(self, variables: Mapping[str, str]) -> None:

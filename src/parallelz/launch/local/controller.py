@@ -22,11 +22,7 @@ from parallelz import settings
 from parallelz.controller.options import controller_command
 from parallelz.errors import ClusterError
 from parallelz.launch.cluster_file import ClusterFacts
-from parallelz.launch.launcher import (
-    LaunchedController,
-    describe_code,
-    describe_end,
-)
+from parallelz.launch.launcher import LaunchedController, describe_code, describe_end
 from parallelz.launch.local.engines import LocalProcess
 from parallelz.launch.local.tombstone import Tombstone
 from parallelz.transport.security import read_secrets

@@ -42,7 +42,7 @@ from parallelz.options.option import as_variables
 from parallelz.system.backoff import Backoff
 from parallelz.system.calls import open_pidfd
 from parallelz.system.cores import usable_core_count
-from parallelz.system.forking import wait_for
+from parallelz.system.forks import wait_for
 from parallelz.system.signal_delay import signal_delay
 
 logger = logging.getLogger(__name__)

@@ -25,11 +25,7 @@ from parallelz.engine.options import NO_OPTIONS, EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.environment import check_variables
 from parallelz.launch.launcher import describe_code, to_options
-from parallelz.launch.local.engines import (
-    ANOTHER_BEGINS,
-    LocalEngines,
-    LocalProcess,
-)
+from parallelz.launch.local.engines import ANOTHER_BEGINS, LocalEngines, LocalProcess
 from parallelz.options.flags import add_flags
 from parallelz.options.option import Option, as_arguments, as_flags, as_variables, changed
 from parallelz.transport.tunnel import PORT_MAX, SSHServer, is_user

@@ -44,8 +44,7 @@ from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.reducers.sentinels import name_of
 from parallelz.serialize.reducers.shared import Descriptor, heirs, home_of_handles, is_handle
 from parallelz.serialize.reducers.table import MAIN_MODULES, reducers
-from parallelz.system.forking import fork_program, wait_for
-from parallelz.system.forks import closed_in_workers
+from parallelz.system.forks import closed_in_workers, fork_program, wait_for
 from parallelz.system.signal_errors import pass_on_signal_error
 
 _CODE = (FunctionType, CACHED, type)
