@@ -69,7 +69,7 @@ MOVED = {
     "protocol.decorated": "serialize.reducers.decorated",
     "protocol.executed": "serialize.execute_reply",
     "protocol.failures": "serialize.exceptions",
-    "protocol.fresh_copies": "serialize.functions.task_copies",
+    "protocol.fresh_copies": "serialize.functions.definitions",
     "protocol.functions": "serialize.functions.definitions",
     "protocol.graphs": "serialize.functions.object_graph",
     "protocol.initializers": "serialize.functions.initializers",
@@ -98,6 +98,7 @@ MOVED = {
     "client.wire.limits": "client.wire.backpressure",
     "client.results.failed_argument": "client.results.outcomes",
     "client.interop.node_runs": "client.views.graphs",
+    "serialize.functions.task_copies": "serialize.functions.definitions",
 }
 """Old ``module`` or ``module:name``, and its successor, both below `parallelz`.
 

@@ -37,7 +37,7 @@ class Engine:
         if made.digest not in self.defined:
             self.table.define(made.digest, made.name, *made.payload)
             self.defined.add(made.digest)
-        return self.table.resolve(made.digest)(*args)
+        return self.table.find(made.digest).resolve()(*args)
 
 
 @pytest.fixture

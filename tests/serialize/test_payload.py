@@ -14,12 +14,7 @@ import pytest
 from parallelz.errors import SerializationError
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.serialize import payload
-from parallelz.serialize.payload import (
-    dump,
-    dump_simple_call,
-    load,
-    register_serializer,
-)
+from parallelz.serialize.payload import dump, dump_simple_call, load, register_serializer
 from parallelz.serialize.reducers import table
 
 
@@ -34,7 +29,7 @@ def travel(obj: object) -> object:
 @pytest.mark.parametrize("obj", [None, 1, "é", [1, {"a": (2, {3})}], (0, (1,), {}), b"", {}])
 def test_plain_objects_arrive_as_they_were_inside_the_envelope(obj: object) -> None:
     assert travel(obj) == obj
-    assert dump(obj).frame_count == 0
+    assert len(dump(obj).buffers) == 0
 
 
 @pytest.mark.parametrize(
@@ -85,7 +80,7 @@ def test_a_large_array_is_copied_neither_on_the_way_out_nor_on_the_way_in() -> N
 def test_large_bytes_and_the_like_are_not_copied_on_the_way_out(kind: type) -> None:
     made = kind(bytes(80_000))
     sent = dump((0, (made, [made]), {"k": made}))
-    assert sent.frame_count == 1
+    assert len(sent.buffers) == 1
     assert np.shares_memory(np.frombuffer(sent.buffers[0], "B"), np.frombuffer(made, "B"))
     arrived = travel((0, (made, [made]), {"k": made}))
     assert arrived == (0, (made, [made]), {"k": made})
@@ -148,7 +143,7 @@ def test_many_small_buffers_do_not_fill_the_envelope() -> None:
     made = [np.full(100, number) for number in range(1000)]
     sent = dump(made)
     assert sent.data == b""
-    assert sent.frame_count == 1
+    assert len(sent.buffers) == 1
     np.testing.assert_array_equal(load(sent.data, sent.buffers), made)
 
 
@@ -162,7 +157,7 @@ def test_a_large_pickle_is_the_first_frame() -> None:
     text = "x" * INLINE_BYTES_MAX
     sent = dump([text, np.zeros(10_000)])
     assert sent.data == b""
-    assert sent.frame_count == 2
+    assert len(sent.buffers) == 2
     assert sent.nbytes > INLINE_BYTES_MAX + 80_000
     arrived = load(sent.data, sent.buffers)
     assert isinstance(arrived, list)
@@ -317,7 +312,7 @@ def test_a_payload_that_is_cut_short_is_an_error_and_not_nonsense() -> None:
     sent = dump([np.zeros(3), np.zeros(10_000)])
     with pytest.raises((pickle.UnpicklingError, EOFError)):
         load(sent.data[:-1], sent.buffers)
-    assert payload.Payload(b"", ()).frame_count == 0
+    assert len(payload.Payload(b"", ()).buffers) == 0
 
 
 @pytest.mark.parametrize("has_numpy", [True, False])

@@ -127,7 +127,7 @@ class ThreadEngine(threading.Thread):
         started_s = time.time()
         printed = io.StringIO()
         try:
-            function = self._table.resolve(task.digest)
+            function = self._table.find(task.digest).resolve()
             kind, args, kwargs = load(task.data, buffers)  # type: ignore[misc]
             value = self._call(function, kind, args, kwargs, printed)
             data, frames = dump(value)

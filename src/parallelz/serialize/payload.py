@@ -99,11 +99,6 @@ class Payload(NamedTuple):
     buffers: Sequence[Buffer]
 
     @property
-    def frame_count(self) -> int:
-        """The number of frames."""
-        return len(self.buffers)
-
-    @property
     def nbytes(self) -> int:
         """The total size in bytes."""
         return len(self.data) + sum(map(size_of, self.buffers))

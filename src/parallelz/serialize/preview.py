@@ -58,26 +58,13 @@ class Thing:
         return made
 
     def __init__(self, *args: object, **kwargs: object) -> None:
-        pass
+        """Ignore what pickle puts into the object: attributes and items, too."""
 
     def __call__(self, *args: object, **kwargs: object) -> Thing:
         """Remember that the object was called."""
         return type(self)(*args)
 
-    def __setstate__(self, state: object) -> None:
-        """Ignore attributes."""
-
-    def __setitem__(self, key: object, value: object) -> None:
-        """Ignore items, as the following methods do."""
-
-    def append(self, item: object) -> None:
-        """Ignore an item."""
-
-    def extend(self, items: object) -> None:
-        """Ignore items."""
-
-    def add(self, item: object) -> None:
-        """Ignore an item."""
+    __setstate__ = __setitem__ = append = extend = add = __init__
 
 
 class _Reader(pickle.Unpickler):

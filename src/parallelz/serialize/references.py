@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import cast
+from typing import Any
 
 
 class Reference:
@@ -67,19 +67,12 @@ def _may_refer(value: object) -> bool:
     return type(value) in _REFERRING
 
 
-def _resolved(value: object, namespace: dict[str, object]) -> object:
+def _resolved(value: Any, namespace: dict[str, object]) -> object:  # noqa: ANN401 - any object
     if isinstance(value, Reference):
         return value.resolve(namespace)
-    if type(value) in (list, tuple, dict):
-        items = cast("Sequence[object]", value.values() if isinstance(value, dict) else value)
-        if any(type(item) is Reference for item in items):
-            found = [
-                item.resolve(namespace) if isinstance(item, Reference) else item
-                for item in items
-            ]
-            return (
-                dict(zip(value, found, strict=True))
-                if isinstance(value, dict)
-                else (tuple(found) if isinstance(value, tuple) else found)
-            )
-    return value
+    kind = type(value)
+    items = value.values() if kind is dict else value
+    if kind not in (list, tuple, dict) or Reference not in map(type, items):
+        return value
+    found = [each.resolve(namespace) if isinstance(each, Reference) else each for each in items]
+    return dict(zip(value, found, strict=True)) if kind is dict else kind(found)

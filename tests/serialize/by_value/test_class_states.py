@@ -91,7 +91,7 @@ def test_each_function_sees_the_state_with_which_it_was_sent(main: dict[str, Any
         digests.append(definition.digest)
     class_states._sent.pop(kind)  # from here on, this is the engine
     for number in (0, 1, 0, 1):
-        assert table.resolve(digests[number])() == (number, number)
+        assert table.find(digests[number]).resolve()() == (number, number)
 
 
 def test_each_function_finds_its_helpers_in_registries(main: dict[str, Any]) -> None:
@@ -105,9 +105,9 @@ def test_each_function_finds_its_helpers_in_registries(main: dict[str, Any]) -> 
         digests.append(definition.digest)
     class_states._sent.pop(main["Run"])  # from here on, this is the engine
     for number in (0, 1, 0):
-        assert table.resolve(digests[number])() == (number, True)
+        assert table.find(digests[number]).resolve()() == (number, True)
     main["Run"].steps = []  # as a task may do
-    assert table.resolve(digests[1])() == (1, False)
+    assert table.find(digests[1]).resolve()() == (1, False)
 
 
 def test_what_the_program_deletes_goes(

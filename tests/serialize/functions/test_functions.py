@@ -71,7 +71,7 @@ class Engine:
         for part in definition.parts:
             self.table.define(part.digest, part.name, *part.payload)
         self.table.define(definition.digest, definition.name, *definition.payload, parts)
-        return self.table.resolve(definition.digest)
+        return self.table.find(definition.digest).resolve()
 
 
 @pytest.fixture(autouse=True)
@@ -97,7 +97,7 @@ def test_a_function_can_be_named_without_importing_it(engine: Engine) -> None:
     definition = named_definition("colorsys", "rgb_to_hsv")
     assert definition == named_definition("colorsys", "rgb_to_hsv")
     engine.table.define(definition.digest, definition.name, *definition.payload)
-    assert engine.table.resolve(definition.digest)(1, 1, 1) == (0.0, 0.0, 1)
+    assert engine.table.find(definition.digest).resolve()(1, 1, 1) == (0.0, 0.0, 1)
 
 
 def test_a_module_that_the_engine_lacks_is_an_error_of_the_task_each_time(
@@ -107,7 +107,7 @@ def test_a_module_that_the_engine_lacks_is_an_error_of_the_task_each_time(
     engine.table.define(definition.digest, definition.name, *definition.payload)
     for _ in range(2):
         with pytest.raises(ModuleNotFoundError, match="no_such_module_here"):
-            engine.table.resolve(definition.digest)
+            engine.table.find(definition.digest).resolve()
 
 
 def test_a_function_of_main_has_the_engines_namespace_as_its_globals(engine: Engine) -> None:
@@ -385,13 +385,13 @@ def test_a_task_does_not_see_how_an_earlier_one_changed_its_function(
     client = Client("from functools import partial; import numpy as np\n" + code)
     definition = client.cache.definition_of(client.main["count"])
     engine.table.define(definition.digest, definition.name, *definition.payload)
-    assert [engine.table.resolve(definition.digest)() for _ in range(3)] == [1, 1, 1]
+    assert [engine.table.find(definition.digest).resolve()() for _ in range(3)] == [1, 1, 1]
 
 
 def test_global_values_stay_when_a_function_is_unpickled_again(engine: Engine) -> None:
     client = Client("known = {}\ndef f(x, own=[]): known[x] = x; return len(known)")
     assert engine.take(client, "f")(1) == 1
-    assert engine.table.resolve(client.digest_of("f"))(2) == 2
+    assert engine.table.find(client.digest_of("f")).resolve()(2) == 2
 
 
 @pytest.mark.parametrize(
@@ -859,7 +859,7 @@ def test_a_script_in_another_process_sends_what_works_here(
     data = subprocess.run(command, capture_output=True, check=True).stdout
     engine.table.define(Digest(b"1"), "f", data)
     engine.namespace["a"] = 10
-    assert engine.table.resolve(Digest(b"1"))(2.5) == 12
+    assert engine.table.find(Digest(b"1")).resolve()(2.5) == 12
 
 
 def test_a_reference_stands_for_what_the_engine_has() -> None:
@@ -1058,7 +1058,7 @@ def test_each_task_gets_a_fresh_object_without_unpickling_its_code_again(
     for number in range(3):
         assert made[-1](number) == (0, [number])
         assert engine.take(client, "other")() == 5
-        made.append(engine.table.resolve(digest))
+        made.append(engine.table.find(digest).resolve())
     functions = {id(each.func) for each in made}
     assert (len(functions) == 1) is is_code_kept
 
@@ -1140,6 +1140,6 @@ def test_a_large_closure_is_copied_only_for_code_that_changes_it(engine, body, i
     client = Client(f"def make(big):\n def f():\n  {body}\n  return big\n return f")
     client.run("f = make([0.5] * 200_000)")
     first = engine.take(client, "f")()
-    second = engine.table.resolve(client.cache.definition_of(client.main["f"]).digest)()
+    second = engine.table.find(client.cache.definition_of(client.main["f"]).digest).resolve()()
     assert (first is not second) == is_copied
     assert len(first) == len(second)

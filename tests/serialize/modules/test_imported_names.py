@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from parallelz.serialize.modules.imported_names import has_late_imports, imports_in
+from parallelz.serialize.modules.files import has_late_imports, imports_in
 
 
 @pytest.mark.parametrize(

@@ -35,7 +35,7 @@ def test_each_function_and_argument_has_the_same_sentinel(
     monkeypatch.setattr(sentinels, "_known", OrderedDict())  # as on an engine
     for each in definitions:
         table.define(each.digest, each.name, *each.payload)
-    f, g = (table.resolve(each.digest) for each in definitions)
+    f, g = (table.find(each.digest).resolve() for each in definitions)
     assert f() is True
     arguments: Any = payload.load(*call)
     assert g(*arguments) == (True, True)

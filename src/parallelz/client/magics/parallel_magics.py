@@ -20,7 +20,7 @@ from parallelz.client.views.direct import DirectView
 from parallelz.errors import AlreadyDisplayedError, RemoteError
 from parallelz.ids import parse_task_id
 from parallelz.options.values import integer_of
-from parallelz.serialize.by_value.assigned_names import assigned_by_cell
+from parallelz.serialize.by_value.writers import assigned_by_cell
 from parallelz.serialize.functions.definitions import builtin_task
 
 SHOWN_TARGETS_MAX = 10

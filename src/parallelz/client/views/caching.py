@@ -40,7 +40,7 @@ from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CannotCache
 from parallelz.ids import digest_of
 from parallelz.protocol.messages import TaskOptions
-from parallelz.serialize.by_value.assigned_names import assigned_by_function
+from parallelz.serialize.by_value.writers import assigned_by_function
 from parallelz.serialize.fingerprints.agreement import report_in
 from parallelz.serialize.fingerprints.calls import (
     DIGEST_START,

@@ -66,7 +66,7 @@ from parallelz.ids import EngineId, TaskId, task_id_of
 from parallelz.protocol.messages import TaskOptions
 from parallelz.serialize.functions.definitions import Definition, builtin_task, named_definition
 from parallelz.serialize.modules import user_modules
-from parallelz.serialize.modules.imported_names import imports_in
+from parallelz.serialize.modules.files import imports_in
 from parallelz.serialize.payload import BOUND, PLAIN, Call
 from parallelz.store.result_cache import Cache
 from parallelz.store.tags import TagValue

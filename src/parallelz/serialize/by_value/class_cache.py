@@ -25,6 +25,7 @@ from parallelz.serialize.namespace.injected import (
     InjectedGlobals,
     current_injected_globals,
 )
+from parallelz.serialize.reducers.table import made_by
 
 KEPT_COUNT_MAX = 256
 
@@ -153,21 +154,13 @@ def head_of(classes: Classes) -> bytes:
     file = io.BytesIO()
     pickler = pickle.Pickler(file, 3)  # which has no frames
     pickler.fast = True
-    pickler.dump([_Bringer(each.digest, each.data) for each in classes.values()])
+    pickler.dump([made_by(bring, each.digest, each.data) for each in classes.values()])
     return b"\x80\x05" + file.getvalue()[2:-1]
 
 
 def load_head(head: bytes) -> object:
     """Load the classes of a prefix, and keep them while the returned object is alive."""
     return pickle.loads(head + pickle.STOP) if head else None
-
-
-class _Bringer(NamedTuple):
-    digest: Digest
-    data: bytes
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return (bring, tuple(self))
 
 
 def arrived_class(

@@ -1,4 +1,4 @@
-"""Warns about random generators that are copied to engines with a function.
+"""Warns about random generators of which each engine has a copy, so that all draw alike.
 
 A generator inside an object counts only if the code can reach it. That is judged by names: the
 attributes and keys that lead to it must occur in the function, in its helpers, or in the
@@ -7,14 +7,17 @@ methods that these name.
 
 from __future__ import annotations
 
+import ast
+import linecache
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from types import FunctionType, ModuleType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from parallelz.serialize.by_value.walk import functions_in, helpers_of, own_parts
 from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.modules.files import tree_of
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.reducers.table import is_copied_generator
 from parallelz.system.warn_user import warn_user
@@ -28,6 +31,8 @@ _SAMPLERS = (("scipy.stats.qmc", "QMCEngine"), ("optuna.samplers", "BaseSampler"
 
 _ANY_ATTRIBUTE = frozenset(["getattr", "vars", "__dict__", "attrgetter", "methodcaller"])
 _IMPLICIT = frozenset(["__call__", "__getitem__", "__iter__", "__next__", "__enter__"])
+_RANDOM_ENTROPY_MIN = 2**64  # without a seed, numpy uses 128 random bits
+_RANDOM_SEED_MIN = 2**48
 
 
 class Found(NamedTuple):
@@ -193,3 +198,70 @@ def held_by(function: object) -> dict[str, object]:
         given = {f"argument {number}": value for number, value in enumerate(function.args)}
         return held_by(function.func) | given | function.keywords
     return {"self": getattr(function, "__self__", function)}
+
+
+# -- generators that the user's modules create with a fixed seed -----------------------
+
+
+def warn_of_seeded_rng(
+    function_name: str, values: Iterable[tuple[str, str, object, object]]
+) -> None:
+    """Warn about seeded generators among `lint.module_values.ModuleValue`s.
+
+    Each engine that imports their module creates the same generator.
+    """
+    for module, name, value, _ in values:
+        # Not those in other objects, because the code that uses them is unknown here.
+        for _, generator, source in generators_among({name: value}):
+            if source is not value or not _is_seeded(generator):
+                continue
+            warn_user(
+                f"{function_name} uses the random generator '{module}.{name}', which its module"
+                " makes from a fixed seed. Each engine does so when it imports the module, so"
+                f" all draw the same numbers. {advice_for(generator)}"
+            )
+
+
+def _is_seeded(generator: Any) -> bool:  # noqa: ANN401 - of any library
+    """Return whether a generator seems to have a fixed seed."""
+    if library_of(generator) == "random":
+        return not _is_made_without_seed(generator)
+    if library_of(generator) == "torch":  # a new one has a fixed seed; `seed()` draws 64 bits
+        return bool(generator.initial_seed() < _RANDOM_SEED_MIN)
+    bits = getattr(generator, "bit_generator", None) or getattr(
+        generator, "_bit_generator", None
+    )
+    entropy = getattr(getattr(bits, "seed_seq", None), "entropy", 0)
+    return not isinstance(entropy, int) or entropy < _RANDOM_ENTROPY_MIN
+
+
+def _is_made_without_seed(generator: object) -> bool:
+    """Return whether the source of one of the user's modules says ``rng = random.Random()``.
+
+    The generator itself does not know how it was seeded.
+    """
+    for module in list(sys.modules.values()):
+        if isinstance(module, ModuleType) and is_own(module.__name__):
+            names = {name for name, value in list(vars(module).items()) if value is generator}
+            if names and names & _unseeded_names(module):
+                return True
+    return False
+
+
+def _unseeded_names(module: ModuleType) -> set[str]:
+    """Return the names to which a module assigns ``Random()``, without those that it seeds."""
+    lines = linecache.getlines(getattr(module, "__file__", None) or "", vars(module))
+    unseeded: set[str] = set()
+    seeded: set[str] = set()
+    for node in ast.walk(tree_of("".join(lines))):
+        match node:
+            case (
+                ast.Assign(targets=[ast.Name(name)], value=ast.Call(maker, [], []))
+                | ast.AnnAssign(target=ast.Name(name), value=ast.Call(maker, [], []))
+            ) if ast.unparse(maker).rpartition(".")[2] == "Random":
+                unseeded.add(name)
+            case ast.Call(ast.Attribute(ast.Name(name), "seed")):
+                seeded.add(name)
+            case _:
+                pass
+    return unseeded - seeded

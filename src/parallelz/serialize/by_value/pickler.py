@@ -29,24 +29,16 @@ import math
 import pickle
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from types import (
-    BuiltinFunctionType,
-    CellType,
-    CodeType,
-    FunctionType,
-    MethodType,
-    ModuleType,
-)
+from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, ForwardRef, NamedTuple, Protocol
 
 import cloudpickle
 
 from parallelz.ids import Digest, digest_of
 from parallelz.serialize.by_value import inherited
-from parallelz.serialize.by_value.class_forms import completed
 from parallelz.serialize.by_value.class_states import with_version
 from parallelz.serialize.by_value.copied_rng import warn_of_generators
-from parallelz.serialize.by_value.type_forms import KINDS, reduce_type_form
+from parallelz.serialize.by_value.type_forms import KINDS, completed, reduce_type_form
 from parallelz.serialize.by_value.walk import own_parts, quoted_types, reads_annotations, walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.inspection import (
@@ -57,8 +49,7 @@ from parallelz.serialize.inspection import (
 )
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.namespace.injected import MISSING, Globals, current_injected_globals
-from parallelz.serialize.namespace.shipped_globals import note_shipped
-from parallelz.serialize.namespace.variables import Variable, plain
+from parallelz.serialize.namespace.variables import Variable, note_shipped, plain
 from parallelz.serialize.reducers import unsendable
 from parallelz.serialize.reducers.annotations import (
     IN_CLASSES,
@@ -70,7 +61,7 @@ from parallelz.serialize.reducers.annotations import (
     set_annotations,
 )
 from parallelz.serialize.reducers.arrays import with_fixed_arrays
-from parallelz.serialize.reducers.code import reduce_code
+from parallelz.serialize.reducers.code import reduce_code, show_source, source_of
 from parallelz.serialize.reducers.decorated import (
     CACHED,
     is_dispatcher,
@@ -80,13 +71,14 @@ from parallelz.serialize.reducers.decorated import (
     reduce_dispatching_method,
 )
 from parallelz.serialize.reducers.shared import is_handle, reduce_handle
-from parallelz.serialize.reducers.source_lines import show_source, source_of
 from parallelz.serialize.reducers.table import (
     MAIN_MODULES,
     RUN_PATH,
+    StandIn,
     by_class,
     by_name,
     import_attribute,
+    made_by,
     reducers,
 )
 from parallelz.serialize.reducers.unsendable import reduce_unsendable, reduce_unsendable_method
@@ -166,13 +158,15 @@ def _globals_to_send(
             continue
         if isinstance(value, ModuleType):
             submodules = submodules_of(value, function.__code__)
-            injected[name] = _Package(value, submodules) if submodules else value
+            injected[name] = (
+                made_by(_import_package, value, submodules) if submodules else value
+            )
             continue
         if isinstance(value, FunctionType | type):
             injected[name] = value
             continue
         if (module := module_with(name, value)) is not None:
-            injected[name] = _Attribute(module, name)
+            injected[name] = made_by(import_attribute, module, name)
             continue
         try:
             injected[name] = _data_to_send(value, share, is_of_main=home in MAIN_HOMES)
@@ -185,7 +179,7 @@ def _globals_to_send(
                     f"cannot be pickled ({error}){unsendable.sharing_advice(error)}"
                 )
             else:
-                injected[name] = _Attribute(home, name)
+                injected[name] = made_by(import_attribute, home, name)
     return injected, withheld
 
 
@@ -209,7 +203,7 @@ def _reduce_function(
         _refuse(content)
     injected, withheld = _globals_to_send(function, names, home, share)
     if share is None or share.note(function):
-        copied = (name for name, sent in injected.items() if type(sent) is not _Attribute)
+        copied = (name for name, sent in injected.items() if type(sent) is not StandIn)
         values = _values_of(function, cells) | {k: function.__globals__.get(k) for k in copied}
         warn_of_generators(function.__name__, values, function)
     if home in MAIN_HOMES:
@@ -638,18 +632,8 @@ def _make_bytes(buffer: memoryview | bytes) -> bytes:
     return bytes(view)
 
 
-class _Package:
-    """Wraps a package whose listed submodules must be imported as well."""
-
-    def __init__(self, module: ModuleType, submodules: list[str]) -> None:
-        self._module = module
-        self._submodules = submodules
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return (_import_package, (self._module, self._submodules))
-
-
 def _import_package(module: ModuleType, submodules: list[str]) -> ModuleType:
+    """Return a package after importing those of its submodules that code may use."""
     for name in submodules:
         try:
             __import__(name)
@@ -671,16 +655,6 @@ def module_with(name: str, value: object) -> str | None:
             return module
         module = module.rpartition(".")[0]
     return None
-
-
-class _Attribute:
-    """Replaces a global value that is not sent, because the receiver can import it."""
-
-    def __init__(self, module: str | None, name: str) -> None:
-        self._where = (module, name)
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return (import_attribute, self._where)
 
 
 # -- which global values stay at home -----------------------------------------------------

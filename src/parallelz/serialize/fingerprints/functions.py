@@ -24,14 +24,13 @@ from typing import Any, TypeVar, cast
 
 from parallelz.errors import CannotCache
 from parallelz.ids import digest_of
-from parallelz.serialize.by_value.class_forms import attributes_of_members
 from parallelz.serialize.by_value.pickler import (
     MAIN_HOMES,
     contents_of_cells,
     home_of,
     module_with,
 )
-from parallelz.serialize.by_value.type_forms import LIMITS, limits_of
+from parallelz.serialize.by_value.type_forms import LIMITS, attributes_of_members, limits_of
 from parallelz.serialize.by_value.walk import attributes_of_class
 from parallelz.serialize.bytecode import Facts, facts_of, instructions
 from parallelz.serialize.conditions import provide
@@ -40,7 +39,7 @@ from parallelz.serialize.fingerprints.values import ModuleName, ValueHasher, pla
 from parallelz.serialize.inspection import goes_by_value, is_sent_by_value
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.bundles import Source
-from parallelz.serialize.modules.imported_names import imports_in
+from parallelz.serialize.modules.files import imports_in
 from parallelz.serialize.reducers.annotations import (
     annotations_of,
     are_read_by,

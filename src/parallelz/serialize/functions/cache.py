@@ -23,24 +23,26 @@ from parallelz.protocol.buffers import view_of
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX
 from parallelz.protocol.safe_strings import printable
 from parallelz.serialize import payload
-from parallelz.serialize.by_value.captured import (
-    data_carried_by,
-    members_of,
+from parallelz.serialize.by_value.captured import data_carried_by, members_of
+from parallelz.serialize.by_value.copied_rng import (
+    held_by,
+    warn_of_generators,
+    warn_of_seeded_rng,
 )
-from parallelz.serialize.by_value.copied_rng import held_by, warn_of_generators
 from parallelz.serialize.by_value.snapshot import Snapshot, are_same
 from parallelz.serialize.by_value.walk import has_own_parts, own_parts, walk
 from parallelz.serialize.functions.definitions import (
+    Copyable,
     Definition,
     GraphPart,
     Part,
+    copyable,
     define,
     named_definition,
     parts_of,
     with_modules,
 )
 from parallelz.serialize.functions.object_graph import Graph, Splitter
-from parallelz.serialize.functions.task_copies import Copyable, copyable
 from parallelz.serialize.inspection import goes_by_value, is_any_by_value, is_importable
 from parallelz.serialize.lint.module_values import (
     FunctionName,
@@ -52,7 +54,6 @@ from parallelz.serialize.lint.module_values import (
     values_read_by,
     warn_of_assignments,
 )
-from parallelz.serialize.lint.seeded_rng import warn_of_seeded_rng
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.bundles import NO_MODULES, Modules
 from parallelz.serialize.mutable_members import Members
@@ -62,9 +63,7 @@ from parallelz.serialize.reducers.annotations import evaluated
 from parallelz.serialize.references import Reference
 
 _CACHED_BYTES_MAX = 1024 * 1024  # the client does not keep larger definitions
-_SNAPSHOT_BYTES_MAX = (
-    32 * 1024 * 1024
-)  # of what a function reads; larger data is pickled each time
+_SNAPSHOT_BYTES_MAX = 32 * 1024 * 1024  # of what a function reads; more is pickled each time
 _KEPT_BYTES_MAX = 128 * 1024 * 1024  # for such data, and for comparing it
 _MODULES_BYTES_MAX = 512 * 1024  # larger ones are a part, which the history does not keep
 _OBJECTS_MAX = 16  # how many callable objects of the user the client keeps alive

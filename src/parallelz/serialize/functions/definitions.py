@@ -10,15 +10,18 @@ argument of several tasks is a part, too (`large_values`).
 
 An engine unpickles a definition when its first task runs, in the thread that runs it. If a call
 may modify what the function carries, such as the object of a method, each task gets a fresh
-copy, so that no task sees the changes of another. `task_copies` makes that cheap.
+copy, so that no task sees the changes of another. `Copyable` makes that cheap.
 """
 
 from __future__ import annotations
 
 import contextlib
-import functools
 import importlib
+import io
+import pickle
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cache, partial
+from operator import attrgetter
 from types import FunctionType
 from typing import NamedTuple, cast
 
@@ -32,12 +35,11 @@ from parallelz.protocol.known_definitions import KnownDefinitions
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.captured import data_carried_by, may_change, members_of
 from parallelz.serialize.by_value.class_cache import BroughtClass, PickledClass, bring
-from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX
+from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX, DataPickler, outsides
 from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.by_value.writers import writers_among
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.functions.object_graph import Graph
-from parallelz.serialize.functions.task_copies import Copyable
 from parallelz.serialize.modules.bundles import NO_MODULES, Modules
 from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.mutable_members import overlap
@@ -51,6 +53,9 @@ from parallelz.serialize.namespace.variables import COPY, Variable
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.references import Reference
+from parallelz.system.signal_errors import pass_on_signal_error
+
+_BYTES_MAX = 128 * 1024  # larger objects are not worth sending twice
 
 
 class Definition(msgspec.Struct, frozen=True, gc=False):
@@ -131,7 +136,7 @@ def named_definition(module: str, qualname: str) -> Definition:
     return define(qualname, payload.dump(Named(module, qualname)))
 
 
-@functools.cache
+@cache
 def builtin_task(name: str) -> Definition:
     """Return the definition of a function that engines have built in."""
     return named_definition("parallelz.engine.tasks.builtin_tasks", name)
@@ -153,42 +158,36 @@ def with_arguments(definition: Definition, arguments: Sequence[Definition]) -> D
 
 def with_classes(definition: Definition, classes: Iterable[PickledClass]) -> Definition:
     """Return the definition of the same function, with the classes of its arguments."""
-    pickled = definition.payload
-    buffers = [memoryview(view_of(buffer)) for buffer in pickled.buffers]
     brought = [(each.digest, each.data) for each in classes]
-    together = _WithClasses(brought, pickled.data, buffers)
-    return define(definition.name, payload.dump(together), definition.parts)
+    return _wrapped(definition, partial(_WithClasses, brought), definition.parts)
 
 
 def observed(definition: Definition, expected: bytes) -> Definition:
     """Return the definition of the same function for cached calls; see `agreement.Expected`."""
-    pickled = definition.payload
-    buffers = [memoryview(view_of(buffer)) for buffer in pickled.buffers]
-    together = _Observed(expected, pickled.data, buffers)
-    return define(definition.name, payload.dump(together), definition.parts)
+    return _wrapped(definition, partial(_Observed, expected), definition.parts)
 
 
 def with_modules(
     definition: Definition, modules: Modules | Part, parts: Iterable[Definition]
 ) -> Definition:
     """Return the definition of the same function, with the user's modules that it needs."""
-    pickled = definition.payload
-    buffers = [memoryview(view_of(buffer)) for buffer in pickled.buffers]
-    together = _WithModules(modules, pickled.data, buffers)
+    return _wrapped(definition, partial(_WithModules, modules), parts)
+
+
+def _wrapped(
+    definition: Definition, wrap: Callable[..., object], parts: Iterable[Definition]
+) -> Definition:
+    data, buffers = definition.payload
+    together = wrap(data, [memoryview(view_of(buffer)) for buffer in buffers])
     return define(definition.name, payload.dump(together), parts)
 
 
-class _WithModules:
+class _WithModules(NamedTuple):
     """A pickled function, and the modules that must be importable when it is unpickled."""
 
-    def __init__(
-        self, modules: Modules | Part, data: bytes, buffers: Sequence[memoryview]
-    ) -> None:
-        self.modules = modules
-        self.pickled = Payload(data, buffers)
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return (_WithModules, (self.modules, *self.pickled))
+    modules: Modules | Part
+    data: bytes
+    buffers: Sequence[memoryview]
 
 
 class _Observed(NamedTuple):
@@ -199,20 +198,12 @@ class _Observed(NamedTuple):
     buffers: Sequence[memoryview]
 
 
-class _WithClasses:
+class _WithClasses(NamedTuple):
     """A pickled function, and the pickled classes that the arguments of its calls need."""
 
-    def __init__(
-        self,
-        classes: Sequence[tuple[Digest, bytes]],
-        data: bytes,
-        buffers: Sequence[memoryview],
-    ) -> None:
-        self.classes = classes
-        self.pickled = Payload(data, buffers)
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return (_WithClasses, (self.classes, *self.pickled))
+    classes: Sequence[tuple[Digest, bytes]]
+    data: bytes
+    buffers: Sequence[memoryview]
 
 
 # -- on the engine ------------------------------------------------------------------------
@@ -239,9 +230,7 @@ class DefinedFunction:
     ) -> None:
         self.name = name
         self._injected_globals = injected_globals
-        self._parts = (
-            _parts if parts is None else parts
-        )  # None: it belongs to another definition
+        self._parts = _parts if parts is None else parts  # None: it is inside another one
         self.has_parts = bool(self._parts)
         self.expected = b""
         self._pickled: Payload | None = Payload(data, tuple(frames))
@@ -346,7 +335,7 @@ class DefinedFunction:
             loaded = payload.load(*pickled, are_ours=not is_function and self._inner is None)
             if type(loaded) is _WithClasses:
                 self._classes = [bring(*each) for each in loaded.classes]
-                pickled = loaded.pickled
+                pickled = Payload(loaded.data, loaded.buffers)
                 loaded = payload.load(*pickled)
             if type(loaded) is _Observed:
                 self.expected, pickled = loaded.expected, Payload(loaded.data, loaded.buffers)
@@ -354,14 +343,14 @@ class DefinedFunction:
             if type(loaded) is _WithModules:
                 self._modules = cast("Modules", loaded.modules)
                 importable.use(self._modules)
-                self._inner = pickled = loaded.pickled
+                self._inner = pickled = Payload(loaded.data, loaded.buffers)
                 self._modules.functions.add(self)
                 loaded = payload.load(*self._inner)
         wrapped = loaded if type(loaded) is Copyable else None
         if wrapped is not None:
             loaded, wrapped.function = wrapped.function, None
         if isinstance(loaded, Named):
-            loaded = _import(loaded)
+            loaded = attrgetter(loaded.qualname)(importlib.import_module(loaded.module))
         elif is_function and may_change(loaded) and (_is_small(pickled) or _writes(loaded)):
             self._again = pickled
             self._carries_globals = _overlaps(loaded, self._globals.injected.values())
@@ -468,13 +457,58 @@ class FunctionTable:
         """
         return self._known.get(digest)
 
-    def resolve(self, digest: Digest) -> Callable[..., object]:
-        """Return the function itself, for tasks that run in order of arrival."""
-        return self._known.get(digest).resolve()
+
+# -- copying the object of a method for each task --------------------------------------
 
 
-def _import(named: Named) -> object:
-    found: object = importlib.import_module(named.module)
-    for name in named.qualname.split("."):
-        found = getattr(found, name)
-    return found
+class Copyable:
+    """A callable object, its by-value code, and a second pickle of it that refers to the code.
+
+    Unpickling by-value code takes many times as long as unpickling a small object.
+    """
+
+    def __init__(
+        self, function: object, code: Sequence[object], data: bytes, *buffers: memoryview
+    ) -> None:
+        self.function = function
+        self._code = code
+        self._pickled = (data, buffers)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        data, buffers = self._pickled
+        return (Copyable, (self.function, self._code, data, *buffers))
+
+    def can_share_code(self, namespace: dict[str, object]) -> bool:
+        """Return whether the code carries no data and has no globals except `namespace`."""
+        return all(
+            isinstance(each, type)
+            or (getattr(each, "__globals__", None) is namespace and not may_change(each))
+            for each in self._code
+        )
+
+    def copy(self) -> object:
+        """Return the object as it was sent."""
+        outsides.append(self._code)
+        try:
+            return payload.load(*self._pickled)
+        finally:
+            outsides.pop()
+
+
+def copyable(function: object) -> Copyable | None:
+    """Return what to send instead of a callable object, or None if that would save nothing."""
+    if not may_change(function):
+        return None
+    file = io.BytesIO()
+    buffers: list[pickle.PickleBuffer] = []
+    pickler = DataPickler(file, buffers.append)
+    try:
+        pickler.dump(function)
+    except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
+        pass_on_signal_error(error)
+        return None
+    pickled = payload.lay_out(file.getvalue(), buffers)
+    if not pickler.outside or pickled.nbytes > _BYTES_MAX:
+        return None
+    views = map(view_of, pickled.buffers)
+    return Copyable(function, tuple(pickler.outside), pickled.data, *views)

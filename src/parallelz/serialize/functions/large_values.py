@@ -52,17 +52,13 @@ class LargeValues:
         is useless.
         """
         key = (ARGUMENT, id(value))
-        if self._copy(key) is None:
+        if (digest := self._sent.get(key)) is None or self._copy_of(digest) is None:
             return self._new(key, pickled)
         return self._unchanged(key, pickled)
 
     def forget_argument(self, value: object) -> None:
         """Forget the state of another object that had the same id."""
         self._sent.pop((ARGUMENT, id(value)), None)
-
-    def _copy(self, key: tuple[str, int]) -> Payload | None:
-        digest = self._sent.get(key)
-        return None if digest is None else self._copy_of(digest)
 
     def _unchanged(self, key: tuple[str, int], pickled: Payload) -> Definition | None:
         digest = self._sent.get(key)
@@ -72,14 +68,10 @@ class LargeValues:
                 return None
         except SerializationError:  # the shared memory with the copy was removed
             return None
-        self._remember(key, digest)
+        self._sent.put(key, digest)
         return Definition(digest, key[0], copy)
 
     def _new(self, key: tuple[str, int], pickled: Payload) -> Definition:
         definition = define(key[0], pickled)
-        self._remember(key, definition.digest)
+        self._sent.put(key, definition.digest)
         return definition
-
-    def _remember(self, key: tuple[str, int], digest: Digest) -> None:
-        """Note what was sent last. Another thread may have forgotten the value meanwhile."""
-        self._sent.put(key, digest)

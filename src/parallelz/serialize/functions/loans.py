@@ -15,16 +15,17 @@ import itertools
 import operator
 import os
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from parallelz.ids import Digest
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.captured import Survey
 from parallelz.serialize.by_value.pickler import DataPickler, SizeCounter
-from parallelz.serialize.functions.object_graph import Reduced
 from parallelz.serialize.mutable_members import Members, overlap
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.payload import JOINT, Call, Payload
+from parallelz.serialize.reducers.table import made_by
 from parallelz.system.signal_errors import pass_on_signal_error
 
 RATIO_MIN = 16
@@ -58,11 +59,7 @@ class Offer:
         if not is_small or overlap(self._others, memo):
             return None
         numbers = [self._numbers[key] for key in common]
-        lent = Reduced(lambda: (_borrow, (*self._key, numbers)))
-
-        def link(place: int) -> Reduced:
-            return Reduced(lambda: (operator.getitem, (lent, place)))
-
+        link = partial(made_by, operator.getitem, made_by(_borrow, *self._key, numbers))
         links = [(self._members[key], link(place)) for place, key in enumerate(common, 1)]
         pickled = payload.dump((JOINT, (*call, link(0)), {}), links=links)
         has_code = any(mark in pickled.data for mark in payload.by_value_markers())

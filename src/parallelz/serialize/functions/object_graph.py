@@ -19,7 +19,7 @@ import pickle
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property, partial
 from types import FunctionType
-from typing import Any, Protocol
+from typing import Protocol
 
 from parallelz.ids import Digest, digest_of
 from parallelz.protocol.buffers import size_of, view_of
@@ -51,6 +51,7 @@ from parallelz.serialize.namespace.variables import (
 )
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.reducers.arrays import with_fixed_arrays
+from parallelz.serialize.reducers.table import StandIn, made_by
 
 
 class Placed(Protocol):
@@ -109,19 +110,19 @@ class Graph(Variable):
         pickler = DataPickler(file, buffers.append, is_bare=self.is_bare)
         self.outside = pickler.outside
         self.outside += bases
-        stand_ins = [(each, Reduced(partial(pickler.put_outside, to))) for each, to in links]
+        stand_ins = [(each, StandIn(partial(pickler.put_outside, to))) for each, to in links]
 
         def tail() -> object:  # pickle calls it when it has read the value
             self.own = members_in(pickler.memo.copy())
             for each, _ in links:
                 self.own.pop(id(each), None)
-            self.code = [each for each in self.outside if type(each) not in (Graph, Reduced)]
+            self.code = [each for each in self.outside if type(each) not in (Graph, StandIn)]
             versions = [self.version, *(base.version for base in bases)]
             versions += [str(reset)] if reset else []
             version = repr((versions, self.code and digest_of_state(self.code)))
             return (tuple, ((list(self.own.values()), version),))
 
-        whole = Reduced(lambda: (_arrived, (value, Reduced(tail))))
+        whole = made_by(_arrived, value, StandIn(tail))
         try:
             dump_linked(pickler, file, whole, [*stand_ins, *payload.raw_links(value)])
         finally:
@@ -139,7 +140,7 @@ class Graph(Variable):
 
     def link(self, number: int | None = None) -> object:
         """Return what is unpickled as one of its members, or as the whole value."""
-        return Reduced(lambda: (_member, (self, number)))
+        return made_by(_member, self, number)
 
     @property
     def is_large(self) -> bool:
@@ -164,21 +165,6 @@ class Graph(Variable):
             _variable,
             (self.version, load, [*self.outside], self.is_shared or self.is_bare),
         )
-
-
-class Reduced:
-    """Is pickled as whatever a function returns at that moment."""
-
-    __slots__ = ("_reduce",)
-
-    def __init__(self, reduce: Callable[[], Any]) -> None:
-        self._reduce = reduce
-
-    def __reduce__(self) -> Any:  # noqa: ANN401 - a reduce value
-        return self._reduce()
-
-    def __hash__(self) -> int:
-        return id(self)  # with its own hash and no `__dict__`, it does not count as a member
 
 
 class Splitter:

@@ -18,6 +18,7 @@ from types import SimpleNamespace
 from typing import Protocol
 
 from parallelz.serialize.bytecode import READING_METHODS
+from parallelz.serialize.modules.files import tree_of
 from parallelz.system.signal_errors import pass_on_signal_error
 
 _ATOMS = (int, float, complex, str, bytes, type(None))
@@ -117,10 +118,7 @@ def _are_equal(value: object, constant: object) -> bool:
 @functools.lru_cache(maxsize=1024)
 def constants_in(text: str) -> Mapping[str, Constant]:
     """Return the variables of a module, also as ``Class.name``, that are set only once."""
-    try:
-        tree = ast.parse(text)
-    except _ERRORS:
-        return {}
+    tree = tree_of(text)
     counts = _counts_in(tree)
     # `from local_settings import *` may set any of them.
     return {} if counts["*"] else dict(_constants_of(tree.body, counts, ""))
@@ -178,10 +176,7 @@ def _constant(node: ast.expr) -> Constant | None:
 @functools.lru_cache(maxsize=1024)
 def settings_in(text: str) -> Mapping[str, Setting]:
     """Return the variables of a module that are set once, and then only by its functions."""
-    try:
-        tree = ast.parse(text)
-    except _ERRORS:
-        return {}
+    tree = tree_of(text)
     functions = {each.name: each for each in tree.body if isinstance(each, ast.FunctionDef)}
     rest = ast.Module([each for each in tree.body if not isinstance(each, ast.FunctionDef)], [])
     counts = _counts_in(rest)
@@ -222,10 +217,7 @@ def _names_in(node: ast.AST) -> set[str]:
 @functools.lru_cache(maxsize=1024)
 def used_by_import(text: str) -> frozenset[str]:
     """Return the names that code outside the functions of a module uses, as in calls."""
-    try:
-        nodes = list(_outside_functions(ast.parse(text)))
-    except _ERRORS:
-        return frozenset()
+    nodes = list(_outside_functions(tree_of(text)))
     decorators = [each for node in nodes for each in getattr(node, "decorator_list", ())]
     nodes += itertools.chain.from_iterable(map(ast.walk, decorators))
     names = {each.id for each in nodes if isinstance(each, ast.Name)}
@@ -241,25 +233,23 @@ def changed_in(text: str, *, by_import: bool = False) -> frozenset[str]:
     by_import
         Leave out what only its functions change.
     """
-    try:
-        tree = ast.parse(text)
-    except _ERRORS:
-        return frozenset()
+    tree = tree_of(text)
     nodes = _outside_functions(tree) if by_import else ast.walk(tree)
     return frozenset(itertools.chain.from_iterable(map(_names_changed_by, nodes)))
 
 
-def _outside_functions(node: ast.AST) -> Iterator[ast.AST]:
+def _outside_functions(tree: ast.AST) -> Iterator[ast.AST]:
     """Yield what runs when the module is imported."""
-    match node:
-        case ast.If(ast.Compare(ast.Name("__name__"))):
-            return
-        case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.Lambda():
-            yield node
-        case _:
-            yield node
-            for inner in ast.iter_child_nodes(node):
-                yield from _outside_functions(inner)
+    nodes = [tree]
+    for node in nodes:  # it grows meanwhile
+        match node:
+            case ast.If(ast.Compare(ast.Name("__name__"))):
+                continue
+            case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.Lambda():
+                pass
+            case _:
+                nodes += ast.iter_child_nodes(node)
+        yield node
 
 
 def _names_changed_by(node: ast.AST) -> Iterator[str]:

@@ -16,6 +16,7 @@ from typing import Any
 from parallelz.serialize.by_value.inherited import script_globals
 from parallelz.serialize.by_value.walk import functions_in, helpers_of
 from parallelz.serialize.bytecode import CHANGING_METHODS, facts_of
+from parallelz.serialize.modules.files import tree_of
 from parallelz.serialize.reducers.table import MAIN_MODULES
 
 Change = tuple[str, str] | int
@@ -66,12 +67,8 @@ def _changes_of(function: FunctionType) -> Iterator[Change]:
 
 @functools.lru_cache(maxsize=4096)
 def _uses_in(text: str) -> frozenset[_Use]:
-    try:
-        body = ast.parse(text).body
-    except (SyntaxError, ValueError, RecursionError):
-        return frozenset()
     found = set[_Use]()
-    for statement in body:
+    for statement in tree_of(text).body:
         owner = getattr(statement, "name", "")
         for node in ast.walk(statement):
             for each in getattr(node, "decorator_list", ()):  # called where it is defined

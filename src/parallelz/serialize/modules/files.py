@@ -1,16 +1,18 @@
-"""Reads the files of the user's own modules."""
+"""Reads the files of the user's own modules, and finds what they import."""
 
 from __future__ import annotations
 
+import ast
 import contextlib
 import functools
 import importlib.machinery
 import importlib.util
 import os
+import re
 import struct
 import sys
 import sysconfig
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from pathlib import Path
 from typing import Any
@@ -18,12 +20,13 @@ from typing import Any
 from parallelz.errors import PACKAGE_DIR
 from parallelz.ids import digest_of
 from parallelz.serialize.modules.bundles import Source
-from parallelz.serialize.modules.imported_names import has_late_imports, imports_in
 
 _STANDARD_LIBRARY = tuple(
     sysconfig.get_path(name) + os.sep for name in ("stdlib", "platstdlib")
 )
 _PACKAGE_DIRS = tuple(f"{os.sep}{name}{os.sep}" for name in ("site-packages", "dist-packages"))
+_LATE_IMPORT = re.compile(r"^(?!import\b|from\b).*\bimport\b", re.MULTILINE)
+_IMPORT = re.compile(r"^[ \t]*(?:import|from)\s.*", re.MULTILINE)
 
 
 def is_own_file(file: str | None) -> bool:
@@ -78,6 +81,14 @@ def has_changed(spec: ModuleSpec) -> bool:
         return False
     now = (int(status.st_mtime) & 0xFFFFFFFF, status.st_size & 0xFFFFFFFF)
     return is_written and flags == 0 and now != (time_s, size)
+
+
+def tree_of(text: str) -> ast.Module:
+    """Return the syntax tree of a module; an empty one if the text is no valid Python."""
+    try:
+        return ast.parse(text)
+    except (SyntaxError, ValueError, MemoryError, RecursionError):
+        return ast.Module([], [])
 
 
 def source_with(spec: ModuleSpec, text: str) -> Source:
@@ -158,3 +169,54 @@ def add_namespaces(sources: dict[str, Source]) -> None:
             spec = getattr(sys.modules.get(name), "__spec__", None)
             if name not in sources and getattr(spec, "origin", None) is None:
                 sources[name] = Source("", digest_of([]), "", is_package=True)
+
+
+# -- the modules that source code imports, without running it --------------------------
+
+
+@functools.lru_cache(maxsize=4096)
+def has_late_imports(text: str) -> bool:
+    """Return whether a module may import others in functions or under conditions."""
+    return _LATE_IMPORT.search(text) is not None
+
+
+@functools.lru_cache(maxsize=4096)
+def imports_in(text: str, package: str = "") -> tuple[str, ...]:
+    """Return the modules that source code may import, each after its parents.
+
+    Parameters
+    ----------
+    text
+        A module, or a cell of IPython, which may contain magics.
+    package
+        The package to which relative imports refer.
+    """
+    if "import" not in text:
+        return ()
+    try:
+        found = [*_imported_by(ast.parse(text), package)]
+    except (SyntaxError, ValueError):
+        found = []
+        for line in _IMPORT.findall(text):
+            try:
+                found += _imported_by(ast.parse(line.strip()), package)
+            except SyntaxError:  # a line of a longer statement, or of a string
+                continue
+    return tuple(dict.fromkeys(each for name in found for each in _with_parents(name)))
+
+
+def _with_parents(name: str) -> Iterator[str]:
+    parts = name.split(".")
+    return (".".join(parts[:end]) for end in range(1, len(parts) + 1))
+
+
+def _imported_by(tree: ast.AST, package: str) -> Iterator[str]:
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            yield from (each.name for each in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            home = package.split(".")[: -node.level + 1 or None] if node.level else []
+            origin = ".".join([*filter(None, home), *filter(None, [node.module])])
+            if origin:
+                yield origin
+                yield from (f"{origin}.{each.name}" for each in node.names if each.name != "*")

@@ -11,9 +11,11 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import weakref
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from types import FunctionType
+from typing import NamedTuple, Protocol
 
 from parallelz.lru import LRU
 from parallelz.serialize.mutable_members import Members, overlap
@@ -173,3 +175,22 @@ class SentTogether(NamedTuple):
         if self.reset_count != self.among.reset_count:
             return False
         return not self.variables or all(map(self.among.is_latest, self.variables))
+
+
+# -- which of them functions read; clients compare that with the names set on engines --
+
+
+class Observer(Protocol):
+    """Is notified of each function of ``__main__`` that is pickled."""
+
+    def note_reader(self, function: FunctionType, names: Sequence[str]) -> None:
+        """Record that this function reads these global names."""
+
+
+observers: weakref.WeakSet[Observer] = weakref.WeakSet()
+
+
+def note_shipped(function: FunctionType, names: Sequence[str]) -> None:
+    """Report that a function of ``__main__`` that reads these globals is being pickled."""
+    for observer in list(observers):
+        observer.note_reader(function, names)

@@ -11,6 +11,7 @@ import sys
 from collections.abc import Callable
 
 from parallelz.serialize.reducers.code import PYTHON, check_python
+from parallelz.serialize.reducers.table import made_by
 
 _dumps: Callable[[object], bytes] | None = None
 _loads: Callable[[bytes], object] | None = None
@@ -52,15 +53,7 @@ def dump_with_dill(obj: object) -> bytes | None:
     """Return the object pickled by dill, or None if dill was not chosen."""
     if _dumps is None or _loads is None:
         return None
-    return pickle.dumps(_Otherwise(_loads, _dumps(obj)), 5)
-
-
-class _Otherwise:
-    def __init__(self, loads: Callable[[bytes], object], data: bytes) -> None:
-        self._how = (PYTHON, loads, data)
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return (_load_otherwise, self._how)
+    return pickle.dumps(made_by(_load_otherwise, PYTHON, _loads, _dumps(obj)), 5)
 
 
 def _load_otherwise(python: str, loads: Callable[[bytes], object], data: bytes) -> object:

@@ -56,6 +56,26 @@ _GENERATORS = (
 )
 
 
+class StandIn:
+    """Is pickled as whatever a function returns at that moment."""
+
+    __slots__ = ("_reduce",)
+
+    def __init__(self, reduce: Callable[[], Any]) -> None:
+        self._reduce = reduce
+
+    def __reduce__(self) -> Any:  # noqa: ANN401 - a reduce value
+        return self._reduce()
+
+    def __hash__(self) -> int:
+        return id(self)  # with its own hash and no `__dict__`, it does not count as a member
+
+
+def made_by(function: Callable[..., object], *args: object) -> StandIn:
+    """Return what is unpickled as ``function(*args)``."""
+    return StandIn(lambda: (function, args))
+
+
 def reducers(*, is_bare: bool) -> dict[type, Reducer]:
     """Return the current table of reducers for pickle.
 

@@ -19,7 +19,8 @@ from types import FunctionType, ModuleType
 from typing import NamedTuple
 
 from parallelz.client.wire.pending.ledger import Ledger
-from parallelz.serialize.by_value.assigned_names import (
+from parallelz.serialize.by_value.walk import walk
+from parallelz.serialize.by_value.writers import (
     Assigned,
     assigned_by_cell,
     assigned_by_code,
@@ -27,11 +28,10 @@ from parallelz.serialize.by_value.assigned_names import (
     assigned_in_namespace,
     attributes_set_by,
 )
-from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.inspection import is_sent_by_value
 from parallelz.serialize.modules.user_modules import is_own
-from parallelz.serialize.namespace import shipped_globals
+from parallelz.serialize.namespace import variables
 from parallelz.serialize.payload import BOUND, Call
 from parallelz.system.warn_user import warn_user
 
@@ -87,7 +87,7 @@ class NameConflicts:
         self.checked: object = None
         self.mentioned: set[str] = set()
         self.written: set[str] = set()
-        shipped_globals.observers.add(self)
+        variables.observers.add(self)
 
     def is_set(self, name: str) -> bool:
         """Return whether this client has set a name on any engine."""
@@ -178,7 +178,7 @@ class NameConflicts:
         self._settings.clear()
 
     def note_reader(self, function: FunctionType, names: Sequence[str]) -> None:
-        """See `shipped_globals.Observer`."""
+        """See `variables.Observer`."""
         own = assigned_by_code(function.__code__)
         # A function that sets what it reads keeps a cache or a counter, on any engine.
         read = [name for name in names if name not in own.bound and name not in own.changed]
