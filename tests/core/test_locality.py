@@ -170,3 +170,28 @@ def test_full_host_gets_no_kept_tasks_unless_all_are_full(full: str, count: int)
         hosts.locations.sites[name].full_bytes = 150 * MB
     ran = run_map(hosts, 8)
     assert (len(ran[0]), len(ran[1])) == (8 - count, count)
+
+
+def test_task_that_must_fetch_anyway_avoids_a_host_where_others_wait() -> None:
+    hosts = TwoHosts()
+    locations = hosts.locations
+    locations.results["old-1"] = locations.hold("k", 90 * MB, "old-1", locations.sites["a"])
+    hosts.submit(), hosts.submit()
+    hosts.handle(
+        SubmitTask("client-2", b"g", 0.0, options=TaskOptions(inputs=["old-0", "old-1"]))
+    )
+    hosts.handle(ValueProvided("old-0", is_held=True))
+    assert hosts.handle(ValueProvided("old-1", is_held=True)) == [0]
+
+
+def test_task_that_must_fetch_does_not_pass_those_whose_inputs_are_there() -> None:
+    hosts = TwoHosts()
+    locations = hosts.locations
+    locations.results["old-1"] = locations.hold("k", MB, "old-1", locations.sites["a"])
+    hosts.submit(), hosts.submit()
+    options = TaskOptions(inputs=["old-0", "old-1"])
+    hosts.handle(SubmitTask("client-2", b"g", 0.0, options=options))
+    for task_id in options.inputs:
+        hosts.handle(ValueProvided(task_id, is_held=True))
+    actions = hosts.scheduler.handle(TaskFinished("client-0", "ok", 0.0, 0.0), "b", 0.0)
+    assert [each.number for each in actions if isinstance(each, PlaceBatch)] == [1]

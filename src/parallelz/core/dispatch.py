@@ -113,7 +113,7 @@ class Dispatcher:
         lane = self._roster.lane_of(task)
         if lane is not before:
             before.queue.remove(task)
-            lane.queue.push(task)
+            lane.queue.push(task, must_fetch=self._locality.must_fetch(task))
             self._roster.awake[lane.number] = lane
 
     def _fill_next_lane(self) -> None:

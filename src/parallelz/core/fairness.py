@@ -93,8 +93,11 @@ class FairQueue:
         self._priorities: list[int] = []  # ascending
         self.count = 0  # of tasks
 
-    def push(self, batch: Batch, *, first: bool = False) -> None:
-        """Add a batch behind those of its client and priority, or before them."""
+    def push(self, batch: Batch, *, first: bool = False, must_fetch: bool = False) -> None:
+        """Add a batch behind those of its client and priority, or before them.
+
+        `must_fetch`: its engine will wait for a transfer, so it does not pass other consumers.
+        """
         options, session_id = batch.options, batch.session_id
         priority = 0 if options is None else options.priority
         level = self._levels.get(priority)
@@ -112,7 +115,8 @@ class FairQueue:
         if first:
             line.batches.prepend(batch)
         elif options is not None and options.inputs:
-            if (before := line.consumers.get(batch.digest)) is None:
+            oldest = next(iter(line.consumers.values()), None) if must_fetch else None
+            if (before := line.consumers.get(batch.digest, oldest)) is None:
                 line.batches.prepend(batch)
             else:
                 line.batches.put_behind(before, batch)

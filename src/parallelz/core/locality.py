@@ -91,13 +91,24 @@ class Locality:
         lane = self._roster.lane_of(task)
 
         def cost(engine: Engine) -> tuple[int, float]:
-            return missing_bytes(values, engine.site), self._left_s(engine, now_s)
+            # While the engine waits for a transfer, so do the other tasks of its site.
+            weight = 1 if self._first_at(lane, engine.site) is None else 2
+            return weight * missing_bytes(values, engine.site), self._left_s(engine, now_s)
 
         best = min(
             (e for e in self._near(values, lane) if e.takes_tasks), key=cost, default=None
         )
         if best is not None:
             task.home, self.due_s = best.site, now_s + PERIOD_S
+
+    def must_fetch(self, task: Batch) -> bool:
+        """Return whether the home of a task lacks some of its inputs."""
+        return missing_bytes(self._inputs_of(task), task.home) > 0
+
+    def _first_at(self, lane: Lane, site: str) -> Batch | None:
+        """Return the first ready task that has the needs of a lane, and this home."""
+        own = self._roster.lanes.get(lane.needs._replace(site=site)) if site else None
+        return None if own is None else own.queue.head()
 
     def runs_of(self, batch: Batch, now_s: float) -> Iterator[tuple[int, int, str]]:
         """Yield the first number, the end and the site of each run of a ready batch."""
@@ -144,10 +155,7 @@ class Locality:
             is_served = any(engine.takes_tasks for engine in lane.engines.values())
             return None if is_served else wide.engines[idle.id]
         thief = min(engines, key=lambda engine: missing_bytes(values, engine.site))
-        own = (
-            self._roster.lanes.get(lane.needs._replace(site=thief.site)) if thief.site else None
-        )
-        if own is not None and (first := own.queue.head()) and first.priority >= task.priority:
+        if (own := self._first_at(lane, thief.site)) and own.priority >= task.priority:
             return None  # it has work whose data need not move
         more_bytes = missing_bytes(values, thief.site) - missing_bytes(values, task.home)
         if not values:  # a sibling
