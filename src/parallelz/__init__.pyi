@@ -11,9 +11,8 @@ from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.recorded import AsyncHubResult
 from parallelz.client.results.saved import load
 from parallelz.client.views.balanced import LoadBalancedView
-from parallelz.client.views.direct import BroadcastView
 from parallelz.client.views.dependencies import Dependency
-from parallelz.client.views.direct import DirectView
+from parallelz.client.views.direct import BroadcastView, DirectView
 from parallelz.client.views.executor import TaskFuture, ViewExecutor
 from parallelz.client.views.remote import ParallelFunction, RemoteFunction, parallel, remote
 from parallelz.cluster import Cluster

@@ -2,6 +2,7 @@
 
 import pytest
 from simulation.faults import Faults
+from simulation.invariants import remains
 from simulation.simulation import Simulation
 from simulation.work import SimWork
 from simulation.workload import Workload
@@ -47,7 +48,7 @@ def test_an_engine_whose_greeting_is_read_after_its_line_broke_is_not_taken_for_
         line.break_here()
     cluster.advance(SUPERVISOR_GRACE_S + 1.0)
     assert engine_ids(cluster) == [e for e in before if e != engine.engine_id]
-    assert not any(cluster.controller.remains().values())
+    assert not any(remains(cluster.controller).values())
 
 
 def test_what_a_dead_client_had_sent_is_read_to_the_end(cluster):
@@ -68,7 +69,7 @@ def test_what_a_dead_client_had_sent_is_read_to_the_end(cluster):
     cluster.advance(3.0)
     watch = cluster.controllers.watch
     assert [watch.end_of(task_id).status for task_id in client.plans] == ["ok"] * 36
-    assert not any(cluster.controller.remains().values())
+    assert not any(remains(cluster.controller).values())
 
 
 def test_an_engine_that_is_given_up_and_lives_comes_back_as_the_one_it_was(

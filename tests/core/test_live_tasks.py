@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from hypothesis import given
 from hypothesis import strategies as st
+from simulation.invariants import validate_tasks
 
 from parallelz.core.batch import Batch, Chain
 from parallelz.core.live_tasks import BATCH_COUNT_MAX, LiveTasks
@@ -27,7 +28,7 @@ def test_tasks_are_found_also_in_a_batch_that_begins_in_another_block() -> None:
     assert tasks.at(ME, 2 * BATCH_COUNT_MAX - 2) is long
     assert tasks.at(ME, 2 * BATCH_COUNT_MAX - 1) is None
     assert tasks.at(ME, 0) is None
-    tasks.validate()
+    validate_tasks(tasks)
 
 
 def test_whoever_names_tasks_gets_batches_of_just_these() -> None:
@@ -37,7 +38,7 @@ def test_whoever_names_tasks_gets_batches_of_just_these() -> None:
     named = tasks.exactly([*ids(3, 4, 8, 9, 10, 11, 40), TaskId("you-1"), TaskId("nonsense")])
     assert [(part.number, part.count) for part in named] == [(3, 2), (8, 2), (10, 2)]
     assert len(tasks) == 20
-    tasks.validate()
+    validate_tasks(tasks)
 
 
 def test_tasks_that_are_named_twice_are_found_once_and_hide_no_others() -> None:
@@ -73,6 +74,6 @@ def test_splitting_and_removing_lose_nothing(
             live -= set(range(part.number, part.end))
             chain.remove(part)
             tasks.remove(part)
-        tasks.validate()
+        validate_tasks(tasks)
     assert len(tasks) == chain.count == len(live)
     assert [n for each in chain for n in range(each.number, each.end)] == sorted(live)

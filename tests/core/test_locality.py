@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from simulation.invariants import validate
 
 from parallelz.core.events import EngineArrived, EngineLost, PlaceBatch, Tick, ValueProvided
 from parallelz.core.locations import CONTROLLER, Fetch, Locations
@@ -124,7 +125,7 @@ def run_map(hosts: TwoHosts, count: int, slow_id: int | None = None) -> dict[int
         ran[placed.engine_id].append(placed.number)
         finished = TaskFinished(f"client-{placed.number}", "ok", now_s, now_s := now_s + 1)
         waiting += hosts.scheduler.handle(finished, "ab"[placed.engine_id], now_s)
-        hosts.scheduler.validate()
+        validate(hosts.scheduler)
     return ran
 
 

@@ -8,6 +8,7 @@ import random
 import pytest
 from benchmarks.needs import busy_share
 from helpers_core import ME, NOBODY, ended, engine_session, finish, lose, placed, task
+from simulation.invariants import validate
 
 from parallelz.core.demand import Change, Demand
 from parallelz.core.events import (
@@ -53,7 +54,7 @@ class Play:
     def __call__(self, event, source=ME):
         self.now_s += 0.001
         actions = self.core.handle(event, source, self.now_s)
-        self.core.validate()
+        validate(self.core)
         self.running.update(placed(actions))
         self.warnings += [action.text for action in actions if isinstance(action, Warn)]
         return actions

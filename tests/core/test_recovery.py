@@ -20,6 +20,7 @@ from helpers_core import (
 )
 from hypothesis import given
 from hypothesis import strategies as st
+from simulation.invariants import validate
 
 from parallelz.core.events import (
     Action,
@@ -63,7 +64,7 @@ class Restarted:
     def do(self, event: object, source: SessionId = NOBODY) -> list[Action]:
         self.now_s += 0.001
         actions = self.scheduler.handle(event, source, self.now_s)  # type: ignore[arg-type]
-        self.scheduler.validate()
+        validate(self.scheduler)
         return actions
 
     def loaded(self) -> list[Action]:

@@ -21,6 +21,7 @@ from helpers_core import (
     submit_map,
     task,
 )
+from simulation.invariants import validate
 
 from parallelz.core.events import (
     Action,
@@ -197,7 +198,7 @@ class Stage:
 
     def perform(self, command: str) -> str:
         if command.startswith("story "):
-            story = self.scheduler.story(task(int(command.removeprefix("story "))))
+            story = self.scheduler.board.story(task(int(command.removeprefix("story "))))
             moves = [(f"{t.start.value} -> {t.finish.value}", t.cause) for t in story]
             return "\n".join(f"{move:<20}{cause}" for move, cause in moves)
         if command.startswith("why "):
@@ -206,7 +207,7 @@ class Stage:
             self.now_s += float(command.split()[1])
         event, source = parse(command)
         actions = self.scheduler.handle(event, source, self.now_s)
-        self.scheduler.validate()
+        validate(self.scheduler)
         return "\n".join(line for a in actions if (line := describe(a))) or "nothing"
 
 

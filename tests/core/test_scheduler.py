@@ -19,6 +19,7 @@ from helpers_core import (
     submit_map,
     task,
 )
+from simulation.invariants import validate
 
 from parallelz.core.events import (
     Action,
@@ -65,7 +66,7 @@ class Play:
     def __call__(self, event: Event, source: SessionId = ME) -> list[Action]:
         self.now_s += 0.001
         actions = self.scheduler.handle(event, source, self.now_s)
-        self.scheduler.validate()
+        validate(self.scheduler)
         return actions
 
     def finish(
@@ -90,7 +91,7 @@ def test_events_that_come_together_may_be_taken_in_before_anything_is_placed() -
         event = submit(number)
         assert placed(scheduler.handle(event, ME, play.now_s, places=False)) == []
     assert placed(scheduler.place(play.now_s)) == [(0, 0), (1, 1)]
-    scheduler.validate()
+    validate(scheduler)
     for number in (0, 1):
         event = finish(number)
         actions = scheduler.handle(event, engine_session(number), play.now_s, places=False)
@@ -612,7 +613,7 @@ def test_story_tells_what_happened() -> None:
     play = Play(1)
     play(submit(0))
     play.finish(0, 0)
-    moves = [(line.start, line.finish) for line in play.scheduler.story(task(0))]
+    moves = [(line.start, line.finish) for line in play.scheduler.board.story(task(0))]
     assert moves == [
         (TaskState.WAITING, TaskState.READY),
         (TaskState.READY, TaskState.PLACED),

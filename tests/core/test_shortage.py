@@ -7,6 +7,7 @@ from collections.abc import Callable
 import msgspec
 import pytest
 from helpers_core import ME, NOBODY, arrive, lose, submit
+from simulation.invariants import validate
 
 from parallelz.core.events import Action, EndBatch, EnginesMissed, Event, PlaceBatch, Warn
 from parallelz.core.scheduler import Scheduler
@@ -26,7 +27,7 @@ def handle() -> Handle:
 
     def handle(event: Event, source: SessionId = NOBODY) -> list[Action]:
         actions = scheduler.handle(event, source, 1.0)
-        scheduler.validate()
+        validate(scheduler)
         return actions
 
     handle(arrive(0, ["gpu"]))

@@ -24,6 +24,7 @@ from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import PeerInfo
 from parallelz.store.argument_files import ArgumentFiles
 from parallelz.transport.security import ClusterSecrets
+from simulation.invariants import validate
 from simulation.network import ControllerKilled, Network
 from simulation.peers import SimRecorder, token_of
 from simulation.timeline import Timeline
@@ -215,7 +216,7 @@ class Controllers:
             raise TooBusy(f"the controller was not quiet after {TURNS_MAX} turns")
         try:
             self.current.turn()
-            self.current.validate()
+            validate(self.scheduler)
         except ControllerKilled:
             self._replace()
 

@@ -29,6 +29,7 @@ from parallelz.protocol.envelope import Envelope
 from parallelz.protocol.roles import ToClient, ToDepot, ToEngine
 from parallelz.transport.security import ClusterSecrets
 from simulation.host_models import Client, Disk, Engine, Host
+from simulation.invariants import validate
 
 STEPS_MAX = 100_000
 DECODERS = {
@@ -73,7 +74,9 @@ class World:
         self.seen["results from disk"] += len(self.disk.files)
         self.tasks.data.begin_recovery(self.now_s)
         for task_id, status in self.client.ends.items():  # as the history knows them
-            self.scheduler.board.ended.add("client", number_of(task_id), 0, ok=status == "ok")
+            self.scheduler.board.ended.of("client").add(
+                number_of(task_id), 0, ok=status == "ok"
+            )
         for peer in self.peers.values():
             if peer.is_alive:
                 peer.connect()
@@ -128,7 +131,7 @@ class World:
 
     def flush(self):
         self.tasks.place(self.now_s)
-        self.scheduler.validate()
+        validate(self.scheduler)
         links = list(self.sessions.dirty)
         self.sessions.dirty.clear()
         for link in filter(lambda link: link.sender.waiting, links):

@@ -8,10 +8,12 @@ in their order (`core.board.Board.last_moves`).
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
+from parallelz.core.board import Move
 from parallelz.core.stopping import INTERRUPT_GRACE_S
-from parallelz.core.task import TaskState, Transition
-from parallelz.ids import EngineId, SessionId, TaskId, session_of
+from parallelz.core.task import TaskState
+from parallelz.ids import EngineId, SessionId, TaskId, session_of, task_id_of
 from parallelz.protocol.messages import Dependency, EngineInfo, TaskOptions
 from simulation.timeline import WALL_CLOCK_ORIGIN_S
 from simulation.watch import Decision, Snapshot
@@ -234,6 +236,27 @@ class Rules:
 
 def _counts(dependency: Dependency, end: Decision) -> bool:
     return dependency.success if end.status == "ok" else dependency.failure
+
+
+class Transition(NamedTuple):
+    """One line of a task's story."""
+
+    now_s: float
+    task_id: TaskId
+    start: TaskState
+    finish: TaskState
+    cause: str
+    engine_id: EngineId | None
+
+
+def transitions_of(moves: Iterable[Move]) -> Iterator[Transition]:
+    """Yield a line for each task of each batch that has moved."""
+    for move in moves:
+        for number in range(move.number, move.end):
+            task_id = task_id_of(move.session_id, number)
+            yield Transition(
+                move.now_s, task_id, move.start, move.finish, move.cause, move.engine_id
+            )
 
 
 class MoveRules:

@@ -31,11 +31,12 @@ from simulation.controllers import Controllers
 from simulation.engines import SimEngine
 from simulation.faults import FaultPlan, Faults
 from simulation.history import RecordLog, WitnessStore
+from simulation.invariants import remains
 from simulation.network import Network
 from simulation.peers import SimProcess, SimRecorder, SimSupervisor
 from simulation.promises import Promises
 from simulation.reservations import left_reserved
-from simulation.rules import MoveRules, Rules, unix_s
+from simulation.rules import MoveRules, Rules, transitions_of, unix_s
 from simulation.timeline import Timeline
 from simulation.work import Witness
 from simulation.workload import LABELS, RESOURCES, Script, Workload
@@ -374,7 +375,7 @@ class Simulation:
     def _unrest(self) -> list[str]:
         """Return what is still to come, in words."""
         unrest = [
-            f"{count} {what}" for what, count in self.controller.remains().items() if count
+            f"{count} {what}" for what, count in remains(self.controller).items() if count
         ]
         if self.controllers.is_away:
             unrest.append("the controller is away")
@@ -455,8 +456,7 @@ class Simulation:
         rules = MoveRules(plans, watch, watch.engines, late_s)
         lines = scheduler.board.last_moves(STORY_LENGTH_MAX)
         if len(lines) < STORY_LENGTH_MAX:  # otherwise the oldest are missing
-            moves = (line.of(n) for line in lines for n in range(line.number, line.end))
-            yield from rules.broken(moves)
+            yield from rules.broken(transitions_of(lines))
 
     def _sound_engines(self) -> dict[SessionId, float]:
         """Return engines that nothing kept apart from the controller, and when they ended.

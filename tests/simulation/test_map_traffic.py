@@ -21,6 +21,7 @@ from parallelz.protocol.messages import (
     TasksDropped,
 )
 from parallelz.protocol.slices import SLICE_COUNT_MAX
+from simulation.invariants import validate
 
 LATENCY_S = 0.0002
 OTHER = SessionId("other")
@@ -129,7 +130,7 @@ class World:
             else:
                 self.now_s, _, call, args = heapq.heappop(self._events)
                 call(*args)
-        self.scheduler.validate()
+        validate(self.scheduler)
         assert not len(self.scheduler.tasks)
         return self
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 
 from helpers_core import NOBODY, engine_session
+from simulation.invariants import validate
 
 from parallelz.core.events import (
     Action,
@@ -235,7 +236,7 @@ class Cluster:
 
     def check_state(self) -> None:
         """What must hold between any two events."""
-        self.scheduler.validate()
+        validate(self.scheduler)
         for task_id, known in self.known.items():
             limit = 1 + max(known.options.retries, 0)
             assert known.starts <= limit, f"{task_id} started {known.starts} times"

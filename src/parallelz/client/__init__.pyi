@@ -5,8 +5,7 @@ from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.recorded import AsyncHubResult
 from parallelz.client.views.balanced import LoadBalancedView
-from parallelz.client.views.direct import BroadcastView
-from parallelz.client.views.direct import DirectView
+from parallelz.client.views.direct import BroadcastView, DirectView
 from parallelz.client.views.view import View
 
 __all__ = [

@@ -240,26 +240,6 @@ class Controller:
             due_s = self._outbox.ack_by_s
         return due_s
 
-    def remains(self) -> dict[str, int]:
-        """Return the sizes of all temporary state; all are 0 when the cluster is idle."""
-        links = [link for session in self._sessions.by_id.values() for link in session.links]
-        return {
-            "live tasks": len(self._scheduler.tasks),
-            "payloads": self._tasks.payload_count,
-            "messages to send": sum(len(link.sender.waiting) for link in links),
-            "envelopes kept": sum(link.sender.kept_count for link in links),
-            "envelopes not acknowledged": self._recording.held_count,
-            "records": self._recording.unrecorded_count,
-            "requests": self._requests.open_count,
-            "suspects": self._membership.suspect_count,
-            "returns": self._rejoining.open_count,
-            "files of arguments": self._recording.spilled.file_count,
-        }
-
-    def validate(self) -> None:
-        """Check all invariants of the core. Takes time linear in the number of tasks."""
-        self._scheduler.validate()
-
     # -- taking in -------------------------------------------------------------------------
 
     def _receive(self, arrival: Arrival, now_s: float) -> None:

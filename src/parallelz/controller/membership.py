@@ -490,11 +490,6 @@ class Membership:
 
     # -- time ------------------------------------------------------------------------------
 
-    @property
-    def suspect_count(self) -> int:
-        """Number of absent peers that are waited for."""
-        return len(self._suspects)
-
     def next_deadline_s(self) -> float | None:
         """Return when `check_timers` has something to do."""
         if self._recorded:

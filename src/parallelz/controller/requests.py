@@ -109,12 +109,6 @@ class Requests:
         # Requests that wait for supervisors to join, and until when.
         self._postponed: list[tuple[Session, ShutdownEngines, float]] = []
 
-    @property
-    def open_count(self) -> int:
-        """Number of requests that wait for other peers."""
-        own_count = len(self._orders) + len(self._postponed)
-        return own_count + self._recording.question_count
-
     def handle(
         self, session: Session, message: Message, buffers: Sequence[Buffer], now_s: float
     ) -> None:

@@ -15,7 +15,7 @@ from itertools import islice, starmap
 from typing import NamedTuple
 
 from parallelz.core.alarms import Alarm, Alarms
-from parallelz.core.batch import Batch, is_particular
+from parallelz.core.batch import Batch
 from parallelz.core.dependencies import News, Wait, Waits
 from parallelz.core.ended import Blame, EndedTasksByClient
 from parallelz.core.events import Action, EndBatch, PlaceBatch, RecallTasks
@@ -29,13 +29,11 @@ from parallelz.core.task import (
     ENDED,
     PLACED,
     READY,
-    WAITING,
     InvalidTransition,
     Stop,
     TaskState,
-    Transition,
 )
-from parallelz.ids import NOWHERE, EngineId, SessionId, TaskId, parse_task_id, task_id_of
+from parallelz.ids import NOWHERE, EngineId, SessionId, TaskId, parse_task_id
 from parallelz.protocol.answers import CANCELLED
 from parallelz.protocol.messages import ErrorInfo, Status
 from parallelz.protocol.states import is_failure
@@ -67,13 +65,6 @@ class Move(NamedTuple):
     finish: TaskState
     cause: str
     engine_id: EngineId | None
-
-    def of(self, number: int) -> Transition:
-        """Return the line of the story of one task."""
-        task_id = task_id_of(self.session_id, number)
-        return Transition(
-            self.now_s, task_id, self.start, self.finish, self.cause, self.engine_id
-        )
 
 
 _Move = tuple[float, SessionId, int, int, TaskState, TaskState, str, EngineId | None]
@@ -150,14 +141,11 @@ class Board:
         batch.state = finish
         batch.engine_id = engine_id
 
-    def story(self, task_id: TaskId) -> list[Transition]:
+    def story(self, task_id: TaskId) -> list[Move]:
         """Return what happened to a task, oldest first, as far back as the story reaches."""
         session_id, number = parse_task_id(task_id) or (SessionId(""), -1)
-        return [
-            move.of(number)
-            for move in starmap(Move, self._moves)
-            if move.number <= number < move.end and move.session_id == session_id
-        ]
+        moves = starmap(Move, self._moves)
+        return [m for m in moves if m.number <= number < m.end and m.session_id == session_id]
 
     def last_moves(self, count: int) -> list[Move]:
         """Return the latest changes of all tasks, oldest first."""
@@ -213,15 +201,12 @@ class Board:
 
         The engine would refuse each of them in turn, because their initializer failed there.
         """
-        queue = self.roster.lane_of(task).queue
-        while (batch := queue.first_of(task.session_id)) and batch.digest == task.digest:
-            queue.remove(batch)
+        before = self.roster.lane_of(task)
+        while (batch := before.queue.first_of(task.session_id)) and batch.digest == task.digest:
             batch.refused = (*batch.refused, engine.id)
             batch.home = ""
             self.refusals[batch.id] = self.refusals[task.id]
-            lane = self.roster.lane_of(batch)
-            lane.queue.push(batch)
-            self.roster.awake[lane.number] = lane
+            lane = self.roster.change_lane(batch, before)
             if not lane.engines:
                 error = ErrorInfo("ImpossibleDependency", self._why_impossible(batch))
                 self.end(batch, "impossible", error=error)
@@ -445,7 +430,8 @@ class Board:
         ok = status == "ok"
         session_id, number, count = batch.session_id, batch.number, batch.count
         self.ended_counts[status] += count
-        self.ended.add(session_id, number, engine_id, ok=ok, count=count)
+        if (ended := self.ended.by_client.get(session_id)) is not None:
+            ended.add(number, engine_id, ok=ok, count=count)
         self.actions.append(
             EndBatch(
                 session_id,
@@ -493,7 +479,8 @@ class Board:
                 )
                 self.failed.append(failed)
             blame = Blame(name, how, root or f"{name} {how}")
-            self.ended.add_blame(batch.session_id, number, blame)
+            if (ended := self.ended.by_client.get(batch.session_id)) is not None:
+                ended.blames.put(number, blame)
             if task_id in self.waits.by_task:
                 news = News(task_id, ok=False, engine_id=engine_id, **blame._asdict())
                 self._news.append(news)
@@ -504,10 +491,7 @@ class Board:
             task = wait.task
             if task.state is ENDED or not task.unresolved:
                 continue  # another of its dependencies ended it first
-            error = self.apply(wait)
-            if error is not None:
-                how = f"could not run as {wait.root}" if wait.root else ""
-                self.end(task, "impossible", error=error, how=how, root=wait.root)
+            if not self.apply(wait):
                 continue
             task.unresolved -= 1
             if task.state is READY and task.engine_ids:
@@ -516,7 +500,15 @@ class Board:
                 last = wait.last
                 self.make_ready(task, "submitted" if last is None else f"after {last.task_id}")
 
-    def apply(self, wait: Wait) -> ErrorInfo | None:
+    def apply(self, wait: Wait) -> bool:
+        """Act on a decided wait; return False if that has ended its task as impossible."""
+        error = self._restrict(wait)
+        if error is not None:
+            how = f"could not run as {wait.root}" if wait.root else ""
+            self.end(wait.task, "impossible", error=error, how=how, root=wait.root)
+        return error is None
+
+    def _restrict(self, wait: Wait) -> ErrorInfo | None:
         """Restrict a task to the engines that a decided wait allows.
 
         Return an error if none is left.
@@ -558,39 +550,3 @@ class Board:
         else:
             error = ErrorInfo("TaskAborted", CANCELLED)
             self.end(task, "aborted", engine_id=engine.id, error=error, ran_s=ran_s)
-
-    # -- checks ----------------------------------------------------------------------------
-
-    def validate(self) -> None:
-        """Check every invariant, for tests: takes time linear in the number of tasks."""
-        queued: dict[int, int] = {}  # by identity
-        for queue in (
-            *(lane.queue for lane in self.roster.lanes.values()),
-            *(engine.direct for engine in self.roster.engines.values()),
-        ):
-            batches = queue.batches()
-            assert queue.count == sum(batch.count for batch in batches)
-            for batch in batches:
-                queued[id(batch)] = queued.get(id(batch), 0) + 1
-        for engine in self.roster.engines.values():
-            assert engine.placed.count == sum(batch.count for batch in engine.placed)
-            for batch in engine.placed:
-                assert batch.engine_id == engine.id, batch
-        for batch in self.tasks.batches():
-            is_placed = batch.state is PLACED
-            assert (batch.engine_id is not None) == is_placed, batch
-            may_wait = batch.state is READY and batch.id in self.direct_inputs
-            assert may_wait or (batch.state is WAITING) == bool(batch.unresolved), batch
-            assert queued.get(id(batch), 0) == (batch.state is READY), batch
-            assert batch.state is not ENDED, batch
-            assert batch.count == 1 or not is_particular(batch.options), batch
-            if batch.engine_id is not None:
-                assert batch.chain is self.roster.engines[batch.engine_id].placed, batch
-        self.tasks.validate()
-        self.roster.validate()
-        self.locations.validate()
-        self.planner.validate()
-        for lane in self.roster.lanes.values():
-            head, barred = lane.queue.head(), getattr(lane.room, "barred", ())
-            idle = [e for e in lane.engines.values() if e.rank == 0 and e.id not in barred]
-            assert head is None or not idle or lane.needs.is_planned, f"idle engine for {head}"

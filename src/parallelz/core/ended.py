@@ -52,7 +52,7 @@ class EndedTasks:
         # Twice the engine, plus ok: of the latest tasks, and of those before them.
         self._details: dict[int, int] = {}
         self._earlier_details: dict[int, int] = {}
-        self._blames: LRU[int, Blame] = LRU(DETAILS_COUNT_MAX)
+        self.blames: LRU[int, Blame] = LRU(DETAILS_COUNT_MAX)  # of the latest failures
 
     def arrive(self, end: int) -> None:
         """Record that a task has arrived, whose number is one less than `end`."""
@@ -112,14 +112,6 @@ class EndedTasks:
             return True
         return bool(self._partial.get(block, 0) >> bit & 1)
 
-    def add_blame(self, number: int, blame: Blame) -> None:
-        """Record why a task failed, for the latest `DETAILS_COUNT_MAX` failures."""
-        self._blames.put(number, blame)
-
-    def blame(self, number: int) -> Blame | None:
-        """Return why a task failed, if that is still known."""
-        return self._blames.get(number)
-
     def details(self, number: int) -> End | None:
         """Return how a task ended, if that is still known."""
         code = self._details.get(number, self._earlier_details.get(number))
@@ -130,48 +122,19 @@ class EndedTasksByClient:
     """The ended tasks of all clients that may still refer to them."""
 
     def __init__(self) -> None:
-        self._clients: dict[SessionId, EndedTasks] = {}
+        self.by_client: dict[SessionId, EndedTasks] = {}
 
     def of(self, session_id: SessionId) -> EndedTasks:
         """Return the ended tasks of a client; callers may add to them."""
-        ended = self._clients.get(session_id)
+        ended = self.by_client.get(session_id)
         if ended is None:
-            ended = self._clients[session_id] = EndedTasks()
+            ended = self.by_client[session_id] = EndedTasks()
         return ended
-
-    def is_passed(self, session_id: SessionId, number: int) -> bool:
-        """Whether a task of a client has arrived already or can never arrive."""
-        ended = self._clients.get(session_id)
-        return ended is not None and ended.is_passed(number)
-
-    def forget(self, session_id: SessionId) -> None:
-        """Forget a client's tasks."""
-        self._clients.pop(session_id, None)
-
-    def add(
-        self,
-        session_id: SessionId,
-        number: int,
-        engine_id: EngineId,
-        *,
-        ok: bool,
-        count: int = 1,
-    ) -> None:
-        """Record how consecutive tasks ended, if the client may still refer to them."""
-        ended = self._clients.get(session_id)
-        if ended is not None:
-            ended.add(number, engine_id, ok=ok, count=count)
-
-    def add_blame(self, session_id: SessionId, number: int, blame: Blame) -> None:
-        """Record why a task failed, if the client may still refer to it."""
-        ended = self._clients.get(session_id)
-        if ended is not None:
-            ended.add_blame(number, blame)
 
     def blame_of(self, task_id: TaskId) -> Blame:
         """Return the cause of a task's failure, for its dependent tasks."""
-        ended = self._clients.get(session_of(task_id))
-        blame = None if ended is None else ended.blame(number_of(task_id))
+        ended = self.by_client.get(session_of(task_id))
+        blame = None if ended is None else ended.blames.get(number_of(task_id))
         return blame or Blame(task_id, "failed", f"{task_id} failed")
 
     def find(self, task_id: TaskId) -> End | None:
@@ -181,5 +144,5 @@ class EndedTasksByClient:
 
     def details(self, session_id: SessionId, number: int) -> End | None:
         """Return how a task of a client ended; see `find`."""
-        ended = self._clients.get(session_id)
+        ended = self.by_client.get(session_id)
         return None if ended is None else ended.details(number)

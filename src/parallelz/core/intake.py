@@ -14,7 +14,6 @@ from parallelz.core.alarms import Alarm
 from parallelz.core.batch import Batch, is_particular
 from parallelz.core.board import HOW, Board
 from parallelz.core.dependencies import News, Wait
-from parallelz.core.early import EarlyStops
 from parallelz.core.ended import GONE, End
 from parallelz.core.events import (
     AskValues,
@@ -29,6 +28,7 @@ from parallelz.core.live_tasks import BATCH_COUNT_MAX
 from parallelz.core.needs import needs_of
 from parallelz.core.recovery import Recovery
 from parallelz.core.shortage import HOW_TO_START
+from parallelz.core.stopping import EarlyStops
 from parallelz.core.task import READY, WAITING
 from parallelz.ids import NOWHERE, Digest, EngineId, SessionId, TaskId, number_of, parse_task_id
 from parallelz.protocol.messages import (
@@ -141,9 +141,7 @@ class Intake:
         for wait in self._waits_of(batch, options) if is_ordered or options.inputs else ():
             if wait.verdict is None:
                 batch.unresolved += 1
-            elif (reason := board.apply(wait)) is not None:
-                how = f"could not run as {wait.root}" if wait.root else ""
-                board.end(batch, "impossible", error=reason, how=how, root=wait.root)
+            elif not board.apply(wait):
                 return
         if options.wait_timeout_s > 0:
             board.alarms.set(batch.id, Alarm.UNPLACED, board.now_s + options.wait_timeout_s)
@@ -302,7 +300,7 @@ class Intake:
 
     def forget(self, session_id: SessionId) -> None:
         """Forget a client that is gone; ask others for the input values that it held."""
-        self._board.ended.forget(session_id)
+        self._board.ended.by_client.pop(session_id, None)
         self._roster.shares.forget(session_id)
         self.early_stops.forget(session_id)
         self.recovery.client_has_returned(session_id)

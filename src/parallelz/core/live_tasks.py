@@ -110,21 +110,6 @@ class LiveTasks:
             del self._clients[batch.session_id]  # a dict never shrinks by itself
         self._count -= batch.count
 
-    def validate(self) -> None:
-        """Check that each task is in one batch, and can be found."""
-        assert self._count == sum(batch.count for batch in self.batches())
-        for session_id, client in self._clients.items():
-            end = 0
-            for batch in self.of(session_id):
-                number = batch.number
-                assert client.batches[number] is batch, batch
-                assert batch.session_id == session_id, batch
-                assert number >= end, batch
-                assert batch.count > 0, batch
-                end = batch.end
-                assert client.at(end - 1) is batch, batch
-                assert client.at(end) is client.batches.get(end), batch
-
     # -- finding ---------------------------------------------------------------------------
 
     def find(self, task_id: TaskId) -> Batch | None:

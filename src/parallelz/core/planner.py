@@ -478,21 +478,6 @@ class Planner:
         )
         return [Warn(outer.session_id, text)]
 
-    def validate(self) -> None:
-        """Check that exactly the placed tasks have reservations, and that none is in vain."""
-        for host in self.hosts.by_key.values():
-            placed = {t: e for e in host.engines.values() for t in e.placed if _reserves(t)}
-            assert host.booked == placed, host.peer
-            assert host.reserved_bytes == sum(options_of(t).memory_bytes for t in placed)
-            held = [engine for engine in host.engines.values() if engine.is_held]
-            if host not in self.claims and host not in self.hosts.changed:
-                count = len({*placed.values()}) + host.owed_count(placed)
-                assert len(held) >= min(count, len(host.engines)), host.peer
-                assert sum(not e.placed for e in held) <= host.owed_count(placed), host.peer
-        limited = (t for h in self.hosts.by_key.values() for t in h.booked)
-        count = sum(bool(options_of(task).running_count_max) for task in limited)
-        assert count == sum(limits.total() for limits in self.hosts.groups.values())
-
 
 def _reserves(task: Batch) -> bool:
     needs = options_of(task)

@@ -29,7 +29,8 @@ from typing import NamedTuple
 from parallelz.core.batch import Batch
 from parallelz.core.board import Board
 from parallelz.core.events import AnnounceLoss, EngineLost, ResultKept, StopTask
-from parallelz.core.roster import Engine
+from parallelz.core.needs import needs_of
+from parallelz.core.roster import Engine, loss_message
 from parallelz.core.task import PLACED, WAITING, Hold, Stop
 from parallelz.ids import NOWHERE, EngineId, SessionId, TaskId, session_of
 from parallelz.protocol.messages import (
@@ -59,17 +60,11 @@ class Loss(NamedTuple):
 
     def may_have_had(self, task: Batch) -> bool:
         """Return whether a task may have been placed on the engine."""
-        options = task.options
-        if task.engine_ids is not None:
-            return self.engine.engine_id in task.engine_ids
-        if options is None:
-            return True
-        has = self.engine.resources
-        return (
-            (options.engine_ids is None or self.engine.engine_id in options.engine_ids)
-            and set(options.labels) <= set(self.engine.labels)
-            and all(has.get(name, 0.0) >= need for name, need in options.resources.items())
-        )
+        targets: Sequence[EngineId] | None = task.engine_ids
+        if targets is None and task.options is not None:
+            targets = task.options.engine_ids
+        is_allowed = targets is None or self.engine.engine_id in targets
+        return is_allowed and needs_of(task).is_offered_by(self.engine)
 
 
 class NumberRanges:
@@ -375,10 +370,7 @@ class Recovery:
         engine_id = NOWHERE
         if info is not None:
             engine_id = info.engine_id
-            text = (
-                f"engine {info.engine_id} (pid {info.peer.pid} on {info.peer.host}) is gone:"
-                f" {event.cause}"
-            )
+            text = loss_message(info, event.cause)
             self._roster.note_gone(info.engine_id, text)
             self._board.actions.append(AnnounceLoss(info.engine_id, event.cause))
             if event.started_count < 0:

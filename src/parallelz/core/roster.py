@@ -313,10 +313,15 @@ class Roster:
         """Move all ready tasks to the lanes in which they belong now."""
         for before in list(self.lanes.values()):
             for batch in before.queue.batches():
-                if (lane := self.lane_of(batch)) is not before:
-                    before.queue.remove(batch)
-                    lane.queue.push(batch)
-                    self.awake[lane.number] = lane
+                self.change_lane(batch, before)
+
+    def change_lane(self, batch: Batch, before: Lane) -> Lane:
+        """Move a ready batch to the lane in which it belongs now, and return that."""
+        if (lane := self.lane_of(batch)) is not before:
+            before.queue.remove(batch)
+            lane.queue.push(batch)
+            self.awake[lane.number] = lane
+        return lane
 
     def lane_for(self, needs: Needs) -> Lane:
         """Return the lane for these needs, which may be new."""
@@ -593,31 +598,11 @@ class Roster:
         """Whether any engine has prefetched tasks that wait behind another one there."""
         return bool(self._prefetching)
 
-    def validate(self) -> None:
-        """Check all invariants. Takes time proportional to engines times tasks."""
-        assert self._load_count == sum(each.placed.count for each in self.engines.values())
-        assert self._idle_count == sum(engine.rank == 0 for engine in self.engines.values())
-        for engine in self.engines.values():
-            count = len(engine.placed)
-            is_prefetching = count > 1 and self.hwm is None
-            assert (engine.id in self._prefetching) == is_prefetching, engine.id
-            assert engine.rank == self._rank_of(engine), engine.id
-            count_max = PLACED_COUNT_MAX + engine.adopted_count
-            assert self.hwm is not None or count <= count_max, engine.id
-        for needs, lane in self.lanes.items():
-            meeting = {e.id for e in self.engines.values() if e.meets(needs)}
-            assert set(lane.engines) == meeting, needs
-            for batch in lane.queue.batches():
-                own_needs = needs_of(batch)._replace(site=needs.site)
-                assert meeting == {e.id for e in self.engines.values() if e.meets(own_needs)}
-            for engine in lane.engines.values():
-                assert lane in engine.lanes, engine.id
 
-
-def loss_message(engine: Engine, cause: str) -> str:
+def loss_message(engine: EngineInfo, cause: str) -> str:
     """Return the sentence that says why an engine is gone."""
-    peer = engine.info.peer
-    return f"engine {engine.id} (pid {peer.pid} on {peer.host}) is gone: {cause}"
+    peer = engine.peer
+    return f"engine {engine.engine_id} (pid {peer.pid} on {peer.host}) is gone: {cause}"
 
 
 def clients_waiting_for(engine: Engine) -> list[SessionId]:

@@ -57,9 +57,9 @@ from parallelz.core.roster import (
     loss_message,
 )
 from parallelz.core.shortage import Shortage
-from parallelz.core.task import READY, WAITING, Stop, Transition
+from parallelz.core.task import READY, WAITING, Stop
 from parallelz.errors import InitializerFailed
-from parallelz.ids import SessionId, TaskId, series_end
+from parallelz.ids import SessionId, series_end
 from parallelz.protocol.messages import (
     AbortTasks,
     BatchFinished,
@@ -222,14 +222,6 @@ class Scheduler:
         period_s = STUCK_PERIOD_S if self.roster.has_idle_engine else BUSY_PERIOD_S
         stuck_s = self._stuck_check_s + period_s
         return stuck_s if alarm_s is None else min(stuck_s, alarm_s)
-
-    def story(self, task_id: TaskId) -> list[Transition]:
-        """Return what happened to a task, oldest first, as far back as the story reaches."""
-        return self.board.story(task_id)
-
-    def validate(self) -> None:
-        """Check every invariant; costs time linear in the number of tasks."""
-        self.board.validate()
 
     def _recover(self, event: RecoveryEvent, source: SessionId) -> None:
         recovery = self.recovery
@@ -465,7 +457,7 @@ class Scheduler:
                 continue
             engine.is_dismissed = True
             engine.takes_direct = event.takes_direct
-            self.roster.note_gone(engine_id, loss_message(engine, event.cause))
+            self.roster.note_gone(engine_id, loss_message(engine.info, event.cause))
             self._take_back_balanced(engine)
             self.board.actions.append(AnnounceLoss(engine_id, event.cause))
 
@@ -498,7 +490,7 @@ class Scheduler:
             return
         if not engine.is_dismissed:
             self.board.actions.append(AnnounceLoss(engine.id, event.cause))
-        text = loss_message(engine, event.cause)
+        text = loss_message(engine.info, event.cause)
         lanes = list(engine.lanes)
         self.board.planner.remove(engine)
         self.roster.remove(engine, text)

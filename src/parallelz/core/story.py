@@ -1,19 +1,24 @@
-"""Answers questions about tasks and engines: what runs where, what waits, and why."""
+"""Answers questions about tasks and engines: what runs where, what waits, and why.
+
+Predictions of when tasks start and end follow from how long earlier tasks with the same
+function took. Nothing is predicted if a duration is unknown, or if a task has run for so long
+that the earlier ones say nothing about it.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from heapq import heapify, heapreplace
 from itertools import islice, takewhile
 
 from parallelz.core.alarms import Alarm
 from parallelz.core.batch import Batch
 from parallelz.core.dependencies import NAMED_COUNT_MAX
-from parallelz.core.expectations import OVERRUN_MAX, count_of, left_s, start_in_s
 from parallelz.core.health import name_in
 from parallelz.core.hosts import options_of, why_too_large
 from parallelz.core.needs import needs_of
-from parallelz.core.roster import Engine, Lane
+from parallelz.core.roster import Engine, Lane, Roster
 from parallelz.core.scheduler import Scheduler
 from parallelz.core.shortage import NO_TIME
 from parallelz.core.task import Stop, TaskState
@@ -32,6 +37,16 @@ from parallelz.protocol.states import (
 )
 
 START_MIN_S = 0.05  # a shorter wait is not worth predicting
+
+OVERRUN_MAX = 2.0
+"""A task that has run for this multiple of the expected time is not like the others."""
+
+PLANNED_COUNT_MAX = 1000
+"""With more tasks before it, a mean is as good as a plan, and faster."""
+
+
+Tasks = Sequence[tuple[Digest, int]]
+"""The functions of consecutive tasks, and how many of them call each."""
 
 
 def queue_status(
@@ -87,7 +102,7 @@ def story_lines(scheduler: Scheduler, task_id: TaskId, now_s: float) -> list[Sto
         StoryLine(
             now_s - line.now_s, line.start.value, line.finish.value, line.cause, line.engine_id
         )
-        for line in scheduler.story(task_id)
+        for line in scheduler.board.story(task_id)
     ]
     if (
         lines
@@ -141,7 +156,7 @@ def is_running(scheduler: Scheduler, task_id: TaskId) -> bool:
 
 
 def _why_over(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
-    lines = scheduler.story(task_id)
+    lines = scheduler.board.story(task_id)
     if lines and lines[-1].finish is TaskState.ENDED:
         last = lines[-1]
         where = next(
@@ -362,6 +377,54 @@ def _why_placed(scheduler: Scheduler, batch: Batch, before_count: int, now_s: fl
         f" behind {engine.current.name if engine.current else '?'}, which has been running for"
         f" {span_text(now_s - engine.since_s)}{asked}{start}"
     )
+
+
+def count_of(tasks: Tasks) -> int:
+    """Return how many tasks these are."""
+    return sum(count for _, count in tasks)
+
+
+def duration_s(roster: Roster, tasks: Tasks) -> float | None:
+    """Return how long these tasks should take in total, or None if that is unknown."""
+    total_s = 0.0
+    for digest, count in tasks:
+        expected_s = roster.duration_s(digest)
+        if expected_s is None:
+            return None
+        total_s += expected_s * count
+    return total_s
+
+
+def left_s(roster: Roster, engine: Engine, tasks: Tasks, now_s: float) -> float | None:
+    """Return how much longer an engine should need for the first tasks in its queue."""
+    total_s = duration_s(roster, tasks)
+    if total_s is None or not tasks:
+        return total_s
+    first_s, ran_s = roster.duration_s(tasks[0][0]) or 0.0, now_s - engine.since_s
+    return None if ran_s > OVERRUN_MAX * first_s else total_s - min(ran_s, first_s)
+
+
+def start_in_s(
+    roster: Roster, engines: Iterable[Engine], before: Tasks, now_s: float
+) -> float | None:
+    """Return when a task should start that is behind others in the queue of these engines."""
+    free_s: list[float] = []
+    for engine in engines:
+        placed = [(batch.digest, batch.count) for batch in engine.placed]
+        busy_s = left_s(roster, engine, placed, now_s)
+        if busy_s is None:
+            return None
+        free_s.append(busy_s)
+    total_s = duration_s(roster, before)
+    if total_s is None or not free_s:
+        return None
+    if count_of(before) > PLANNED_COUNT_MAX:
+        return (sum(free_s) + total_s) / len(free_s)
+    heapify(free_s)
+    for digest, count in before:
+        for _ in range(count):
+            heapreplace(free_s, free_s[0] + (roster.duration_s(digest) or 0.0))
+    return free_s[0]
 
 
 def expected_durations(scheduler: Scheduler, task_ids: list[TaskId]) -> list[float | None]:

@@ -14,10 +14,8 @@ earlier on the same engine have ended. Every task ends exactly once.
 from __future__ import annotations
 
 import enum
-from typing import NamedTuple
 
 from parallelz.errors import ParallelzError
-from parallelz.ids import EngineId, TaskId
 
 
 class TaskState(enum.Enum):
@@ -59,17 +57,6 @@ for _state, _successors in TRANSITIONS.items():
 
 class InvalidTransition(ParallelzError):
     """A bug in parallelz: a task was moved to a state that cannot follow its current one."""
-
-
-class Transition(NamedTuple):
-    """One line of a task's story."""
-
-    now_s: float
-    task_id: TaskId
-    start: TaskState
-    finish: TaskState
-    cause: str
-    engine_id: EngineId | None
 
 
 class Stop(enum.Enum):

@@ -117,7 +117,7 @@ class LookUps:
         session = self._sessions.by_id.get(session_id)
         if session is None or session.role != "client":
             return False
-        if self._scheduler.board.ended.is_passed(session_id, number):
+        if self._scheduler.board.ended.of(session_id).is_passed(number):
             return False
         return now_s < self._coming.setdefault(task_id, now_s + ON_ITS_WAY_S)
 

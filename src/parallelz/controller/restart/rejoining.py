@@ -173,14 +173,6 @@ class Rejoining:
         """Whether peers may still return, and results of unknown tasks may still arrive."""
         return self._until_s is not None
 
-    @property
-    def open_count(self) -> int:
-        """How many returns of clients, strays, missing tasks and losses are unfinished."""
-        strays_count = sum(map(len, self._strays.values()))
-        missing_count = sum(map(len, self._missing.values()))
-        others_count = len(self._resumes) + len(self._kept_back) + len(self._losses)
-        return strays_count + missing_count + others_count
-
     # -- engines ---------------------------------------------------------------------------
 
     def engine_returned(self, session: Session, message: EngineReturned, now_s: float) -> None:

@@ -1,0 +1,124 @@
+"""What must hold inside the core after every event, and in a controller that is idle."""
+
+from __future__ import annotations
+
+from parallelz.controller.controller import Controller
+from parallelz.core.batch import is_particular
+from parallelz.core.credit import PLACED_COUNT_MAX
+from parallelz.core.hosts import options_of
+from parallelz.core.live_tasks import LiveTasks
+from parallelz.core.needs import needs_of
+from parallelz.core.planner import Planner, _reserves
+from parallelz.core.roster import Roster
+from parallelz.core.scheduler import Scheduler
+from parallelz.core.task import ENDED, PLACED, READY, WAITING
+
+
+def validate(scheduler: Scheduler) -> None:
+    """Check every invariant of the core; takes time linear in the number of tasks."""
+    board = scheduler.board
+    queued: dict[int, int] = {}  # by identity
+    for queue in (
+        *(lane.queue for lane in board.roster.lanes.values()),
+        *(engine.direct for engine in board.roster.engines.values()),
+    ):
+        batches = queue.batches()
+        assert queue.count == sum(batch.count for batch in batches)
+        for batch in batches:
+            queued[id(batch)] = queued.get(id(batch), 0) + 1
+    for engine in board.roster.engines.values():
+        assert engine.placed.count == sum(batch.count for batch in engine.placed)
+        for batch in engine.placed:
+            assert batch.engine_id == engine.id, batch
+    for batch in board.tasks.batches():
+        is_placed = batch.state is PLACED
+        assert (batch.engine_id is not None) == is_placed, batch
+        may_wait = batch.state is READY and batch.id in board.direct_inputs
+        assert may_wait or (batch.state is WAITING) == bool(batch.unresolved), batch
+        assert queued.get(id(batch), 0) == (batch.state is READY), batch
+        assert batch.state is not ENDED, batch
+        assert batch.count == 1 or not is_particular(batch.options), batch
+        if batch.engine_id is not None:
+            assert batch.chain is board.roster.engines[batch.engine_id].placed, batch
+    validate_tasks(board.tasks)
+    _validate_roster(board.roster)
+    board.locations.validate()
+    _validate_planner(board.planner)
+    for lane in board.roster.lanes.values():
+        head, barred = lane.queue.head(), getattr(lane.room, "barred", ())
+        idle = [e for e in lane.engines.values() if e.rank == 0 and e.id not in barred]
+        assert head is None or not idle or lane.needs.is_planned, f"idle engine for {head}"
+
+
+def validate_tasks(tasks: LiveTasks) -> None:
+    """Check that each task is in one batch, and can be found."""
+    assert tasks._count == sum(batch.count for batch in tasks.batches())
+    for session_id, client in tasks._clients.items():
+        end = 0
+        for batch in tasks.of(session_id):
+            number = batch.number
+            assert client.batches[number] is batch, batch
+            assert batch.session_id == session_id, batch
+            assert number >= end, batch
+            assert batch.count > 0, batch
+            end = batch.end
+            assert client.at(end - 1) is batch, batch
+            assert client.at(end) is client.batches.get(end), batch
+
+
+def _validate_roster(roster: Roster) -> None:
+    """Check all invariants. Takes time proportional to engines times tasks."""
+    assert roster._load_count == sum(each.placed.count for each in roster.engines.values())
+    assert roster._idle_count == sum(engine.rank == 0 for engine in roster.engines.values())
+    for engine in roster.engines.values():
+        count = len(engine.placed)
+        is_prefetching = count > 1 and roster.hwm is None
+        assert (engine.id in roster._prefetching) == is_prefetching, engine.id
+        assert engine.rank == roster._rank_of(engine), engine.id
+        count_max = PLACED_COUNT_MAX + engine.adopted_count
+        assert roster.hwm is not None or count <= count_max, engine.id
+    for needs, lane in roster.lanes.items():
+        meeting = {e.id for e in roster.engines.values() if e.meets(needs)}
+        assert set(lane.engines) == meeting, needs
+        for batch in lane.queue.batches():
+            own_needs = needs_of(batch)._replace(site=needs.site)
+            assert meeting == {e.id for e in roster.engines.values() if e.meets(own_needs)}
+        for engine in lane.engines.values():
+            assert lane in engine.lanes, engine.id
+
+
+def _validate_planner(planner: Planner) -> None:
+    """Check that exactly the placed tasks have reservations, and that none is in vain."""
+    for host in planner.hosts.by_key.values():
+        placed = {t: e for e in host.engines.values() for t in e.placed if _reserves(t)}
+        assert host.booked == placed, host.peer
+        assert host.reserved_bytes == sum(options_of(t).memory_bytes for t in placed)
+        held = [engine for engine in host.engines.values() if engine.is_held]
+        if host not in planner.claims and host not in planner.hosts.changed:
+            count = len({*placed.values()}) + host.owed_count(placed)
+            assert len(held) >= min(count, len(host.engines)), host.peer
+            assert sum(not e.placed for e in held) <= host.owed_count(placed), host.peer
+    limited = (t for h in planner.hosts.by_key.values() for t in h.booked)
+    count = sum(bool(options_of(task).running_count_max) for task in limited)
+    assert count == sum(limits.total() for limits in planner.hosts.groups.values())
+
+
+def remains(controller: Controller) -> dict[str, int]:
+    """Return the sizes of all temporary state; all are 0 when the cluster is idle."""
+    links = [link for session in controller._sessions.by_id.values() for link in session.links]
+    recording, requests = controller._recording, controller._requests
+    rejoining = controller._rejoining
+    return {
+        "live tasks": len(controller._scheduler.tasks),
+        "payloads": controller._tasks.payload_count,
+        "messages to send": sum(len(link.sender.waiting) for link in links),
+        "envelopes kept": sum(link.sender.kept_count for link in links),
+        "envelopes not acknowledged": recording.held_count,
+        "records": recording.unrecorded_count,
+        "requests": len(requests._orders) + len(requests._postponed) + recording.question_count,
+        "suspects": len(controller._membership._suspects),
+        "returns": len(rejoining._resumes) + len(rejoining._losses),
+        "strays": sum(map(len, rejoining._strays.values())) + len(rejoining._kept_back),
+        "missing tasks": sum(map(len, rejoining._missing.values())),
+        "files of arguments": recording.spilled.file_count,
+    }
