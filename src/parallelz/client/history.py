@@ -144,9 +144,9 @@ def get_result(connection: Connection, ids: ResultIds) -> AsyncResult:
     is_single = is_one(chosen, task_ids)
     # Tasks of this client whose results nobody holds have ended, so one query is enough.
     are_own = {*map(session_of, missing)} <= {connection.session_id}
-    if missing and not (are_own and look_up(connection, tasks)):
-        return AsyncHubResult(connection, ordered, is_single=is_single)
-    return AsyncResult(connection, ordered, "get_result", is_single=is_single)
+    is_complete = not missing or (are_own and look_up(connection, tasks))
+    kind = AsyncResult if is_complete else AsyncHubResult
+    return kind(connection, ordered, "get_result", is_single=is_single)
 
 
 def result_status(

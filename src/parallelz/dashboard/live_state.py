@@ -18,9 +18,9 @@ import msgspec
 
 from parallelz import settings
 from parallelz.client.client import Client
+from parallelz.client.performance.files import html_page
 from parallelz.client.performance.flame_graph import ON_CLICK
 from parallelz.client.performance.metrics import metrics_text
-from parallelz.client.performance.page import html_page
 from parallelz.client.performance.profile import profile_now
 from parallelz.client.performance.sampling import Sampler, as_dict, memory_by_role, rates_of
 from parallelz.client.performance.stacks import stacks_now

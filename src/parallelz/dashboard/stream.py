@@ -24,7 +24,7 @@ from typing import Any
 
 import msgspec
 
-from parallelz.client.performance.presence import presence_of
+from parallelz.client.performance.past_run import presence_of
 from parallelz.ids import TaskId, number_of, session_of
 from parallelz.store.recorded_run import EngineChange
 from parallelz.store.rows import Row

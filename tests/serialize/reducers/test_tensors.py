@@ -2,8 +2,7 @@
 
 import pytest
 
-from parallelz.client.results.joining import join
-from parallelz.client.results.tables import cut
+from parallelz.client.results.joining import cut, join
 from parallelz.serialize import payload
 
 torch = pytest.importorskip("torch")

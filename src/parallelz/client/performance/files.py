@@ -1,7 +1,8 @@
-"""Chooses the names of the files that reports and traces are written to."""
+"""The files of reports, traces and profiles: their names, and the frame of a page of HTML."""
 
 from __future__ import annotations
 
+import html
 import os
 from pathlib import Path
 
@@ -11,6 +12,11 @@ _OTHER_FORMATS = (
     *(".html", ".htm", ".json", ".pdf", ".png", ".svg", ".jpg", ".jpeg"),
     *(".csv", ".xlsx", ".docx", ".md", ".ipynb"),
 )
+STYLE = """\
+:root{color-scheme:light dark;--line:light-dark(#d8dee4,#3d444d);
+--soft:light-dark(#59636e,#9198a1)}
+body{font:15px/1.45 system-ui,sans-serif;max-width:72rem;margin:2rem auto;padding:0 1.2rem;
+background:light-dark(#fff,#0d1117);color:light-dark(#1f2328,#e6edf3)}"""
 
 
 def file_for(path: str | os.PathLike[str], what: str, *suffixes: str) -> Path:
@@ -26,3 +32,17 @@ def file_for(path: str | os.PathLike[str], what: str, *suffixes: str) -> Path:
     hint = "; a browser can print it as PDF" if (suffix, what) == (".pdf", "report") else ""
     warn_user(f"a {what} cannot be written as {suffix}, so it is in {str(file)!r}{hint}")
     return file
+
+
+def html_page(title: str, body: str, style: str = "") -> str:
+    """Return a self-contained page in the colour scheme of the reader's system.
+
+    `body` and `style` are HTML and CSS; the title is escaped.
+    """
+    name = html.escape(title)
+    return (
+        '<!DOCTYPE html>\n<html lang="en"><head><meta charset="utf-8">'
+        '<meta name="viewport" content="width=device-width,initial-scale=1">'
+        f"<title>{name}</title><style>{STYLE}{style}</style></head>"
+        f"<body><h1>{name}</h1>{body}</body></html>\n"
+    )

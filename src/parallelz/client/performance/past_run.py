@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import math
 import sys
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -12,7 +13,6 @@ from typing import Any, NamedTuple, cast
 import msgspec
 
 from parallelz.client.history import ALL, plain_query
-from parallelz.client.performance.presence import Presence, presence_of
 from parallelz.client.performance.remote_history import RemoteHistory
 from parallelz.client.results.recorded import options_from
 from parallelz.client.tasks import Jobs, ids_of
@@ -51,6 +51,29 @@ KEYS = (
     "options",
 )
 _item_of = itemgetter(*ITEM_KEYS)
+
+
+class Presence(NamedTuple):
+    """The Unix times at which an engine joined and left; infinite if unknown or not yet."""
+
+    joined_s: float = -math.inf
+    left_s: float = math.inf
+
+    def within_s(self, start_s: float, end_s: float) -> float:
+        """Return for how long the engine was present between two times."""
+        return max(min(self.left_s, end_s) - max(self.joined_s, start_s), 0.0)
+
+
+def presence_of(change: EngineChange | None, first_task_s: float) -> Presence:
+    """Return the presence of an engine from its latest change and the start of its first task.
+
+    The history keeps only that change. So an engine that has left counts from its first task.
+    """
+    if change is None:
+        return Presence()
+    if change.has_left:
+        return Presence(first_task_s, change.changed_s)
+    return Presence(min(change.changed_s, first_task_s))
 
 
 class PastEngine(NamedTuple):

@@ -7,8 +7,8 @@ from collections import Counter
 from pathlib import Path, PurePath
 
 from parallelz.client.engines import Targets, resolve_to_list
+from parallelz.client.performance.files import html_page
 from parallelz.client.performance.flame_graph import Node, flame_graph
-from parallelz.client.performance.page import html_page
 from parallelz.client.performance.stacks import request_stacks
 from parallelz.client.showing import counted
 from parallelz.client.wire.connection import Connection

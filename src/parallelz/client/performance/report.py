@@ -14,9 +14,8 @@ from datetime import datetime
 from itertools import groupby
 from pathlib import Path
 
-from parallelz.client.performance.files import file_for
+from parallelz.client.performance.files import file_for, html_page
 from parallelz.client.performance.heatmap import FAILED_COLOR, OTHERS, colors_of, picture_of
-from parallelz.client.performance.page import html_page
 from parallelz.client.performance.past_run import PastRun, PastTask
 from parallelz.client.results.html_table import table_of
 from parallelz.client.showing import counted

@@ -1,8 +1,8 @@
 """`AsyncResult`: the result of a call that may still be running.
 
 It represents one or more tasks. It keeps their answers as they arrived, and the thread that
-asks for a value unpickles it. Longer functions that work on its tasks are in `task_group`,
-`wait_conditions` and `summary`.
+asks for a value unpickles it. Longer functions that work on its tasks are in `task_group`
+and `summary`.
 """
 
 from __future__ import annotations
@@ -56,12 +56,17 @@ from parallelz.client.results.task_group import (
     Arrival,
     CallWhenDone,
     Place,
+    ReturnWhen,
+    all_ended,
     by_engine,
     cancel,
     cancel_soon,
     check_index,
+    check_not_first,
+    first_ended,
     has_failed,
     have_arrived,
+    is_on_ranks,
     limit_of,
     not_ready,
     note_cancellation,
@@ -70,15 +75,8 @@ from parallelz.client.results.task_group import (
     places_of,
     settle,
     submissions_of,
-    was_aborted,
-)
-from parallelz.client.results.wait_conditions import (
-    ReturnWhen,
-    all_ended,
-    check_not_first,
-    first_ended,
-    is_on_ranks,
     wait_for_ranks,
+    was_aborted,
 )
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing import arguments
@@ -206,7 +204,7 @@ class AsyncResult(Future[Any]):
         """Return the same, as far as this client knows without a query."""
         if self._submission is not None:
             return not self._submission.pending_count
-        return all(submission.answers[index] is not None for submission, index in self._places)
+        return all(submission.has_ended(index) for submission, index in self._places)
 
     def done(self) -> bool:
         """Return whether every task has ended, as `ready` does."""
@@ -225,7 +223,7 @@ class AsyncResult(Future[Any]):
         """Return the same, as far as this client knows without a query."""
         if self._submission is not None:
             return self._submission.count - self._submission.pending_count
-        return sum(submission.answers[index] is not None for submission, index in self._places)
+        return sum(submission.has_ended(index) for submission, index in self._places)
 
     @overload
     def wait(self, timeout: float | None = None, *, return_when: None = None) -> bool: ...
@@ -260,7 +258,7 @@ class AsyncResult(Future[Any]):
         done: set[AsyncResult] = set()
         pending: set[AsyncResult] = set()
         for result, (submission, index) in zip(self.split(), self._places, strict=True):
-            (pending if submission.answers[index] is None else done).add(result)
+            (pending if submission.is_pending(index) else done).add(result)
         return done, pending
 
     def _wait_for_all(self, timeout_s: float | None) -> bool:
@@ -952,10 +950,11 @@ class AsyncResult(Future[Any]):
     def _arrivals(self) -> Generator[Arrival]:
         """Yield an `Arrival` for each task, in the order of iteration."""
         for number, (submission, index) in enumerate(self._places):
-            yield (
-                lambda s=submission, i=index: s.answers[i] is not None,  # type: ignore[misc]
-                lambda n=number: (self._value_or_raise(n),),  # type: ignore[misc]
-            )
+            yield partial(submission.has_ended, index), partial(self._items_of, number)
+
+    def _items_of(self, number: int) -> Iterable[ResultValue]:
+        """Return what iteration yields for a task."""
+        return (self._value_or_raise(number),)
 
     def _error_of(self, failures: Sequence[Failed], count: int) -> Exception:
         """Return the exception to raise if some of `count` calls failed."""

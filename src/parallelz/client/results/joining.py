@@ -3,21 +3,25 @@
 There are two ways to distribute a sequence. ``"b"`` (blocks) gives each part consecutive items,
 and the first parts one item more if the items do not divide evenly. ``"r"`` (round-robin) deals
 the items out like cards.
+
+Libraries are not imported here: a program that has one of their objects has loaded them.
 """
 
 from __future__ import annotations
 
+import array
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import chain, islice
-from typing import Any, TypeGuard, TypeVar
-
-from parallelz.client.results.tables import join_dealt, kind_of
+from typing import Any, NamedTuple, TypeGuard, TypeVar
 
 T = TypeVar("T")
 
 Item = Any
 """An item of a user's sequence."""
+Table = Any
+"""The objects that are split and joined here. Their libraries' types cannot be imported."""
 
 
 def check_dist(dist: str) -> None:
@@ -84,7 +88,7 @@ def _join_arrays(parts: Sequence[object], dist: str) -> object:
     arrays = [numpy.asanyarray(part) for part in parts]
     if any(array.ndim == 0 for array in arrays):
         return list(parts)
-    filled = [array for array in arrays if len(array)] or arrays[:1]
+    filled = _filled(arrays)
     if dist == "b":
         return _concatenate(filled)
     step = len(arrays)
@@ -105,3 +109,104 @@ def _concatenate(arrays: Sequence[Item], order: Item = ...) -> Item:
     if masked:
         joined.fill_value = masked[0].fill_value
     return joined
+
+
+# -- frames, series, tables, tensors, labelled arrays and `array.array` ----------------
+
+
+class Kind(NamedTuple):
+    """How objects of one kind are put together."""
+
+    join: Callable[[Sequence[Table]], Table]
+    pick: Callable[[Table, list[int]], Table]  # the items at these positions, in this order
+    has_items: bool = True  # False: who iterates gets columns
+
+
+def cut(sequence: Table, part: int | slice | list[int]) -> Table:
+    """Return an item or some of a sequence, always by position."""
+    # Indexing in pandas may select by label, or select columns.
+    positions: Table = getattr(sequence, "iloc", sequence)
+    return positions[part]
+
+
+def kind_of(candidate: object) -> Kind | None:
+    """Return how to join parts of this type; None if the type is unknown."""
+    if getattr(candidate, "ndim", 1) == 0:
+        return None  # a single value
+    for base in type(candidate).__mro__:
+        package = base.__module__.partition(".")[0]
+        found = _KINDS.get(f"{package}.{base.__name__}")
+        if found is not None:
+            return found
+    return None
+
+
+def join_dealt(parts: Sequence[Table], kind: Kind) -> Table:
+    """Join parts that were dealt out like cards."""
+    order: list[int] = []
+    lengths = [len(part) for part in parts]
+    starts = [sum(lengths[:number]) for number in range(len(parts))]
+    for turn in range(max(lengths)):
+        order += [
+            start + turn for start, length in zip(starts, lengths, strict=True) if turn < length
+        ]
+    joined = kind.join(parts)
+    return kind.pick(joined, order) if order else joined  # pyarrow has no type for no order
+
+
+def _filled(parts: Sequence[Table]) -> Sequence[Table]:
+    """Return the parts that have items, because empty ones may have other types."""
+    return [part for part in parts if len(part)] or parts[:1]
+
+
+def _join_frames(package: str, parts: Sequence[Table]) -> Table:
+    return sys.modules[package].concat(_filled(parts))
+
+
+def _join_index(parts: Sequence[Table]) -> Table:
+    filled = _filled(parts)
+    return filled[0].append(list(filled[1:]))
+
+
+def _join_labelled(parts: Sequence[Table]) -> Table:
+    filled = _filled(parts)
+    return sys.modules["xarray"].concat(filled, filled[0].dims[0])
+
+
+def _join_chunked(parts: Sequence[Table]) -> Table:
+    chunks = [chunk for part in parts for chunk in part.chunks]
+    return sys.modules["pyarrow"].chunked_array(chunks, parts[0].type)
+
+
+def _join_array(parts: Sequence[array.array[Any]]) -> array.array[Any]:
+    joined: array.array[Any] = array.array(parts[0].typecode)
+    for part in parts:
+        joined.extend(part)
+    return joined
+
+
+def _take(table: Table, order: list[int]) -> Table:
+    return table.take(order)
+
+
+_KINDS = {
+    "pandas.DataFrame": Kind(partial(_join_frames, "pandas"), cut, has_items=False),
+    "pandas.Series": Kind(partial(_join_frames, "pandas"), cut),
+    "pandas.Index": Kind(_join_index, _take),
+    "polars.DataFrame": Kind(partial(_join_frames, "polars"), cut, has_items=False),
+    "polars.Series": Kind(partial(_join_frames, "polars"), cut),
+    "xarray.DataArray": Kind(_join_labelled, cut),
+    "torch.Tensor": Kind(lambda parts: sys.modules["torch"].cat(list(parts)), cut),
+    "pyarrow.Table": Kind(
+        lambda parts: sys.modules["pyarrow"].concat_tables(parts), _take, has_items=False
+    ),
+    "pyarrow.RecordBatch": Kind(
+        lambda parts: sys.modules["pyarrow"].concat_batches(parts), _take, has_items=False
+    ),
+    "pyarrow.Array": Kind(lambda parts: sys.modules["pyarrow"].concat_arrays(parts), _take),
+    "pyarrow.ChunkedArray": Kind(_join_chunked, _take),
+    "array.array": Kind(
+        _join_array,
+        lambda joined, order: array.array(joined.typecode, map(joined.__getitem__, order)),
+    ),
+}

@@ -24,11 +24,11 @@ from parallelz.client.results.outcomes import Failed, is_parallelz_error
 from parallelz.client.results.task_group import (
     Arrival,
     Place,
+    ReturnWhen,
     cancel_soon,
     has_failed,
     noted_ends,
 )
-from parallelz.client.results.wait_conditions import ReturnWhen
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing import arguments
 from parallelz.client.wire.pending.submission import Submission
@@ -131,13 +131,8 @@ class AsyncMapResult(AsyncResult):
     def _done_count(self) -> int:
         if self._chunk_lengths is None:
             return super()._done_count()
-        return sum(
-            length
-            for length, (submission, index) in zip(
-                self._chunk_lengths, self._places, strict=True
-            )
-            if submission.answers[index] is not None
-        )
+        have_ended = (submission.has_ended(index) for submission, index in self._places)
+        return sum(itertools.compress(self._chunk_lengths, have_ended))
 
     def _task_lengths(self) -> Sequence[int] | None:
         return self._chunk_lengths
@@ -195,7 +190,7 @@ class AsyncMapResult(AsyncResult):
     def _value_or_raise(self, index: int) -> object:
         if self._fails_fast:
             submission, place = self._places[index]
-            self._wait_until(lambda: submission.answers[place] is not None)
+            self._wait_until(partial(submission.has_ended, place))
             answer = submission.answers[place]
             first = self._first_failure()
             if answer is not None and answer.status == "aborted" and first is not None:
@@ -244,7 +239,7 @@ class AsyncMapResult(AsyncResult):
         if not self._returns_exceptions:
             return self._value_or_raise(index)
         submission, place = self._places[index]
-        self._wait_until(lambda: submission.answers[place] is not None)
+        self._wait_until(partial(submission.has_ended, place))
         value = self._value(index)
         if not isinstance(value, Failed):
             return value
@@ -361,42 +356,23 @@ class AsyncMapResult(AsyncResult):
         )
 
     def _arrivals(self) -> Generator[Arrival]:
-        """Yield an `Arrival` for each task, in the order of iteration."""
-        is_chunked = self._chunk_lengths is not None
-
-        def items(index: int) -> Iterable[ResultValue]:
-            value = self._item(index)
-            return value if is_chunked else (value,)  # type: ignore[return-value]
-
         if self._is_ordered:
-            for index, (submission, place) in enumerate(self._places):
-                yield (
-                    lambda s=submission, p=place: s.answers[p] is not None,  # type: ignore[misc]
-                    partial(items, index),
-                )
+            yield from super()._arrivals()
             return
-        seen: set[int] = set()
-        with noted_ends(self._places) as arrived:
-            while len(seen) < len(self._places):
+        with noted_ends(self._places) as ended:
+            for _ in self._places:
+                yield lambda: bool(ended), lambda: self._items_of(ended.popleft())
 
-                def is_there() -> bool:
-                    while arrived and arrived[0] in seen:
-                        arrived.popleft()
-                    return bool(arrived)
-
-                yield is_there, lambda: items(arrived[0])
-                seen.add(arrived.popleft())
+    def _items_of(self, number: int) -> Iterable[ResultValue]:
+        value: ResultValue = self._item(number)
+        return (value,) if self._chunk_lengths is None else value
 
     def _as_they_end(self) -> Iterator[int]:
         """Yield the numbers of the tasks, each after its end."""
-        seen: set[int] = set()
-        with noted_ends(self._places) as arrived:
-            while len(seen) < len(self._places):
-                self._wait_until(lambda: bool(arrived))
-                number = arrived.popleft()
-                if number not in seen:
-                    seen.add(number)
-                    yield number
+        with noted_ends(self._places) as ended:
+            for _ in self._places:
+                self._wait_until(lambda: bool(ended))
+                yield ended.popleft()
 
 
 def as_arguments(sequences: Iterable[Iterable[object]]) -> tuple[Iterable[object], ...]:

@@ -6,6 +6,7 @@ database: it asks for missing results only, and less often if the database is sl
 
 from __future__ import annotations
 
+import functools
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -144,14 +145,17 @@ def _forgotten(task_id: TaskId) -> Answer:
     return Answer.of(ended, (), time.time(), "")
 
 
-class FromDatabase(AsyncResult):
-    """A result that asks the database for those of its tasks that are a `RecordedTask`."""
+class AsyncHubResult(AsyncResult):
+    """The result of tasks whose answers come from the database, such as other clients' tasks.
+
+    It may have tasks of this client, too.
+    """
 
     _looks_for_tasks = True
 
-    def _find_missing(self) -> None:
-        tasks = (submission for submission, _ in self._places)
-        self._missing = [*dict.fromkeys(t for t in tasks if isinstance(t, RecordedTask))]
+    @functools.cached_property
+    def _missing(self) -> list[RecordedTask]:
+        return [task for task in self._submissions() if isinstance(task, RecordedTask)]
 
     def ready(self) -> bool:
         """Return whether every task has ended; ask the database if necessary."""
@@ -252,53 +256,12 @@ class FromDatabase(AsyncResult):
         return self._streamed()
 
 
-class AsyncHubResult(FromDatabase):
-    """The result of tasks whose answers come from the database, such as other clients' tasks.
-
-    Parameters
-    ----------
-    places
-        Tasks of this client, and recorded ones.
-    """
-
-    def __init__(
-        self,
-        connection: Connection,
-        places: list[Place],
-        name: str = "get_result",
-        *,
-        is_single: bool,
-    ) -> None:
-        super().__init__(connection, places, name, is_single=is_single)
-        self._find_missing()
-
-
-class AsyncHubMapResult(FromDatabase, AsyncMapResult):
+class AsyncHubMapResult(AsyncHubResult, AsyncMapResult):
     """The result of a map that was submitted elsewhere or earlier."""
 
-    def __init__(
-        self, connection: Connection, places: list[Place], detached: DetachedResult
-    ) -> None:
-        AsyncMapResult.__init__(
-            self,
-            connection,
-            places,
-            detached.name,
-            chunk_lengths=detached.chunk_lengths,
-            ordered=detached.is_ordered,
-            return_exceptions=detached.returns_exceptions,
-        )
-        self._find_missing()
 
-
-class AsyncHubJoinedResult(FromDatabase, AsyncJoinedResult):
+class AsyncHubJoinedResult(AsyncHubResult, AsyncJoinedResult):
     """The joined result of a call that was submitted elsewhere or earlier."""
-
-    def __init__(
-        self, connection: Connection, places: list[Place], detached: DetachedResult
-    ) -> None:
-        AsyncJoinedResult.__init__(self, connection, places, detached.name, dist=detached.dist)
-        self._find_missing()
 
 
 def reattached(
@@ -307,9 +270,16 @@ def reattached(
     """Return a result for these tasks that combines them as the pickled one did."""
     match detached.shape:
         case "map":
-            return AsyncHubMapResult(connection, places, detached)
+            return AsyncHubMapResult(
+                connection,
+                places,
+                detached.name,
+                chunk_lengths=detached.chunk_lengths,
+                ordered=detached.is_ordered,
+                return_exceptions=detached.returns_exceptions,
+            )
         case "joined":
-            return AsyncHubJoinedResult(connection, places, detached)
+            return AsyncHubJoinedResult(connection, places, detached.name, dist=detached.dist)
         case "single" | "list":
             is_single = detached.shape == "single"
             return AsyncHubResult(connection, places, detached.name, is_single=is_single)

@@ -13,7 +13,7 @@ import msgspec
 from parallelz.client.results.failure_table import note_on, numbers_text
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.outcomes import Failed, is_parallelz_error, outcome_of
-from parallelz.client.results.recorded import STORE_ERROR, FromDatabase, RecordedTask, look_up
+from parallelz.client.results.recorded import STORE_ERROR, AsyncHubResult, RecordedTask, look_up
 from parallelz.client.results.task_group import Place
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.history_queries import IDS_COUNT_MAX, ask_recorder, chunks
@@ -133,7 +133,7 @@ class SavedMapResult(AsyncMapResult):
         return self._saved.about.name
 
 
-class SavedHubResult(FromDatabase, SavedMapResult):
+class SavedHubResult(AsyncHubResult, SavedMapResult):
     """The result of a saved map whose items are tasks of this client or a `SavedTask`."""
 
     def __init__(self, connection: Connection, saved: SavedMap, places: list[Place]) -> None:

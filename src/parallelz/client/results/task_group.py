@@ -1,4 +1,4 @@
-"""Functions for the tasks of a result: finding out which have ended, and cancelling them.
+"""Functions for the tasks of a result: checking and awaiting their ends, and cancelling them.
 
 A result holds its tasks as *places*: the submission that a task belongs to, and the index of
 the task in it.
@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import contextlib
 import math
+import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
 from itertools import repeat
-from typing import Any
+from typing import Any, Literal, get_args
 
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Submission
@@ -21,6 +22,7 @@ from parallelz.client.wire.pump import Pump
 from parallelz.client.wire.registration import CANCELLED_NOTE
 from parallelz.ids import TaskId
 from parallelz.protocol.messages import CancelTasks
+from parallelz.system.warn_user import warn_user
 
 CANCEL_GRACE_S = 2.0
 """From the interrupt of a task that is cancelled to the end of its engine."""
@@ -33,6 +35,14 @@ Place = tuple[Submission, int]
 
 Arrival = tuple[Callable[[], bool], Callable[[], Iterable[Any]]]
 """A function that checks whether something has arrived, and one that then returns it."""
+ReturnWhen = Literal["FIRST_COMPLETED", "FIRST_EXCEPTION", "ALL_COMPLETED"]
+"""What to wait for, as in `concurrent.futures`."""
+
+RANKS_WAIT_S = 1.0  # after the error of an MPI rank, for the others to end by themselves
+RANKS_NOTE = (
+    "Other MPI ranks are still running, and may be waiting for the one that failed. cancel() of"
+    " the result or the client ends them, if necessary by restarting all ranks."
+)
 
 
 def limit_of(timeout: float | None) -> float | None:
@@ -135,15 +145,12 @@ def not_ready(pending_count: int, count: int) -> TimeoutError:
 
 @contextlib.contextmanager
 def noted_ends(places: Sequence[Place]) -> Iterator[deque[int]]:
-    """Yield the numbers of the tasks that have ended, and append those that end in the block.
-
-    A number may appear twice, because two threads can note the same end.
-    """
+    """Yield the numbers of the tasks that have ended; append those that end in the block."""
     numbers = {place: number for number, place in enumerate(places)}
     ended: deque[int] = deque()
 
     def note(submission: Submission, index: int) -> None:
-        number = numbers.get((submission, index))
+        number = numbers.pop((submission, index), None)  # two threads can note the same end
         if number is not None:
             ended.append(number)
 
@@ -151,9 +158,9 @@ def noted_ends(places: Sequence[Place]) -> Iterator[deque[int]]:
     try:
         for submission, watcher in watchers:
             submission.watch(watcher)
-        for number, (submission, index) in enumerate(places):
-            if submission.answers[index] is not None:
-                ended.append(number)
+        for submission, index in places:
+            if submission.has_ended(index):
+                note(submission, index)
         yield ended
     finally:
         for submission, watcher in watchers:
@@ -241,3 +248,84 @@ def note_cancellation(error: BaseException) -> None:
     """Note on an error that its tasks were cancelled, in place of `CONTINUING_NOTE`."""
     notes = [note for note in getattr(error, "__notes__", ()) if note != CONTINUING_NOTE]
     error.__notes__ = [*notes, CANCELLED_NOTE]
+
+
+# -- conditions to wait for; each check continues where the last one stopped -----------
+
+
+def all_ended(places: Sequence[Place]) -> Callable[[], bool]:
+    """Return a function that checks whether all of these tasks have ended."""
+    first_pending = 0
+
+    def is_done() -> bool:
+        nonlocal first_pending
+        while first_pending < len(places):
+            submission, index = places[first_pending]
+            if submission.is_pending(index):
+                return False
+            first_pending += 1
+        return True
+
+    return is_done
+
+
+@contextlib.contextmanager
+def first_ended(
+    places: Sequence[Place], return_when: ReturnWhen, is_ready: Callable[[], bool]
+) -> Iterator[Callable[[], bool]]:
+    """Yield a function that checks whether the wait for the first end or failure is over."""
+    if return_when not in get_args(ReturnWhen):
+        raise ValueError(
+            f"return_when is one of {', '.join(get_args(ReturnWhen))}, not {return_when!r}"
+        )
+    with noted_ends(places) as ended:
+
+        def has_come() -> bool:
+            while ended:
+                if return_when == "FIRST_COMPLETED" or has_failed(places[ended[0]]):
+                    return True
+                ended.popleft()
+            return is_ready()
+
+        yield has_come
+
+
+def is_on_ranks(connection: Connection, submission: Submission | None) -> bool:
+    """Return whether these are direct tasks on the ranks of an MPI program."""
+    engine_ids = None if submission is None else submission.engine_ids
+    first = connection.ledger.engines.get(engine_ids[0]) if engine_ids else None
+    return first is not None and bool(first.peer.mpi_program)
+
+
+def wait_for_ranks(
+    connection: Connection,
+    places: Sequence[Place],
+    wait: Callable[[ReturnWhen, float | None], bool],
+    error_so_far: Callable[[], Exception | None],
+    timeout: float | None,
+    *,
+    raises: bool,
+) -> None:
+    """Wait, but report the error of a rank early, because the others may wait for it."""
+    timeout_s = limit_of(timeout)
+    end_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
+    wait("FIRST_EXCEPTION", timeout_s)
+    wait("ALL_COMPLETED", min(max(end_s - time.monotonic(), 0), RANKS_WAIT_S))
+    error = error_so_far()
+    if error is not None and pending_of(places) and not any(map(was_aborted, places)):
+        if raises:
+            error.add_note(RANKS_NOTE)
+            raise error
+        warn_user(f"{error}\n{RANKS_NOTE}")
+    if timeout_s is not None and not wait("ALL_COMPLETED", max(end_s - time.monotonic(), 0)):
+        connection.check_open()
+        raise not_ready(len(pending_of(places)), len(places))
+
+
+def check_not_first(return_when: ReturnWhen) -> None:
+    """Refuse the one condition that makes no sense for `get`."""
+    if return_when == "FIRST_COMPLETED":
+        raise ValueError(
+            "get returns all results; for the first that is there use"
+            " wait(return_when=FIRST_COMPLETED)"
+        )

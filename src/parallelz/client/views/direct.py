@@ -15,10 +15,9 @@ from parallelz.client.engines import Targets
 from parallelz.client.initializers import add_step
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.joined_results import AsyncJoinedResult
-from parallelz.client.results.joining import check_dist
+from parallelz.client.results.joining import check_dist, cut
 from parallelz.client.results.map_results import AsyncMapResult, MapOptions, as_arguments
 from parallelz.client.results.outcomes import is_parallelz_error
-from parallelz.client.results.tables import cut
 from parallelz.client.suggestions import OF_VIEWS, explaining
 from parallelz.client.views.caching import CachedCalls
 from parallelz.client.views.imports import recorded_imports

@@ -13,8 +13,7 @@ from contextlib import AbstractContextManager
 from itertools import islice
 from typing import Protocol, SupportsIndex, TypeVar, cast
 
-from parallelz.client.results.joining import Item, check_dist
-from parallelz.client.results.tables import cut, kind_of
+from parallelz.client.results.joining import Item, check_dist, cut, kind_of
 from parallelz.errors import SerializationError
 from parallelz.options.values import integer_of
 from parallelz.protocol.safe_strings import brief_repr

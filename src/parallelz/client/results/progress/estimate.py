@@ -37,7 +37,7 @@ class Estimate:
         self._lengths = lengths
         self._until_close = contextlib.ExitStack()
         self._news = self._until_close.enter_context(noted_ends(places))
-        self._ended: set[int] = set()
+        self._ended_count = 0
         self._left_count = float(len(places) if lengths is None else sum(lengths))
         self._run_count = 0.0  # items of tasks that ran to their end
         self._run_s = 0.0  # how long they took on their engines
@@ -71,7 +71,7 @@ class Estimate:
         task_count = len(self._places)
         item_count = self._left_count + self._run_count
         lanes_count = self._lanes_count()
-        if len(self._ended) < ROUNDS_MEASURED * lanes_count:
+        if self._ended_count < ROUNDS_MEASURED * lanes_count:
             # The last round takes as long as the others, even if some engines have nothing.
             rounds = math.ceil(task_count / lanes_count)
             whole_s = rounds * item_s * item_count / task_count
@@ -96,9 +96,8 @@ class Estimate:
             number = self._news.popleft()
             submission, index = self._places[number]
             answer = submission.answers[index]
-            if number in self._ended or answer is None:
-                continue
-            self._ended.add(number)
+            assert answer is not None
+            self._ended_count += 1
             count = 1 if self._lengths is None else self._lengths[number]
             self._left_count -= count
             ran_s = answer.completed_s - answer.started_s
