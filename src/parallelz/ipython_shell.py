@@ -14,6 +14,11 @@ def running_shell() -> Any:  # noqa: ANN401 - IPython need not be installed
     return None if get_ipython is None else get_ipython()
 
 
+def is_notebook() -> bool:
+    """Return whether this process runs the cells of a notebook."""
+    return hasattr(running_shell(), "kernel")
+
+
 def name_of_cell(file: str) -> str:
     """Return a name such as ``Cell In[2]`` for the file of a cell; other files as they are."""
     shell = running_shell()

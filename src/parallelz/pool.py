@@ -15,7 +15,6 @@ from weakref import WeakSet
 
 from parallelz.client.client import Client
 from parallelz.client.initializers import add_step
-from parallelz.client.showing import counted
 from parallelz.client.views.pool import ViewPool, check_initializer
 from parallelz.client.views.pool_jobs import Jobs
 from parallelz.client.wire.outgoing.definitions import Fixed
@@ -23,6 +22,7 @@ from parallelz.cluster import Cluster
 from parallelz.errors import ClientClosed, ClusterError
 from parallelz.options.values import integer_of
 from parallelz.pool_forks import Forks, may_fork
+from parallelz.protocol.safe_strings import counted
 from parallelz.serialize.functions.definitions import builtin_task
 from parallelz.serialize.payload import PLAIN, Call
 from parallelz.serialize.reducers.unsendable import never_sent

@@ -8,7 +8,7 @@ from helpers_client import TIMEOUT_S
 from helpers_script import Said, scripted
 
 from parallelz import ClusterError
-from parallelz.client.overview_poller import OverviewPoller
+from parallelz.client.wire.queries import OverviewPoller
 from parallelz.ids import EngineId
 from parallelz.protocol.answers import FailedTask, Overview
 from parallelz.protocol.messages import AskState, Goodbye, Message, Reply

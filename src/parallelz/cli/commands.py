@@ -21,13 +21,13 @@ import msgspec
 from parallelz import settings
 from parallelz.cli import background, common, configured
 from parallelz.cli.watching import client_of
-from parallelz.client.showing import counted
 from parallelz.cluster import Cluster
 from parallelz.errors import ClusterError, ParallelzError
 from parallelz.launch import cluster_file, clusters
 from parallelz.launch.cluster_file import ClusterFacts, ClusterRunning, LaunchedFacts, NoCluster
 from parallelz.launch.config.sections import COMMANDS
 from parallelz.launch.launcher import EngineSet, Launcher
+from parallelz.protocol.safe_strings import counted
 from parallelz.system import streams
 
 FOLLOW_PERIOD_S = 0.2  # polling, because some file systems do not announce changes

@@ -14,10 +14,10 @@ from parallelz.client.performance.past_run import KEYS, PastRun, run_of
 from parallelz.client.performance.remote_history import RemoteHistory
 from parallelz.client.performance.report import write_report
 from parallelz.client.performance.trace import write_trace
-from parallelz.client.showing import counted
 from parallelz.controller.history.keys import history_keys
 from parallelz.errors import ClusterError, ParallelzError
 from parallelz.launch.config.files import read_configuration
+from parallelz.protocol.safe_strings import counted
 from parallelz.store.choice import conninfo_of, is_postgresql
 from parallelz.store.sqlite.reader import SqliteReader
 from parallelz.store.sqlite.snapshot import up_to_date

@@ -10,11 +10,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from textwrap import TextWrapper
 
 from parallelz.client.performance.sampling import Moment, Rates, rates_of
-from parallelz.client.showing import counted
 from parallelz.options.values import size_text
 from parallelz.protocol.answers import EngineLoad, FailedTask, Overview, Progress, Queue
 from parallelz.protocol.failure_groups import Cause, cause_of, group_failures
-from parallelz.protocol.safe_strings import span_text
+from parallelz.protocol.safe_strings import counted, span_text
 from parallelz.protocol.states import call_name, queued_at, task_counts
 
 ENGINE_TITLE = "ENGINE"

@@ -7,17 +7,19 @@ import threading
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import Future
+from functools import partial
 from typing import Any, SupportsIndex, cast
 
 import msgspec
 
 from parallelz.client.last_tasks import CLUSTER_STOPPED, warn_of_unfinished
 from parallelz.client.results.progress.bars import progress_bar
+from parallelz.client.results.task_group import settle
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.history_queries import NO_STORE, find_records
-from parallelz.client.wire.widgets.views import is_notebook
+from parallelz.client.wire.queries import NO_STORE, find_records
 from parallelz.errors import ClusterError, EngineError, NoEnginesRegistered, RemoteError
 from parallelz.ids import EngineId, SessionId
+from parallelz.ipython_shell import is_notebook
 from parallelz.options.values import integer_of, signal_name
 from parallelz.protocol.answers import QueueStatus
 from parallelz.protocol.messages import (
@@ -213,13 +215,8 @@ def future_of_arrival(connection: Connection, n: int, timeout_s: float | None) -
     future: Future[None] = Future()
     future.set_running_or_notify_cancel()
 
-    def run() -> None:
-        try:
-            wait_until_there(connection, n, timeout_s, interactive=False)
-        except Exception as error:  # noqa: BLE001 - the future raises it
-            future.set_exception(error)
-        else:
-            future.set_result(None)
+    wait = partial(wait_until_there, connection, n, timeout_s, interactive=False)
+    run = partial(settle, future, wait)
 
     # A daemon, so that this thread does not keep the process alive.
     threading.Thread(target=run, name="parallelz-engines", daemon=True).start()

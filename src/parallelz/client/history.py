@@ -21,12 +21,7 @@ from parallelz.client.results.recorded import (
 from parallelz.client.results.task_group import Place
 from parallelz.client.tasks import Jobs, ids_of, ids_to_end, is_one
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.history_queries import (
-    Record,
-    ask_recorder,
-    find_records,
-    statuses_of,
-)
+from parallelz.client.wire.queries import Record, ask_recorder, find_records, statuses_of
 from parallelz.ids import TaskId, session_of
 from parallelz.protocol.safe_strings import plain
 from parallelz.protocol.states import QUEUED, RUNNING, STATES, WAITING

@@ -12,12 +12,11 @@ from operator import not_
 
 import msgspec
 
-from parallelz.client.overview_poller import OverviewPoller
-from parallelz.client.showing import counted
 from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.queries import OverviewPoller, ask_state
 from parallelz.errors import ClientClosed, ClusterError
-from parallelz.protocol.answers import content_of
-from parallelz.protocol.messages import AskHistory, AskState
+from parallelz.protocol.messages import AskHistory
+from parallelz.protocol.safe_strings import counted
 from parallelz.system.warn_user import warn_user
 
 CLUSTER_STOPPED = "the cluster of this client was stopped"
@@ -63,10 +62,7 @@ class LastTasks:
             with contextlib.suppress(ClientClosed, ClusterError):
                 if connection.wait(partial(not_, connection.ledger.awaited), STEP_S):
                     continue
-                reply, buffers = connection.answer_to(lambda number: AskState(number, "stuck"))
-                connection.why_stuck = msgspec.msgpack.decode(
-                    content_of(reply, buffers), type=str
-                )
+                connection.why_stuck = ask_state(connection, str, "stuck")
                 engine_count = len(connection.ledger.engines)
                 if self._may_get_engines(engine_count):
                     return False

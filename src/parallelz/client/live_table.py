@@ -12,12 +12,11 @@ import anywidget
 import traitlets
 
 from parallelz.client import engines
-from parallelz.client.overview_poller import OverviewPoller
-from parallelz.client.showing import counted
 from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.queries import OverviewPoller
 from parallelz.errors import ClientClosed, ClusterError, ParallelzError
 from parallelz.protocol.answers import EngineLoad, Overview
-from parallelz.protocol.safe_strings import span_text
+from parallelz.protocol.safe_strings import counted, span_text
 from parallelz.protocol.states import queued_at, task_counts
 
 PERIOD_S = 1.0

@@ -17,25 +17,20 @@ from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.recorded import look_up, options_from, recorded_tasks
 from parallelz.client.tasks import Jobs, ids_of, is_one
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.history_queries import (
+from parallelz.client.wire.outgoing.messages import Resubmitted
+from parallelz.client.wire.pending.submission import Hold
+from parallelz.client.wire.queries import (
     IDS_COUNT_MAX,
     Record,
     ask_recorder_for,
     chunks,
     records_of,
 )
-from parallelz.client.wire.outgoing.messages import Resubmitted
-from parallelz.client.wire.pending.submission import Hold
 from parallelz.errors import NotRecorded
 from parallelz.ids import Digest, EngineId, TaskId
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import Payload
-from parallelz.store.restored import (
-    PAGE_BYTES_MAX,
-    REFUSAL,
-    NameFunctions,
-    RestoredFunction,
-)
+from parallelz.store.restored import PAGE_BYTES_MAX, REFUSAL, NameFunctions, RestoredFunction
 
 FUNCTIONS_COUNT_MAX = 100  # ids per request
 TASK_KEYS = (

@@ -18,10 +18,10 @@ from parallelz.client.results.html_table import html_table
 from parallelz.client.results.output.display import show_bundle
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.ledger import Ledger
-from parallelz.client.wire.widgets.views import is_notebook
 from parallelz.ids import EngineId
+from parallelz.ipython_shell import is_notebook
 from parallelz.options.values import size_text
-from parallelz.protocol.safe_strings import brief_repr
+from parallelz.protocol.safe_strings import brief_repr, counted
 
 FUNCTIONS_COUNT_MAX = 3
 
@@ -132,8 +132,3 @@ def earlier_clusters_text(profile_dir: Path, new_id: str, running: Mapping[str, 
             f" Cluster.from_file({which}).stop_cluster_sync()"
         )
     return "\n".join(lines) + "\n"
-
-
-def counted(count: int, noun: str) -> str:
-    """Return a number with a noun, such as ``1 engine`` or ``2 engines``."""
-    return f"{count} {noun}{'' if count == 1 else 's'}"

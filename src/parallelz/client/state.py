@@ -12,18 +12,15 @@ import re
 import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Any, Literal, Self, cast
-
-import msgspec
+from typing import Any, Self, cast
 
 from parallelz.client.results.cached import CachedResult, with_miss_reasons
 from parallelz.client.tasks import Jobs, ids_of, is_one
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.history_queries import NO_STORE, Record, known_records
+from parallelz.client.wire.queries import NO_STORE, Record, ask_state, known_records
 from parallelz.errors import RemoteError
 from parallelz.ids import EngineId, TaskId, number_of
-from parallelz.protocol.answers import NO_ENGINES, StoryLine, content_of
-from parallelz.protocol.messages import AskState
+from parallelz.protocol.answers import NO_ENGINES, StoryLine
 from parallelz.protocol.safe_strings import without_numbers
 from parallelz.protocol.states import RUNNING, state_of, step_text
 
@@ -112,8 +109,7 @@ class Story(list[StoryText]):
 def story(connection: Connection, jobs: Jobs) -> Story | list[Story]:
     """Return the story of tasks; see `Client.story`."""
     task_ids = ids_of(connection, jobs)
-    data = _ask_state(connection, "story", task_ids)
-    lines = msgspec.msgpack.decode(data, type=list[list[StoryLine]])
+    lines = ask_state(connection, list[list[StoryLine]], "story", task_ids)
     untold = [task_ids[place] for place, steps in enumerate(lines) if not steps]
     outlines = _outlines(connection, untold) if untold else {}
     ended = [t for t, steps in zip(task_ids, lines, strict=True) if _has_ended_there(steps)]
@@ -200,12 +196,6 @@ def why(connection: Connection, jobs: Jobs) -> str | list[str]:
     return sentences[0] if is_one(jobs, task_ids) else Reasons(task_ids, sentences)
 
 
-def are_running(connection: Connection, task_ids: list[TaskId]) -> list[bool]:
-    """Return which tasks engines are running now."""
-    data = _ask_state(connection, "running", task_ids)
-    return msgspec.msgpack.decode(data, type=list[bool])
-
-
 def _reasons(connection: Connection, task_ids: list[TaskId]) -> list[str]:
     told = _why_by_controller(connection, task_ids)
     unknown = [task_id for task_id in task_ids if task_id not in told]
@@ -219,9 +209,7 @@ def _reasons(connection: Connection, task_ids: list[TaskId]) -> list[str]:
 
 
 def _why_by_controller(connection: Connection, task_ids: list[TaskId]) -> dict[TaskId, str]:
-    data = _ask_state(connection, "why", task_ids)
-    sentences = msgspec.msgpack.decode(data, type=list[str])
-    pairs = zip(task_ids, sentences, strict=True)
+    pairs = zip(task_ids, ask_state(connection, list[str], "why", task_ids), strict=True)
     return {task_id: sentence for task_id, sentence in pairs if sentence}
 
 
@@ -259,19 +247,10 @@ def _why_by_history(connection: Connection, task_ids: list[TaskId]) -> dict[Task
 
 def dump(connection: Connection, path: str | os.PathLike[str] | None) -> dict[str, object]:
     """Return everything that the controller knows; see `Client.dump`."""
-    known = msgspec.msgpack.decode(_ask_state(connection, "dump", []), type=dict[str, object])
+    known = ask_state(connection, dict[str, object], "dump")
     if path is not None:
         Path(path).write_text(json.dumps(known, indent=1, default=str) + "\n", encoding="utf-8")
     return known
-
-
-def _ask_state(
-    connection: Connection,
-    question: Literal["story", "why", "running", "dump"],
-    task_ids: list[TaskId],
-) -> bytes:
-    reply, buffers = connection.answer_to(lambda number: AskState(number, question, task_ids))
-    return bytes(content_of(reply, buffers))
 
 
 def _recorded(

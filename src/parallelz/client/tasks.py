@@ -11,9 +11,9 @@ from typing import Any, Protocol, SupportsIndex, cast
 from parallelz.client.engines import Targets, resolve_to_list
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.recorded import PAUSE_FACTOR, POLL_PERIOD_S
-from parallelz.client.results.task_group import limit_of
+from parallelz.client.results.task_group import deadline_of, limit_of, time_left
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.history_queries import statuses_of
+from parallelz.client.wire.queries import statuses_of
 from parallelz.ids import TaskId, parse_task_id, task_id_of
 from parallelz.options.values import integer_of
 from parallelz.protocol.messages import AbortTasks, CancelTasks
@@ -119,7 +119,7 @@ def cancel(connection: Connection, jobs: Jobs, grace_s: float) -> None:
 
 def wait(connection: Connection, jobs: Awaited, timeout: float | None) -> bool:
     """Wait until tasks have ended; return whether all have. See `Client.wait`."""
-    until_s = _end_of(timeout)
+    until_s = deadline_of(limit_of(timeout))
     numbers: list[int] = []
     others: list[TaskId] = []
     futures: list[Future[Any]] = []
@@ -143,9 +143,9 @@ def wait(connection: Connection, jobs: Awaited, timeout: float | None) -> bool:
             numbers.pop()
         return not numbers
 
-    if not connection.wait(is_done, _left_s(until_s)):
+    if not connection.wait(is_done, time_left(until_s)):
         return False
-    return not futures or not wait_for_futures(futures, _left_s(until_s)).not_done
+    return not futures or not wait_for_futures(futures, time_left(until_s)).not_done
 
 
 def _without_futures(jobs: Awaited, futures: list[Future[Any]]) -> list[TaskId | SupportsIndex]:
@@ -178,8 +178,8 @@ def _wait_for_others(
         if until_s is not None and time.monotonic() >= until_s:
             return False
         pause_s = max(POLL_PERIOD_S, PAUSE_FACTOR * (time.monotonic() - begin_s))
-        left_s = _left_s(until_s)
-        connection.wait(_never, pause_s if left_s is None else min(pause_s, left_s))
+        left_s = time_left(until_s)
+        connection.wait(lambda: False, pause_s if left_s is None else min(pause_s, left_s))
     return True
 
 
@@ -187,7 +187,7 @@ def wait_with_bar(
     connection: Connection, jobs: Awaited, interval_s: float, timeout: float | None
 ) -> None:
     """The same as `wait`, with a progress bar; see `Client.wait_interactive`."""
-    until_s = _end_of(timeout)
+    until_s = deadline_of(limit_of(timeout))
     ledger = connection.ledger
     if jobs is None:
         places = [
@@ -205,18 +205,4 @@ def wait_with_bar(
     if places:
         tasks.wait_interactive(interval_s, timeout)
     if tasks.ready():
-        wait(connection, jobs, _left_s(until_s))
-
-
-def _end_of(timeout: float | None) -> float | None:
-    """Return when a time-out ends. None or a negative number: never."""
-    limit_s = limit_of(timeout)
-    return None if limit_s is None else time.monotonic() + limit_s
-
-
-def _left_s(until_s: float | None) -> float | None:
-    return None if until_s is None else max(until_s - time.monotonic(), 0.0)
-
-
-def _never() -> bool:
-    return False
+        wait(connection, jobs, time_left(until_s))

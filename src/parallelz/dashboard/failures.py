@@ -9,7 +9,7 @@ from typing import cast
 
 import msgspec
 
-from parallelz.client.wire.history_queries import Record
+from parallelz.client.wire.queries import Record
 from parallelz.dashboard import map_indices
 from parallelz.protocol.failure_groups import (
     MESSAGE_LENGTH_MAX,

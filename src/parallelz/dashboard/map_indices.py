@@ -11,7 +11,7 @@ from typing import NamedTuple, cast
 
 import msgspec
 
-from parallelz.client.wire.history_queries import Record
+from parallelz.client.wire.queries import Record
 from parallelz.ids import TaskId, number_of, session_of, task_id_of
 from parallelz.serialize.preview import chunk_length
 

@@ -21,7 +21,7 @@ from parallelz.client.performance.past_run import PastRun, run_of
 from parallelz.client.performance.remote_history import RemoteEndedTasks, RemoteHistory
 from parallelz.client.state import Story, story, why
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.history_queries import Record, ask_recorder, known_records
+from parallelz.client.wire.queries import Record, ask_recorder, known_records
 from parallelz.dashboard.failures import KEYS, Failure, group, members
 from parallelz.dashboard.live_state import LiveState, WatchedCluster
 from parallelz.dashboard.map_indices import Place, places_in_maps

@@ -92,6 +92,11 @@ def span_text(seconds: float) -> str:
     return f"{seconds / 3600:.1f} h"
 
 
+def counted(count: int, noun: str) -> str:
+    """Return a number with a noun, such as ``1 engine`` or ``2 engines``."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
 def runtime_text(seconds: float) -> str:
     """Format how long a task ran, which is often less than a millisecond.
 

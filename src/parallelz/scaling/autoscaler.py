@@ -11,8 +11,7 @@ from collections.abc import Callable
 
 from parallelz import settings
 from parallelz.client.client import Client
-from parallelz.client.overview_poller import OverviewPoller
-from parallelz.client.showing import counted
+from parallelz.client.wire.queries import OverviewPoller
 from parallelz.core.demand import Change, Demand
 from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.launch.engine_sets import EngineSets
@@ -20,6 +19,7 @@ from parallelz.launch.launcher import EngineSet
 from parallelz.launch.retry_limit import Attempts, Resubmitting
 from parallelz.protocol.answers import Overview
 from parallelz.protocol.messages import DrainEngines
+from parallelz.protocol.safe_strings import counted
 from parallelz.scaling.job_replacement import abandon_tasks, finished_count
 from parallelz.system.backoff import Backoff
 

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Sequence
 
 from parallelz.client.client import Client
-from parallelz.client.overview_poller import OverviewPoller
+from parallelz.client.wire.queries import OverviewPoller
 from parallelz.core.overview import ONE_ENGINE
 from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.launch.engine_sets import EngineSets, is_special

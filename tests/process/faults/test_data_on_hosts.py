@@ -146,7 +146,7 @@ one = on("a", keep=True).apply_async(make, 4)
 many = [on("b").apply_async(total, one) for _ in range(6)]
 tell([each.get(60) for each in many]); input()
 from parallelz.client.performance.metrics import metrics_text
-from parallelz.client.overview_poller import OverviewPoller
+from parallelz.client.wire.queries import OverviewPoller
 tell(metrics_text(OverviewPoller(rc.connection).poll(60), {}).splitlines())
 rc.timeline("trace.json")
 del one

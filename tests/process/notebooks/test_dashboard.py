@@ -21,7 +21,7 @@ from helpers_postgres import PostgresServer, needs_psycopg, new_database
 from helpers_warnings import wait_until_warned
 
 from parallelz import Client, Cluster
-from parallelz.client.overview_poller import OverviewPoller
+from parallelz.client.wire.queries import OverviewPoller
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import Usage
 

@@ -20,7 +20,7 @@ from parallelz import (
     RemoteError,
     TaskLost,
 )
-from parallelz.client.wire.history_queries import IDS_COUNT_MAX
+from parallelz.client.wire.queries import IDS_COUNT_MAX
 from parallelz.store.record import PAYLOAD_BYTES_MAX
 
 pytestmark = pytest.mark.process

@@ -17,8 +17,8 @@ from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.debugger import debug_stopped
 from parallelz.client.results.output.reader import OutputReader
 from parallelz.client.views.direct import DirectView
-from parallelz.client.wire.widgets.views import is_notebook
 from parallelz.errors import AlreadyDisplayedError, CompositeError, RemoteError, failure_count
+from parallelz.ipython_shell import is_notebook
 from parallelz.options.values import signal_name
 
 POLL_PERIOD_S = 0.05

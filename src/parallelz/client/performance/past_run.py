@@ -17,11 +17,10 @@ from parallelz.client.performance.remote_history import RemoteHistory
 from parallelz.client.results.recorded import options_from
 from parallelz.client.tasks import Jobs, ids_of
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.history_queries import IDS_COUNT_MAX, Record, records_of
+from parallelz.client.wire.queries import IDS_COUNT_MAX, Record, ask_state, records_of
 from parallelz.ids import TaskId, session_of
-from parallelz.protocol.answers import DataLog, content_of
+from parallelz.protocol.answers import DataLog
 from parallelz.protocol.failure_groups import cause_in, group_failures
-from parallelz.protocol.messages import AskState
 from parallelz.protocol.states import is_failure, state_of
 from parallelz.store.interface import ITEM_KEYS
 from parallelz.store.recorded_run import EngineChange
@@ -147,8 +146,7 @@ def read_run(connection: Connection, chosen: Chosen) -> PastRun:
     run = run_of(records, history.engine_changes())
     if all(engine.host == connection.info.host for engine in run.engines):
         return run
-    answer = connection.answer_to(lambda number: AskState(number, "data"))
-    return run._replace(data=msgspec.msgpack.decode(content_of(*answer), type=DataLog))
+    return run._replace(data=ask_state(connection, DataLog, "data"))
 
 
 def _named_records(connection: Connection, task_ids: Sequence[TaskId]) -> Iterator[Record]:

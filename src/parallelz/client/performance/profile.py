@@ -10,11 +10,10 @@ from parallelz.client.engines import Targets, resolve_to_list
 from parallelz.client.performance.files import html_page
 from parallelz.client.performance.flame_graph import Node, flame_graph
 from parallelz.client.performance.stacks import request_stacks
-from parallelz.client.showing import counted
 from parallelz.client.wire.connection import Connection
 from parallelz.ids import EngineId
 from parallelz.protocol.answers import Frame, Stacks
-from parallelz.protocol.safe_strings import printable, span_text
+from parallelz.protocol.safe_strings import counted, printable, span_text
 
 ROWS_COUNT_MAX = 12
 SHARE_MIN = 0.01  # of what is shown in the table

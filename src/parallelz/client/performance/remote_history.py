@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import cast
 
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.history_queries import Record, ask_recorder
+from parallelz.client.wire.queries import Record, ask_recorder
 from parallelz.store.interface import USUAL_ORDER, Page
 from parallelz.store.recorded_run import EngineChange, RecordedRun, recorded_runs
 from parallelz.store.rows import PENDING, Row

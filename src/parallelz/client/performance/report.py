@@ -18,11 +18,10 @@ from parallelz.client.performance.files import file_for, html_page
 from parallelz.client.performance.heatmap import FAILED_COLOR, OTHERS, colors_of, picture_of
 from parallelz.client.performance.past_run import PastRun, PastTask
 from parallelz.client.results.html_table import table_of
-from parallelz.client.showing import counted
-from parallelz.client.wire.history_queries import Record
+from parallelz.client.wire.queries import Record
 from parallelz.options.values import size_text
 from parallelz.protocol.messages import EngineInfo
-from parallelz.protocol.safe_strings import clip, runtime_text, span_text
+from parallelz.protocol.safe_strings import clip, counted, runtime_text, span_text
 from parallelz.protocol.states import ABORTED, DONE, FAILED, UNFINISHED, is_failure, state_of
 
 ROWS_COUNT_MAX = 50

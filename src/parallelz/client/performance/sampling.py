@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 import msgspec
 import psutil
 
-from parallelz.client.overview_poller import OverviewPoller
 from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.queries import OverviewPoller
 from parallelz.ids import EngineId
 from parallelz.protocol.answers import Overview
 from parallelz.protocol.messages import Usage

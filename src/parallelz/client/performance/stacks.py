@@ -11,10 +11,11 @@ from msgspec.structs import replace
 
 from parallelz.client.engines import Targets, resolve_to_list
 from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.queries import ask_state
 from parallelz.ids import EngineId, ranges
 from parallelz.ipython_shell import name_of_cell
 from parallelz.protocol.answers import EngineLoad, Overview, Stack, Stacks, content_of
-from parallelz.protocol.messages import AskStacks, AskState
+from parallelz.protocol.messages import AskStacks
 from parallelz.protocol.safe_strings import printable, span_text
 
 STATES = {"draining": "being drained", "away": "out of reach"}
@@ -78,8 +79,7 @@ class StacksNow(list[EngineStacks]):
 def stacks_now(connection: Connection, targets: Targets) -> StacksNow:
     """Return what engines are doing; see `Client.stacks`."""
     engine_ids = resolve_to_list(connection, targets)
-    reply, buffers = connection.answer_to(lambda number: AskState(number, "overview"))
-    overview = msgspec.msgpack.decode(content_of(reply, buffers), type=Overview)
+    overview = ask_state(connection, Overview, "overview")
     loads = {load.engine_id: load for load in overview.engines}
     stacks = request_stacks(connection, [each for each in engine_ids if each in loads])
     return StacksNow(EngineStacks(loads[each], stacks[each]) for each in stacks)

@@ -82,7 +82,6 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing import arguments
 from parallelz.client.wire.pending.answer import Answer
 from parallelz.client.wire.pending.submission import Hold, Submission
-from parallelz.client.wire.widgets.views import is_notebook
 from parallelz.errors import (
     ClientClosed,
     ClusterError,
@@ -93,6 +92,7 @@ from parallelz.errors import (
 )
 from parallelz.former_names import advice_on
 from parallelz.ids import TaskId
+from parallelz.ipython_shell import is_notebook
 from parallelz.protocol.messages import AbortTasks
 from parallelz.serialize.inputs import How
 

@@ -15,10 +15,9 @@ from parallelz.client.results.output.reader import OutputReader
 from parallelz.client.results.task_group import Place, cancel_soon, has_failed, places_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.debugger import Debugged
-from parallelz.client.wire.widgets.views import is_notebook
 from parallelz.errors import NothingToDebug
 from parallelz.ids import EngineId, number_of
-from parallelz.ipython_shell import running_shell
+from parallelz.ipython_shell import is_notebook, running_shell
 from parallelz.serialize.functions.definitions import builtin_task
 from parallelz.serialize.payload import BOUND, Call
 

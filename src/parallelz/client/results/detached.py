@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, fields
 from typing import Literal, NoReturn
 
+from parallelz.protocol.safe_strings import counted
+
 Shape = Literal["single", "list", "map", "joined"]
 
 
@@ -25,8 +27,7 @@ class DetachedResult:
     dist: str = "b"  # of parts that are joined
 
     def __repr__(self) -> str:
-        count = len(self.msg_ids)
-        return f"<DetachedResult({self.name}): {count} task{'' if count == 1 else 's'}>"
+        return f"<DetachedResult({self.name}): {counted(len(self.msg_ids), 'task')}>"
 
     def parts(self) -> tuple[object, ...]:
         """Return the arguments that recreate this object."""

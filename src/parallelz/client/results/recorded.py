@@ -20,16 +20,11 @@ from parallelz.client.results.held import held_among
 from parallelz.client.results.joined_results import AsyncJoinedResult
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.outcomes import Metadata
-from parallelz.client.results.task_group import Place
+from parallelz.client.results.task_group import Place, deadline_of
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.history_queries import (
-    IDS_COUNT_MAX,
-    ask_recorder_for,
-    chunks,
-    records_of,
-)
 from parallelz.client.wire.pending.answer import Answer
 from parallelz.client.wire.pending.submission import Submission
+from parallelz.client.wire.queries import IDS_COUNT_MAX, ask_recorder_for, chunks, records_of
 from parallelz.errors import ClientClosed, ClusterError, RemoteError
 from parallelz.ids import EngineId, SessionId, TaskId
 from parallelz.protocol.messages import ErrorInfo, TaskEnded, TaskOptions
@@ -171,7 +166,7 @@ class AsyncHubResult(AsyncResult):
         return super().progress
 
     def _wait_until(self, is_done: Callable[[], bool], timeout_s: float | None = None) -> bool:
-        until_s = None if timeout_s is None else time.monotonic() + timeout_s
+        until_s = deadline_of(timeout_s)
         while not is_done():
             begin_s = time.monotonic()
             least_s = POLL_PERIOD_S

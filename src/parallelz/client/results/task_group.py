@@ -54,9 +54,14 @@ def limit_of(timeout: float | None) -> float | None:
     return timeout
 
 
-def failures_text(count: int) -> str:
-    """Return a count of failures as text."""
-    return f"{count} failure{'' if count == 1 else 's'}"
+def deadline_of(timeout_s: float | None) -> float | None:
+    """Return the monotonic time at which a time-out ends; None: never."""
+    return None if timeout_s is None else time.monotonic() + timeout_s
+
+
+def time_left(until_s: float | None) -> float | None:
+    """Return the time-out that ends at a deadline."""
+    return None if until_s is None else max(until_s - time.monotonic(), 0.0)
 
 
 def places_of(submission: Submission) -> Sequence[Place]:

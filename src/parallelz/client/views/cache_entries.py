@@ -60,9 +60,7 @@ class Entries:
         self._name, self._keys, self._warn = name, keys, warn
         self._memory: Path = cache.digests_folder
         self.stamps = self.stamps_of([keys.context])[0]
-        self._outputs: set[str] = (
-            set()
-        )  # among the function's strings, as stored by this object
+        self._outputs: set[str] = set()  # among the function's strings, as stored by this
         self._shared_changes: dict[tuple[str, bytes], str] = {}
 
     def look(self) -> Surroundings:
@@ -140,7 +138,7 @@ class Entries:
         self, results: Iterable[tuple[bytes, Context, Stamps, Report | None, Stored]]
     ) -> None:
         """Store results, except those whose engines have seen other files or variables."""
-        batch = _Batch(self.look())
+        check = _ReportCheck(self.look())
         records: list[tuple[bytes, Stored]] = []
         shared: dict[frozenset[Use], bytes] = {}
         for key, context, stamps, given, stored in results:
@@ -154,11 +152,11 @@ class Entries:
             paths = {*map(normal, (*context.paths, *self._keys.context.paths))}
             folders = {(TREE, name) for name in report.folders}
             trees = {use for use in (*stamps, *self._trees, *folders) if use[0] == TREE}
-            dropped = frozenset(u for u in trees if batch.is_explained(u[1], report, paths))
+            dropped = frozenset(u for u in trees if check.is_explained(u[1], report, paths))
             try:
-                uses = batch.checked(report, stamps, dropped)
+                uses = check.checked(report, stamps, dropped)
                 if dropped not in shared:
-                    data = self._shared_record(batch, dropped, is_writing=bool(report.written))
+                    data = self._shared_record(check, dropped, is_writing=bool(report.written))
                     shared[dropped] = _key_of(data)
                     if self.shelf.find([shared[dropped]]) == [None]:
                         records.append((shared[dropped], (data, ())))
@@ -187,15 +185,15 @@ class Entries:
         return {name for name in found if not self._is_output(name)}
 
     def _shared_record(
-        self, batch: _Batch, dropped: Collection[Use], *, is_writing: bool
+        self, check: _ReportCheck, dropped: Collection[Use], *, is_writing: bool
     ) -> bytes:
         uses = {}
-        are_small = batch.here.are_small(name for role, name in self.stamps if role == CONTENT)
+        are_small = check.here.are_small(name for role, name in self.stamps if role == CONTENT)
         for use, stamp in self.stamps.items():
             if use in dropped or self._is_output(use[1]):
                 uses[use] = _ANY
-            elif batch.here.stamp(use) == stamp:
-                uses[use] = batch.state(use) if are_small else (stamp, b"")
+            elif check.here.stamp(use) == stamp:
+                uses[use] = check.state(use) if are_small else (stamp, b"")
             elif is_writing:
                 uses[use] = (stamp, b"")  # another task may soon report it as its output
             else:
@@ -203,7 +201,7 @@ class Entries:
         return marshal.dumps(dict(sorted(uses.items())), 2)
 
 
-class _Batch:
+class _ReportCheck:
     """Compares the reports of results that are stored together with the files of this host."""
 
     def __init__(self, here: Surroundings) -> None:

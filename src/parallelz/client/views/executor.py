@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sized
 from concurrent.futures import BrokenExecutor, Executor, Future
@@ -14,8 +13,7 @@ from typing import Any, Generic, SupportsIndex, TypeVar, cast
 
 from parallelz.client.results.outcomes import Failed, outcome_of
 from parallelz.client.results.output.echo import OutputEcho, echo_outputs
-from parallelz.client.results.task_group import cancel_soon
-from parallelz.client.state import are_running
+from parallelz.client.results.task_group import cancel_soon, deadline_of
 from parallelz.client.tasks import abort
 from parallelz.client.views.executor_maps import ExecutorMaps, UnreadOutput, group_size_for
 from parallelz.client.views.imap import Feed, are_in_memory, submitter_of
@@ -24,6 +22,7 @@ from parallelz.client.views.seeds import Streams
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Function
 from parallelz.client.wire.pending.submission import Submission
+from parallelz.client.wire.queries import ask_state
 from parallelz.errors import ClientClosed, ClusterError
 from parallelz.ids import TaskId
 from parallelz.options.values import integer_of
@@ -85,7 +84,7 @@ class TaskFuture(Future[T]):
         if self.done():
             return False
         with contextlib.suppress(ClientClosed, ClusterError):
-            return are_running(self._executor.connection, [self.msg_id])[0]
+            return ask_state(self._executor.connection, list[bool], "running", self.msg_ids)[0]
         return False
 
     def result(self, timeout: float | None = None) -> T:
@@ -368,7 +367,7 @@ class ViewExecutor(Executor, Generic[V]):
         if size is not None and size < 1:
             raise ValueError(f"buffersize must be None or 1 or more, not {buffersize!r}")
         check_iterable(iterables)
-        until_s = None if timeout is None else time.monotonic() + timeout
+        until_s = deadline_of(timeout)
         count = 1
         if self._may_group and size is None and chunksize == 1 and are_in_memory(iterables):
             count = group_size_for(min(map(len, cast("list[Sized]", iterables)), default=0))

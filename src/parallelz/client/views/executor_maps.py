@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import time
 from collections import deque
 from collections.abc import Iterable, Iterator
 from concurrent.futures import BrokenExecutor, CancelledError
@@ -14,7 +13,13 @@ from typing import Any, cast
 
 from parallelz.client.results.outcomes import Failed
 from parallelz.client.results.output.echo import LINES_MAX, OutputEcho
-from parallelz.client.results.task_group import cancel_soon, pending_ids, places_of, was_aborted
+from parallelz.client.results.task_group import (
+    cancel_soon,
+    pending_ids,
+    places_of,
+    time_left,
+    was_aborted,
+)
 from parallelz.client.tasks import abort
 from parallelz.client.views.imap import Feed, Group, Show
 from parallelz.client.wire.connection import Connection
@@ -185,7 +190,7 @@ class ExecutorMaps:
     def _wait_for(self, submission: Submission, index: int, until_s: float | None) -> None:
         if submission.has_ended(index):
             return
-        left_s = None if until_s is None else max(until_s - time.monotonic(), 0.0)
+        left_s = time_left(until_s)
         try:
             has_ended = self._connection.wait(partial(submission.has_ended, index), left_s)
         except (ClientClosed, ClusterError) as error:

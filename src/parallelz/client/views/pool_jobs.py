@@ -18,7 +18,7 @@ from typing import Any, Generic, Protocol, Self, TypeVar, cast
 from parallelz.client.results.outcomes import Failed, is_parallelz_error
 from parallelz.client.results.output.headings import KINDS
 from parallelz.client.results.output.reader import OutputReader
-from parallelz.client.results.task_group import cancel_soon, places_of
+from parallelz.client.results.task_group import cancel_soon, deadline_of, places_of, time_left
 from parallelz.client.views.imap import OUTSTANDING_PER_ENGINE, Feed, Group
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Submission
@@ -365,7 +365,7 @@ class PoolIterator(Iterator[T]):
         """
         with self._taking:
             if not self._items:
-                self._take(None if timeout is None else time.monotonic() + timeout)
+                self._take(deadline_of(timeout))
             item = self._items.popleft()
         if type(item) is Failed:
             raise as_original(item.error).with_traceback(None)
@@ -391,7 +391,7 @@ class PoolIterator(Iterator[T]):
         """Put the items of the next task into `_items`."""
         if not self._next:
             try:
-                self._next.append(self._entries.get(timeout=_left_s(until_s)))
+                self._next.append(self._entries.get(timeout=time_left(until_s)))
             except Empty:
                 raise _timeout_class()("the next result has not arrived in time") from None
         entry = self._next[0]
@@ -405,7 +405,7 @@ class PoolIterator(Iterator[T]):
         count = tasks.group.lengths[place]
         has_ended = partial(tasks.submission.has_ended, place)
         try:
-            if not self._jobs.connection.wait(has_ended, _left_s(until_s)):
+            if not self._jobs.connection.wait(has_ended, time_left(until_s)):
                 raise _timeout_class()("the next result has not arrived in time")
         except (ClientClosed, ClusterError) as error:
             return [Failed(ClusterError(self._end or str(error)))] * count
@@ -486,7 +486,3 @@ class PoolIterator(Iterator[T]):
             self._unfinished_count -= 1
             if self._unfinished_count == self._low_count:
                 self._changed.notify()
-
-
-def _left_s(until_s: float | None) -> float | None:
-    return None if until_s is None else max(until_s - time.monotonic(), 0.0)

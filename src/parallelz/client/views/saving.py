@@ -19,14 +19,14 @@ from parallelz.client.results.saved import SavedHubResult, SavedMapResult, statu
 from parallelz.client.results.task_group import Place
 from parallelz.client.views.partition import items_named
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.history_queries import IDS_COUNT_MAX, chunks
 from parallelz.client.wire.open_map import PreparedTask
 from parallelz.client.wire.outgoing.definitions import UserFunction
 from parallelz.client.wire.pending.submission import Submission
+from parallelz.client.wire.queries import IDS_COUNT_MAX, ask_state, chunks
 from parallelz.errors import ClusterError, NotRecorded, SerializationError
 from parallelz.ids import Digest, TaskId, number_of, parse_task_id
 from parallelz.protocol.buffers import view_of
-from parallelz.protocol.messages import AskState, TaskOptions
+from parallelz.protocol.messages import TaskOptions
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import Call, Payload
 from parallelz.store import saved_maps
@@ -100,8 +100,7 @@ def _prepared(
 
 
 def _check_shared(connection: Connection, saved: SavedMap) -> None:
-    ask = functools.partial(AskState, question="can save", folder=str(saved.folder))
-    if not msgspec.msgpack.decode(connection.answer_to(ask)[0].data):
+    if not ask_state(connection, bool, "can save", folder=str(saved.folder)):
         raise ClusterError(
             f"the controller cannot save results in {saved_maps.root()}. It must run as your"
             " user and see this folder, and only you may have permission to write there. Run"

@@ -19,7 +19,7 @@ from parallelz.client.wire.pending.held_result import HeldResult
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pump import Pump
 from parallelz.client.wire.receipts import Receipts
-from parallelz.client.wire.widgets.views import WidgetViews
+from parallelz.client.wire.widgets import WidgetViews
 from parallelz.ids import Digest, TaskId, number_of, ranges
 from parallelz.protocol.buffers import SharedBuffer
 from parallelz.protocol.envelope import Buffer, Item

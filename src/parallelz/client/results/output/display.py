@@ -6,8 +6,8 @@ from collections.abc import Iterable, Sequence
 from typing import Literal
 
 from parallelz.client.results.outcomes import Metadata
-from parallelz.client.wire.widgets.views import is_notebook, is_open
-from parallelz.ipython_shell import running_shell
+from parallelz.client.wire.widgets import is_open
+from parallelz.ipython_shell import is_notebook, running_shell
 from parallelz.system import streams
 from parallelz.system.terminal_lines import as_shown
 

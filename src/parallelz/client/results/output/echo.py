@@ -9,9 +9,10 @@ import msgspec
 
 from parallelz.client.results.output.display import WIDGET_VIEW, show_bundle
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.client.wire.widgets.views import is_notebook
 from parallelz.ids import EngineId, TaskId
+from parallelz.ipython_shell import is_notebook
 from parallelz.protocol.outputs import Outputs
+from parallelz.protocol.safe_strings import counted
 from parallelz.system import streams
 
 LINES_MAX = 20
@@ -112,10 +113,10 @@ class OutputEcho:
     def finish(self) -> None:
         """Report how much was omitted, and reset for the next call."""
         if self._equal_count:
-            tasks = _tasks_text(self._equal_count, "more ")
+            tasks = counted(self._equal_count, "more task")
             _write("stderr", f"(The output of {tasks} was the same.)\n")
         for task_id, kind in self._cut.items():
-            tasks = _tasks_text(self._cut_count)
+            tasks = counted(self._cut_count, "task")
             _write(
                 "stderr",
                 f"(Not all output of {tasks} is shown. To see all that a task has written, use"
@@ -140,7 +141,3 @@ def _write(kind: str, text: str) -> None:
     # The stream may be closed or unable to encode the text, but the results matter more.
     with contextlib.suppress(OSError, ValueError):
         streams.write(kind, text)
-
-
-def _tasks_text(count: int, more: str = "") -> str:
-    return f"{count} {more}task{'' if count == 1 else 's'}"

@@ -19,7 +19,7 @@ from parallelz.client.results.output.display import WIDGET_VIEW, show_bundle
 from parallelz.client.results.output.headings import HeadedWriter
 from parallelz.client.wire.pending.live_output import LiveTask
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.client.wire.widgets.views import is_notebook
+from parallelz.ipython_shell import is_notebook
 from parallelz.system import streams
 
 LINES_MAX = 16

@@ -6,7 +6,7 @@ import sys
 from types import TracebackType
 from typing import Any, Protocol, Self, cast
 
-from parallelz.client.wire.widgets.views import is_notebook
+from parallelz.ipython_shell import is_notebook
 from parallelz.system import streams
 
 FORMAT = "{l_bar}{bar}| {n_fmt}/{total_fmt} [{elapsed}<{left}, {rate_fmt}{postfix}]"

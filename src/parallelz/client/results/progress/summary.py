@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
@@ -11,7 +10,8 @@ from parallelz.client.results.failure_table import FailedPlace, failure_rows
 from parallelz.client.results.html_table import html_table
 from parallelz.client.results.progress.bars import Bar
 from parallelz.client.results.progress.estimate import Estimate
-from parallelz.client.results.task_group import Place, failures_text
+from parallelz.client.results.task_group import Place, deadline_of, time_left
+from parallelz.protocol.safe_strings import counted
 from parallelz.protocol.states import ABORTED, FAILED, is_failure, state_of
 
 NAMES_COUNT_MAX = 3
@@ -31,7 +31,9 @@ class Summary(NamedTuple):
     def setbacks(self) -> list[str]:
         """Return phrases for the failed and the aborted tasks."""
         failed, aborted = self.states[FAILED], self.states[ABORTED]
-        return [failures_text(failed)] * bool(failed) + [f"{aborted} aborted"] * bool(aborted)
+        return [counted(failed, "failure")] * bool(failed) + [f"{aborted} aborted"] * bool(
+            aborted
+        )
 
     def text(self) -> str:
         """Return a phrase such as ``"pending, 3 of 8 done, 1 failure"``."""
@@ -93,7 +95,7 @@ def follow(
 
     Unlike `summarize`, `progress` may ask the history.
     """
-    until_s = None if limit_s is None else time.monotonic() + limit_s
+    until_s = deadline_of(limit_s)
     while True:
         is_over = wait_briefly()
         summary = summarize()
@@ -102,5 +104,5 @@ def follow(
             bar.turn_red()
         bar.left_s = estimate.left_s()
         bar.update(progress() - bar.n)
-        if is_over or (until_s is not None and time.monotonic() >= until_s):
+        if is_over or time_left(until_s) == 0:
             return

@@ -1,20 +1,21 @@
-"""Questions to the recorder about tasks of all clients.
+"""Questions about tasks of all clients: to the recorder, and to the controller.
 
-A question follows the submissions of its client, and the controller forwards it after all
-earlier records. So clients always read their own writes.
+A question to the recorder follows the submissions of its client, and the controller forwards it
+after all earlier records. So clients always read their own writes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import TypeVar, cast
+from functools import partial
+from typing import Any, TypeVar, cast
 
 import msgspec
 
 from parallelz.client.wire.connection import Connection
 from parallelz.ids import TaskId
-from parallelz.protocol.answers import content_of
-from parallelz.protocol.messages import AskHistory, Question
+from parallelz.protocol.answers import Overview, content_of
+from parallelz.protocol.messages import AskHistory, AskState, Question
 
 IDS_COUNT_MAX = 5_000  # ids per query
 NO_STORE = "NoStore"  # the error if the cluster has no history
@@ -115,3 +116,43 @@ def chunks(items: Sequence[T], length: int) -> Iterator[Sequence[T]]:
     """Yield `items` in pieces of at most `length`."""
     for start in range(0, len(items), length):
         yield items[start : start + length]
+
+
+# -- the controller --------------------------------------------------------------------
+
+
+def ask_state(connection: Connection, kind: type[T], *question: Any, **more: Any) -> T:  # noqa: ANN401
+    """Ask the controller; return the answer as this type. See `AskState` for the question."""
+    answer = connection.answer_to(lambda number: AskState(number, *question, **more))
+    return msgspec.msgpack.decode(content_of(*answer), type=kind)
+
+
+class OverviewPoller:
+    """Asks how busy a cluster is, without ever waiting for long.
+
+    There is only one open request at a time, so that a controller that was unreachable does not
+    have to answer many old ones.
+    """
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._asked: int | None = None
+
+    def poll(self, timeout_s: float) -> Overview | None:
+        """Return the answer of the controller, or None if it takes too long.
+
+        Raises
+        ------
+        ClusterError
+            If the cluster was stopped, so that no answer will ever arrive.
+        """
+        if self._asked is None:
+            self._asked = self._connection.ask(lambda number: AskState(number, "overview"))
+        request_id = self._asked
+        if not self._connection.wait(
+            partial(self._connection.has_reply, request_id), timeout_s
+        ):
+            return None
+        self._asked = None
+        reply, buffers = self._connection.take_reply(request_id)
+        return msgspec.msgpack.decode(content_of(reply, buffers), type=Overview)

@@ -1,1 +1,0 @@
-"""Shows the widgets of tasks in the notebook that runs this client."""
