@@ -40,8 +40,9 @@ def test_small_parts_in_slices_are_freed_too(rc, lv):
     assert kept.get()[0] == 200
 
 
-def test_consumers_run_before_further_producers(lv):
-    parts = lv.map_async(load, range(40), keep=True)
+@pytest.mark.parametrize("chunksize", [1, 2])
+def test_consumers_run_before_further_producers(lv, chunksize):
+    parts = lv.map_async(load, range(40), keep=True, chunksize=chunksize)
     means = lv.map_async(np.mean, parts)
     assert means.get() == list(range(40))
     assert sorted(means.started)[10] < max(parts.started)
@@ -57,10 +58,22 @@ def test_consumers_run_before_further_producers(lv):
         lambda lv, parts: list(lv.imap(np.mean, parts.split(), chunksize=2)),
         lambda lv, parts: list(lv.executor.map(np.mean, parts)),
         lambda lv, parts: lv.client[:].map_sync(np.mean, parts),
+        lambda lv, parts: lv.parallel(block=True)(lambda some: [*map(np.mean, some)])(parts),
     ],
 )
 def test_any_map_takes_unfinished_results(lv, way):
     assert way(lv, lv.map_async(load, range(5), keep=True)) == list(range(5))
+
+
+@pytest.mark.parametrize("count", [3, 9])
+def test_items_of_a_chunked_map_are_passed_on_one_by_one(rc, lv, count):
+    def parts():
+        return lv.map_async(load, range(count), keep=True, chunksize=2)
+
+    assert lv.map_sync(np.mean, parts()) == rc[:].map_sync(np.mean, parts()) == [*range(count)]
+    assert list(lv.imap(np.mean, parts())) == [*range(count)]
+    assert lv.reduce(np.add, parts())[0] == sum(range(count))
+    assert lv.reduce(np.add, parts(), 1)[0] == 1 + sum(range(count))
 
 
 def test_pool_takes_unfinished_results(rc, lv):
@@ -69,9 +82,12 @@ def test_pool_takes_unfinished_results(rc, lv):
             assert list(way(np.mean, lv.map_async(load, range(3), keep=True))) == [0, 1, 2]
 
 
-def test_failed_part_fails_only_its_own_consumer(lv):
+@pytest.mark.parametrize("chunksize", [1, 3])
+def test_failed_part_fails_only_its_own_consumer(lv, chunksize):
     parts = lv.map_async(load, [0, -1, 2], keep=True)
-    first, error, last = lv.map_sync(np.mean, parts, return_exceptions=True)
+    first, error, last = lv.map_sync(
+        np.mean, parts, return_exceptions=True, chunksize=chunksize
+    )
     assert (first, last) == (0, 2)
     assert isinstance(error, ValueError)
     assert isinstance(error, ImpossibleDependency)

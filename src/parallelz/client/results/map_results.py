@@ -50,16 +50,20 @@ class MapOptions(TypedDict):
     fail_fast: bool
 
 
-class _ItemOf:
+class ItemOf:
     """One item of a chunk, as an argument."""
 
     def __init__(self, chunk: AsyncResult, place: int) -> None:
         self._chunk, self._place = chunk, place
 
+    def get(self) -> ResultValue:
+        """Wait for the item, and return it."""
+        return self._chunk.get()[self._place]
+
     def __reduce__(self) -> tuple[object, ...]:
         call = arguments.current()
         if call is not None and self._chunk._goes_by_value(call):
-            return arguments.in_place(lambda: self._chunk.get()[self._place])
+            return arguments.in_place(self.get)
         return operator.getitem, (self._chunk, self._place)
 
 
@@ -257,13 +261,11 @@ class AsyncMapResult(AsyncResult):
         return self._split_arguments() if self.is_worth_splitting() else self
 
     def _split_arguments(self) -> Iterator[object]:
-        if self._chunk_lengths is not None or self._returns_exceptions:
+        # The first chunk decides for all, so that consumers are submitted while the map runs.
+        if self._returns_exceptions or (self._chunk_lengths and not self._has_large_items(0)):
             return self._ended_arguments()
-        items = deque(
-            self._value(number) if self._may_have_changed(number) else part
-            for number, part in enumerate(self.split())
-        )
-        return (items.popleft() for _ in range(len(items)))
+        parts = itertools.starmap(self._arguments_of, enumerate(self.split()))
+        return _released(itertools.chain.from_iterable(parts))
 
     def is_worth_splitting(self) -> bool:
         """Return whether the results are large, or may be.
@@ -290,25 +292,31 @@ class AsyncMapResult(AsyncResult):
             return not (is_read_only(self._values[number]) or has_failed(self._places[number]))
         return self._sliced.has_loaded and self._sliced.around(number) is not None
 
-    def _ended_arguments(self) -> Iterator[object]:
-        """Yield the arguments after the end of each task, which decides what they are.
+    def _has_large_items(self, number: int) -> bool:
+        """Wait for a chunk; return whether it is cheap to unpickle it for each of its items."""
+        assert self._chunk_lengths is not None
+        submission, index = place = self._places[number]
+        self._wait_until(partial(submission.has_ended, index))
+        return buffer_bytes(place) >= self._chunk_lengths[number] * INLINE_BYTES_MAX
 
-        A chunk of large items decides for later ones, so that their consumers need not wait.
-        """
-        lengths, is_large = self._chunk_lengths, False
+    def _arguments_of(self, number: int, part: AsyncResult) -> Iterable[object]:
+        """Return the items of a task as results, unless the program may have changed them."""
+        is_changed = self._may_have_changed(number)
+        if self._chunk_lengths is None:
+            return [self._value(number) if is_changed else part]
+        if is_changed:
+            return self._item(number)  # type: ignore[return-value]
+        return [ItemOf(part, at) for at in range(self._chunk_lengths[number])]
+
+    def _ended_arguments(self) -> Iterator[object]:
+        """Yield the arguments after the end of each task, which decides what they are."""
         for number, (part, place) in enumerate(zip(self.split(), self._places, strict=True)):
-            if not is_large:
-                part.wait()
-            is_changed = self._may_have_changed(number)
-            if lengths is None:
-                is_held = held_among([(number, place)]) and not is_changed
-                yield part if is_held else self._item(number)
-                continue
-            # Each task unpickles its whole chunk, which is cheap only if the items are large.
-            if not (is_large or self._returns_exceptions):
-                is_large = buffer_bytes(place) >= lengths[number] * INLINE_BYTES_MAX
-            if is_large and not is_changed:
-                yield from (_ItemOf(part, at) for at in range(lengths[number]))
+            part.wait()
+            is_held = held_among([(number, place)])
+            if self._chunk_lengths is None:
+                yield from self._arguments_of(number, part) if is_held else [self._item(number)]
+            elif is_held and not self._returns_exceptions and self._has_large_items(number):
+                yield from self._arguments_of(number, part)
             else:
                 why = "this process must take their chunks apart; use one task per item"
                 warn_of_download([(number, place)], why)
@@ -380,10 +388,29 @@ def as_arguments(sequences: Iterable[Iterable[object]]) -> tuple[Iterable[object
 
     The results of those maps then need not come here first.
     """
-    return tuple(s.as_arguments() if isinstance(s, AsyncMapResult) else s for s in sequences)
+    return tuple(_as_arguments(s) if isinstance(s, AsyncResult) else s for s in sequences)
+
+
+def _as_arguments(result: AsyncResult) -> Iterable[object]:
+    if isinstance(result, AsyncMapResult):
+        return result.as_arguments()
+    if result._is_single or result._input_form() != "list":
+        return result
+    # Several tasks that are no map, such as those of a direct call or of `get_result`.
+    if any(each.options and each.options.keep for each in result._submissions()):
+        result.wait()
+    is_away = result.ready() and held_among(result._notable_places())
+    is_unread = is_as_sent(result._values, result._slices)
+    return _released(result.split()) if is_away and is_unread else result
+
+
+def _released(items: Iterable[object]) -> Iterator[object]:
+    """Read all items now; return an iterator that holds none that it has yielded."""
+    left = deque(items)
+    return (left.popleft() for _ in range(len(left)))
 
 
 def has_results(items: Iterable[object]) -> bool:
     """Return whether a list or tuple has results among its items."""
     kinds = set(map(type, items)) if isinstance(items, list | tuple) else ()
-    return any(issubclass(kind, AsyncResult | _ItemOf) for kind in kinds)
+    return any(issubclass(kind, AsyncResult | ItemOf) for kind in kinds)

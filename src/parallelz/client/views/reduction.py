@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
 from typing import TypeVar
 
 from parallelz.client.results.async_result import AsyncResult, ResultValue
-from parallelz.client.results.map_results import as_arguments
+from parallelz.client.results.map_results import ItemOf, as_arguments, has_results
 from parallelz.serialize.writable_arrays import with_writable_arrays
 
 # Partial results to combine here; more are combined on the engines first.
@@ -54,7 +54,7 @@ def reduced(
     here: list[ResultValue] = [*initial]  # at most one value, which precedes all of `later`
     later: list[ResultValue] = []
     for window in _windows(sequence, engine_count):
-        if any(issubclass(kind, AsyncResult) for kind in set(map(type, window))):
+        if has_results(window):
             is_few = len(window) <= REDUCED_LOCALLY_MAX
             later += window if is_few else _tree(f, window, engine_count, submit)
         elif later or call_each is None:
@@ -66,7 +66,9 @@ def reduced(
         raise TypeError("reduce() of an empty sequence needs an initial value")
     if here and call_each is not None:  # `f` may change the initial value in place
         last = _narrowed(f, later, submit, REDUCED_LOCALLY_MAX)
-        values = (each.get() if isinstance(each, AsyncResult) else each for each in last)
+        values = (
+            each.get() if isinstance(each, AsyncResult | ItemOf) else each for each in last
+        )
         return lambda: functools.reduce(f, values, *here)
     total = submit((f, _narrowed(f, here + later, submit, FAN_IN)))
     return lambda: with_writable_arrays(total.get_or_cancel()) if call_each else total

@@ -18,7 +18,7 @@ from typing import (
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.joined_results import AsyncJoinedResult
 from parallelz.client.results.joining import check_dist
-from parallelz.client.results.map_results import AsyncMapResult
+from parallelz.client.results.map_results import AsyncMapResult, as_arguments
 from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.views.partition import (
     Sliceable,
@@ -166,7 +166,7 @@ class ParallelFunction(RemoteFunction[..., R]):
         """
         if not sequences:
             raise ValueError(f"{self.__name__} needs at least one sequence to cut")
-        cut = [as_sliceable(sequence) for sequence in sequences]
+        cut = [as_sliceable(sequence) for sequence in as_arguments(sequences)]
         lengths = [len(sequence) for sequence in cut]
         if len(set(lengths)) > 1:
             raise ValueError(f"all sequences must have equal length, but have {lengths}")
