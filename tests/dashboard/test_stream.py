@@ -9,7 +9,7 @@ from typing import Any
 
 from parallelz.dashboard import stream
 from parallelz.dashboard.stream import TaskStream
-from parallelz.store.recorded_run import EngineChange
+from parallelz.store.interface import EngineChange
 from parallelz.store.rows import Row
 
 

@@ -17,6 +17,7 @@ from helpers_releases import (
     for_each_release,
     restored_profile,
 )
+from helpers_store import SIGNER, map_submission
 
 from parallelz import Cluster, ClusterError, NotRecorded
 from parallelz.cli.ipclusterz import main as ipclusterz
@@ -104,6 +105,8 @@ def test_postgresql_history(
 ) -> None:
     import psycopg
 
+    from parallelz.store.postgres.store import PostgresStore
+
     stored, profile = release / "postgresql", tmp_path / "profile"
     profile.mkdir()
     is_signed = (stored / "history.key").exists()
@@ -127,3 +130,11 @@ def test_postgresql_history(
             count = len(rc.hub_history())
         with psycopg.connect(url) as db:
             assert db.execute("SELECT count(*) FROM public.mine").fetchone() == (count,)
+            rows = db.execute("SELECT * FROM parallelz.tasks ORDER BY seq").fetchall()
+            db.execute("DROP VIEW public.mine")
+        with contextlib.closing(PostgresStore(url, SIGNER)) as store:
+            store.apply([map_submission(0, [b"item"] * 5)])
+        with psycopg.connect(url) as db:
+            *old, new = db.execute("SELECT * FROM parallelz.task_rows ORDER BY seq").fetchall()
+            assert (old, b"item" * 5 in new) == (rows, True)
+            assert db.execute("SELECT count(*) FROM parallelz.tasks").fetchone() == (count + 5,)

@@ -18,13 +18,13 @@ from parallelz.store.interface import (
     CLUSTER_STOPPED,
     CULL_COUNT_MAX,
     RESTORED_KEYS,
+    EngineChange,
     Run,
     Store,
     rows_max,
 )
-from parallelz.store.query import Condition, predicate
+from parallelz.store.query import Condition
 from parallelz.store.record import Record
-from parallelz.store.recorded_run import EngineChange
 from parallelz.store.rows import (
     COLUMNS,
     DATA_COLUMNS,
@@ -41,6 +41,7 @@ from parallelz.store.rows import (
     orphan_row,
 )
 from parallelz.store.shared_values import INLINE_BYTES_MAX, SHARED_COLUMNS
+from simulation.predicates import predicate
 
 _CLIENT = COLUMNS.index("client_uuid")
 _DIGEST = COLUMNS.index("digest")

@@ -3,6 +3,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 
 import pytest
+from simulation.predicates import predicate
 
 from parallelz.store.query import (
     COMPARISONS_COUNT_MAX,
@@ -14,7 +15,6 @@ from parallelz.store.query import (
     Some,
     column,
     parse,
-    predicate,
     to_sql,
 )
 from parallelz.store.sqlite.select import compare

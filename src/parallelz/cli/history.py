@@ -19,8 +19,7 @@ from parallelz.errors import ClusterError, ParallelzError
 from parallelz.launch.config.files import read_configuration
 from parallelz.protocol.safe_strings import counted
 from parallelz.store.choice import conninfo_of, is_postgresql
-from parallelz.store.sqlite.reader import SqliteReader
-from parallelz.store.sqlite.snapshot import up_to_date
+from parallelz.store.sqlite.reader import SqliteReader, up_to_date
 
 LISTED_COUNT_MAX = 20
 

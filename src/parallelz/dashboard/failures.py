@@ -11,7 +11,7 @@ import msgspec
 
 from parallelz.client.wire.queries import Record
 from parallelz.dashboard import map_indices
-from parallelz.protocol.failure_groups import (
+from parallelz.protocol.states import (
     MESSAGE_LENGTH_MAX,
     Cause,
     cause_in,

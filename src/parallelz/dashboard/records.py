@@ -32,9 +32,8 @@ from parallelz.launch import cluster_file
 from parallelz.protocol.answers import StoryLine
 from parallelz.protocol.states import FAILED, step_text
 from parallelz.serialize.preview import describe_call, describe_value
-from parallelz.store.interface import StoreError
+from parallelz.store.interface import RecordedRun, StoreError
 from parallelz.store.query import LARGE_KEYS, USUAL_KEYS
-from parallelz.store.recorded_run import RecordedRun
 from parallelz.store.rows import PENDING
 from parallelz.store.sqlite.reader import EndedTasks, SqliteReader
 from parallelz.system.terminal_lines import as_shown

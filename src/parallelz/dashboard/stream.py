@@ -26,7 +26,7 @@ import msgspec
 
 from parallelz.client.performance.past_run import presence_of
 from parallelz.ids import TaskId, number_of, session_of
-from parallelz.store.recorded_run import EngineChange
+from parallelz.store.interface import EngineChange
 from parallelz.store.rows import Row
 
 COLUMNS = (

@@ -5,16 +5,18 @@
 A *waiting* task needs other tasks to finish, or its next retry. A *queued* task only needs an
 engine; whether it is queued at the controller or already at an engine makes no difference to
 users. The history calls all three states ``pending``. A task is *aborted* if a user asked for
-that, which is not a failure.
+that, which is not a failure. Failures are grouped by cause, in the same way in every view.
 """
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from collections.abc import Mapping
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Mapping
+from typing import NamedTuple, TypeVar
 
 from parallelz.protocol.answers import CANCELLED, EngineLoad, Overview, StoryLine
+from parallelz.protocol.safe_strings import without_numbers
 
 WAITING = "waiting"
 QUEUED = "queued"
@@ -38,6 +40,12 @@ STATES = {
     "aborted": ABORTED,
 }
 """The state for each `status` of a result or a record."""
+
+MESSAGE_LENGTH_MAX = 300
+
+_FILE = re.compile(r"""(?<![\w/])(?:~|\.{1,2})?/[^\s'"]+|(['"])[^'"]*\.[A-Za-z]\w{0,4}\1""")
+
+T = TypeVar("T")
 
 
 def state_of(status: str) -> str:
@@ -115,3 +123,36 @@ def task_counts(overview: Overview) -> TaskCounts:
 def queued_at(engine: EngineLoad) -> int:
     """Return how many tasks are queued for this particular engine."""
     return engine.placed_count - bool(engine.task) + engine.direct_count
+
+
+class Cause(NamedTuple):
+    """What the failures of one group have in common."""
+
+    function: str
+    error: str  # the class of the exception
+    pattern: str  # the message, with ``#`` for numbers, addresses, ids and file names
+
+
+def cause_of(function: str, error: str, message: str) -> Cause:
+    """Return the cause of a failure.
+
+    >>> cause_of("fit", "ValueError", "tile 7 of 'north.csv' is empty").pattern
+    'tile # of # is empty'
+    """
+    # Cut twice, because numbers of different lengths must not move the final cut.
+    pattern = without_numbers(_FILE.sub("#", message[: 4 * MESSAGE_LENGTH_MAX]))
+    return Cause(function, error, pattern[:MESSAGE_LENGTH_MAX])
+
+
+def cause_in(record: Mapping[str, object]) -> Cause:
+    """Return the cause of a failure from its record in the history."""
+    error = record["ename"] or record["status"]
+    return cause_of(str(record["name"] or "?"), str(error), str(record["evalue"] or ""))
+
+
+def group_failures(failures: Iterable[T], cause: Callable[[T], Cause]) -> dict[Cause, list[T]]:
+    """Group failures of any type, the largest group first. Each group keeps their order."""
+    groups: dict[Cause, list[T]] = {}
+    for failure in failures:
+        groups.setdefault(cause(failure), []).append(failure)
+    return dict(sorted(groups.items(), key=lambda group: -len(group[1])))

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, cast
 
 import msgspec
@@ -15,7 +16,6 @@ from parallelz.protocol.messages import EngineInfo
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.query import KEYS, USUAL_KEYS, Condition, QueryError, check_keys, parse
 from parallelz.store.record import Record
-from parallelz.store.recorded_run import EngineChange
 from parallelz.store.restored import Ends
 from parallelz.store.rows import ENDED_KEYS, PENDING, FunctionRow
 
@@ -49,6 +49,8 @@ RESTORED_KEYS = (
 )
 """The columns that are needed to run a task."""
 
+CLOCK_SKEW_S = 3600.0  # how far the clock of a client may differ from the recorder's
+
 
 def rows_max(bytes_max: int) -> int:
     """Return how many tasks a full history keeps without their data.
@@ -75,6 +77,42 @@ class Run(NamedTuple):
 
     key: str
     cluster: str  # the same for all runs of a cluster
+
+
+class RecordedRun(NamedTuple):
+    """One run of a cluster."""
+
+    number: int
+    started_s: float
+    next_s: float | None  # when the next run started; None: this is the latest
+
+    def submission_times(self) -> tuple[float, float]:
+        """Return between which times its tasks were submitted, by any clock."""
+        end_s = time.time() if self.next_s is None else self.next_s
+        return self.started_s - CLOCK_SKEW_S, end_s + CLOCK_SKEW_S
+
+
+class EngineChange(NamedTuple):
+    """The latest that the history knows about an engine: when it joined, or when it left."""
+
+    engine_uuid: str
+    engine_id: int
+    changed_s: float
+    cause: str  # why it left; "": it has not
+
+    @property
+    def has_left(self) -> bool:
+        """Whether `changed_s` is when it left."""
+        return bool(self.cause)
+
+
+def recorded_runs(starts: Iterable[Sequence[float]]) -> list[RecordedRun]:
+    """Return runs from their numbers and times of start, the latest first."""
+    runs: list[RecordedRun] = []
+    for number, started_s in starts:
+        next_s = runs[-1].started_s if runs else None
+        runs.append(RecordedRun(int(number), started_s, next_s))
+    return runs
 
 
 class Journaled(NamedTuple):

@@ -1,9 +1,8 @@
-"""The query language for tasks, and its translation to Python and to SQL.
+"""The query language for tasks, and its translation to SQL.
 
 A query is a dictionary such as ``{"status": "error", "started": {"$gt": yesterday}}``. A task
 matches if all parts hold. `parse` checks every key, operator and value, and returns a tree of
-`Compare`, `Every`, `Some` and `Not`. The tree becomes a Python predicate (`predicate`) or a
-WHERE clause (`to_sql`), and both match the same tasks.
+`Compare`, `Every`, `Some` and `Not`. `to_sql` turns the tree into a WHERE clause.
 
 There is no NULL logic: a comparison with a missing value (None) is false, and its negation is
 true. The text of the SQL comes only from constants, and values are parameters. So a
@@ -15,25 +14,21 @@ from __future__ import annotations
 import fnmatch
 import functools
 import math
-import operator
 import re
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from enum import Enum
-from typing import Any, NamedTuple, TypeGuard, assert_never
+from typing import NamedTuple, TypeGuard, assert_never
 
 from parallelz.errors import ParallelzError
 from parallelz.options.values import nearest
 from parallelz.protocol.states import statuses_in
-from parallelz.store.tags import is_name, is_plain, is_tag, is_value, name_of, value_of
+from parallelz.store.tags import is_name, is_plain, is_tag, is_value, name_of
 
 DEPTH_MAX = 30
 COMPARISONS_COUNT_MAX = 300
 NUMBERS_COUNT_MAX = 10_000  # in one $in
 PATTERN_LENGTH_MAX = 1000
-
-TaskRecord = Mapping[str, object]
-Predicate = Callable[[TaskRecord], bool]
 
 
 class QueryError(ParallelzError, ValueError):
@@ -94,14 +89,10 @@ _EXPRESSIONS = {
     "error": "(ename || ': ' || evalue)",
     "host": "(SELECT host FROM engines WHERE engines.engine_uuid = tasks.engine_uuid)",
 }
-_ORDERINGS: dict[str, tuple[str, Callable[[Any, Any], bool]]] = {
-    "$lt": ("<", operator.lt),
-    "$lte": ("<=", operator.le),
-    "$gt": (">", operator.gt),
-    "$gte": (">=", operator.ge),
-}
+ORDERINGS = {"$lt": "<", "$lte": "<=", "$gt": ">", "$gte": ">="}
+"""The SQL operators."""
 _FIELD_OPERATORS = (
-    *("$eq", "$ne", *_ORDERINGS, "$in", "$nin"),
+    *("$eq", "$ne", *ORDERINGS, "$in", "$nin"),
     *("$exists", "$regex", "$glob", "$not"),
 )
 _QUERY_OPERATORS = ("$and", "$or", "$not")
@@ -154,24 +145,26 @@ def parse(query: Mapping[str, object]) -> Condition:
         large.
     """
     condition = _parse_query(query, 0)
-    if _comparison_count(condition) > COMPARISONS_COUNT_MAX:
+    if len(comparisons(condition)) > COMPARISONS_COUNT_MAX:
         raise QueryError(f"a query can have at most {COMPARISONS_COUNT_MAX} comparisons")
     return condition
 
 
+def comparisons(condition: Condition) -> list[Compare]:
+    """Return all comparisons in a condition."""
+    if isinstance(condition, Compare):
+        return [condition]
+    parts = [condition.part] if isinstance(condition, Not) else condition.parts
+    return [each for part in parts for each in comparisons(part)]
+
+
 def statuses_named(condition: Condition) -> set[object]:
     """Return the values that a condition looks for, or excludes, as the status of a task."""
-    match condition:
-        case Compare("status", "$eq", value):
-            return {value}
-        case Compare("status", "$in", tuple(values)):
-            return set(values)
-        case Compare():
-            return set()
-        case Not(part):
-            return statuses_named(part)
-        case _:
-            return {status for part in condition.parts for status in statuses_named(part)}
+    named: set[object] = set()
+    for key, name, value in comparisons(condition):
+        if key == "status" and name in ("$eq", "$in"):
+            named.update(value if isinstance(value, tuple) else [value])
+    return named
 
 
 def check_keys(keys: Sequence[object]) -> None:
@@ -338,74 +331,10 @@ def _names() -> str:
     return ", ".join(_FIELD_OPERATORS)
 
 
-def _comparison_count(condition: Condition) -> int:
-    match condition:
-        case Compare():
-            return 1
-        case Not(part):
-            return _comparison_count(part)
-        case Every(parts) | Some(parts):
-            return sum(map(_comparison_count, parts))
-        case _:
-            assert_never(condition)
-
-
 @functools.lru_cache(maxsize=64)
 def compiled(pattern: str) -> re.Pattern[str]:
     """Compile a pattern. `$regex` matches where its `search` finds something."""
     return re.compile(pattern)
-
-
-# -- meaning in Python --------------------------------------------------------------------
-
-
-def predicate(condition: Condition) -> Predicate:
-    """Return a function that checks whether a task, as a mapping of all `KEYS`, matches."""
-    match condition:
-        case Compare():
-            return _compare(condition)
-        case Not(part):
-            holds = predicate(part)
-            return lambda task: not holds(task)
-        case Every(parts):
-            tests = [predicate(part) for part in parts]
-            return lambda task: all(test(task) for test in tests)
-        case Some(parts):
-            tests = [predicate(part) for part in parts]
-            return lambda task: any(test(task) for test in tests)
-        case _:
-            assert_never(condition)
-
-
-def _compare(condition: Compare) -> Predicate:
-    key, name, value = condition
-    read = _reader(key)
-    if name == "$eq":
-        return lambda task: bool(read(task) == value)
-    if name == "$in":
-        assert isinstance(value, tuple)
-        values = frozenset(value)
-        return lambda task: read(task) in values
-    is_text = isinstance(value, str)
-    test = _is_found if name == "$regex" else _ORDERINGS[name][1]
-
-    def holds(task: TaskRecord) -> bool:
-        actual = read(task)
-        # A tag may be a string or a number, and these cannot be ordered.
-        return isinstance(actual, str) is is_text and actual is not None and test(actual, value)
-
-    return holds
-
-
-def _is_found(text: object, pattern: object) -> bool:
-    return compiled(str(pattern)).search(str(text)) is not None
-
-
-def _reader(key: str) -> Callable[[TaskRecord], object]:
-    if not is_tag(key):
-        return operator.itemgetter(key)
-    name = name_of(key)
-    return lambda task: value_of(task["tags"], name)
 
 
 # -- meaning in SQL -----------------------------------------------------------------------
@@ -427,11 +356,6 @@ def to_sql(condition: Condition, compare: CompareWriter) -> tuple[str, list[obje
     """
     values: list[object] = []
     return _sql(condition, values, compare), values
-
-
-def ordering(symbol: str) -> str:
-    """Return the SQL operator for $lt, $lte, $gt or $gte."""
-    return _ORDERINGS[symbol][0]
 
 
 def _sql(condition: Condition, values: list[object], compare: CompareWriter) -> str:

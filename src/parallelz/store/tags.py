@@ -60,11 +60,3 @@ def packed(tags: Mapping[str, TagValue]) -> bytes | None:
     """Return tags as they are kept; None: there are none that can be."""
     kept = {name: value for name, value in tags.items() if is_name(name) and is_value(value)}
     return msgspec.json.encode(kept) if kept else None
-
-
-def value_of(data: object, name: str) -> TagValue | None:
-    """Return the value of a tag from what `packed` returned; None: there is no such tag."""
-    if not isinstance(data, bytes):
-        return None
-    tags: dict[str, TagValue] = msgspec.json.decode(data)
-    return tags.get(name)

@@ -22,7 +22,7 @@ from parallelz.client.performance.report import busy_share, findings, report_abo
 from parallelz.client.performance.trace import write_trace
 from parallelz.ids import TaskId
 from parallelz.protocol.messages import Dependency, TaskOptions
-from parallelz.store.recorded_run import EngineChange
+from parallelz.store.interface import EngineChange
 
 START_S = 1.7e9
 

@@ -32,7 +32,7 @@ from parallelz.store.interface import Journaled, RecordError, Run
 from parallelz.store.record import BatchEndRecord, EndRecord, Record, SubmissionRecord, encode
 from parallelz.store.recorder import Recorder
 from parallelz.store.sqlite.journal_files import files_of
-from parallelz.store.sqlite.snapshot import up_to_date
+from parallelz.store.sqlite.reader import up_to_date
 from parallelz.store.sqlite.store import SqliteStore
 
 LATER = Run("second", "cluster")

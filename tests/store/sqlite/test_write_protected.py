@@ -14,7 +14,7 @@ from parallelz.store.sqlite.store import SqliteStore
 READ = """
 import pathlib, sys
 from parallelz.store.sqlite.reader import SqliteReader
-from parallelz.store.sqlite.snapshot import up_to_date
+from parallelz.store.sqlite.reader import up_to_date
 
 for path in map(pathlib.Path, sys.argv[1:]):
     with up_to_date(path) as readable:

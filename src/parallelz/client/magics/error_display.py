@@ -27,7 +27,7 @@ from parallelz.errors import (
     rendered_traceback,
 )
 from parallelz.ipython_shell import with_names_of_cells
-from parallelz.protocol.failure_groups import Cause, cause_of, group_failures
+from parallelz.protocol.states import Cause, cause_of, group_failures
 from parallelz.serialize.modules.files import is_own_file
 
 KINDS = (RemoteError, TimeoutError, KeyboardInterrupt)

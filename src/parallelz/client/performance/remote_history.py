@@ -11,8 +11,13 @@ from typing import cast
 
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import Record, ask_recorder
-from parallelz.store.interface import USUAL_ORDER, Page
-from parallelz.store.recorded_run import EngineChange, RecordedRun, recorded_runs
+from parallelz.store.interface import (
+    USUAL_ORDER,
+    EngineChange,
+    Page,
+    RecordedRun,
+    recorded_runs,
+)
 from parallelz.store.rows import PENDING, Row
 
 

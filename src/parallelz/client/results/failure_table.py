@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from parallelz.client.wire.pending.answer import Answer
-from parallelz.protocol.failure_groups import Cause, cause_of, group_failures
 from parallelz.protocol.safe_strings import clip
+from parallelz.protocol.states import Cause, cause_of, group_failures
 
 ERROR_LENGTH_MAX = 300  # characters of an error in a table
 NUMBERS_SHOWN_MAX = 10

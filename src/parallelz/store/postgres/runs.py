@@ -13,11 +13,10 @@ import psycopg
 from parallelz.moved_modules import PICKLE_VERSION
 from parallelz.protocol.messages import EngineInfo
 from parallelz.store.choice import DEFAULT_BYTES_MAX, HistoryOptions
-from parallelz.store.interface import RESTORED_KEYS, Run
+from parallelz.store.interface import RESTORED_KEYS, EngineChange, Run
 from parallelz.store.postgres.connection import Connection
 from parallelz.store.postgres.schema import HAS_SLICES
 from parallelz.store.postgres.signing import SIGNATURE_COLUMNS
-from parallelz.store.recorded_run import EngineChange
 from parallelz.store.rows import DATA_COLUMNS, INT_MAX, PENDING
 from parallelz.store.slices import restored_slice
 

@@ -3,17 +3,19 @@
 Numbers are compared exactly, as in Python, even integers with fractions and times with large
 integers. Strings are compared by code point, because their columns have the collation "C".
 `$regex` uses the patterns of Python's `re`, which PostgreSQL does not support. So the SQL query
-is `widened`, and the store checks the rows that it finds with `query.predicate`.
+is `widened`, and the store checks the rows that it finds with `holds`.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from decimal import Decimal
 from typing import assert_never
 
 from parallelz.store.query import (
     KEYS,
+    ORDERINGS,
     Compare,
     Condition,
     Every,
@@ -21,10 +23,11 @@ from parallelz.store.query import (
     Not,
     Some,
     column,
-    ordering,
+    compiled,
 )
 from parallelz.store.tags import is_tag, name_of
 
+_TAGS = "convert_from(tags, 'UTF8')::jsonb"
 _ARRAYS = {Kind.TEXT: "text[]", Kind.NUMBER: "numeric[]", Kind.TIME: "float8[]"}
 
 
@@ -42,7 +45,7 @@ def compare(condition: Compare, values: list[object]) -> str:
     if name == "$eq":
         return _among(key, (value,), values)
     values.append(_bound(KEYS[key], name, value))
-    return f"({sql} IS NOT NULL AND {sql} {ordering(name)} %b)"
+    return f"({sql} IS NOT NULL AND {sql} {ORDERINGS[name]} %b)"
 
 
 def widened(condition: Condition, *, is_negated: bool = False) -> Condition:
@@ -68,17 +71,29 @@ def widened(condition: Condition, *, is_negated: bool = False) -> Condition:
             assert_never(condition)
 
 
-def keys_of(condition: Condition) -> set[str]:
-    """Return the keys that a condition uses; any tag counts as ``tags``."""
+def operand(condition: Compare, values: list[object]) -> str:
+    """Write what `holds` needs: the string to search for $regex, otherwise the outcome."""
+    if condition.operator != "$regex":
+        return compare(condition, values)
+    if not is_tag(condition.key):
+        return column(condition.key)
+    values += [name_of(condition.key)] * 2
+    return f"CASE jsonb_typeof({_TAGS} -> %b::text) WHEN 'string' THEN {_TAGS} ->> %b::text END"
+
+
+def holds(condition: Condition, operands: Iterator[object]) -> bool:
+    """Return whether a task matches, given the `operand` of each of the `comparisons`."""
     match condition:
-        case Compare(key, _, _):
-            return {"tags" if is_tag(key) else key}
+        case Compare(_, "$regex", pattern):
+            text = next(operands)
+            return isinstance(text, str) and compiled(str(pattern)).search(text) is not None
+        case Compare():
+            return bool(next(operands))
         case Not(part):
-            return keys_of(part)
-        case Every(parts) | Some(parts):
-            return {key for part in parts for key in keys_of(part)}
+            return not holds(part, operands)
         case _:
-            assert_never(condition)
+            outcomes = [holds(part, operands) for part in condition.parts]
+            return all(outcomes) if isinstance(condition, Every) else any(outcomes)
 
 
 def _among(key: str, among: tuple[object, ...], values: list[object]) -> str:
@@ -101,7 +116,7 @@ def _compare_tag(condition: Compare, values: list[object]) -> str:
 
     def found(arrow: str) -> str:
         values.append(name_of(key))
-        return f"(convert_from(tags, 'UTF8')::jsonb {arrow} %b::text)"
+        return f"({_TAGS} {arrow} %b::text)"
 
     if name in ("$eq", "$in"):
         among = value if isinstance(value, tuple) else (value,)
@@ -117,7 +132,7 @@ def _compare_tag(condition: Compare, values: list[object]) -> str:
     sql += found("->>") + (' COLLATE "C"' if is_text else "::float8")
     values.append(value if is_text else float(value))  # type: ignore[arg-type]
     kind = "text" if is_text else "float8"
-    return f"{sql} {ordering(name)} %b::{kind} ELSE FALSE END)"
+    return f"{sql} {ORDERINGS[name]} %b::{kind} ELSE FALSE END)"
 
 
 def _equal(kind: Kind, value: object) -> object:

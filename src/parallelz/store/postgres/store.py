@@ -27,6 +27,7 @@ from parallelz.store.interface import (
     CLUSTER_STOPPED,
     CULL_COUNT_MAX,
     PAGE_COUNT,
+    EngineChange,
     Page,
     RecordError,
     Run,
@@ -58,18 +59,17 @@ from parallelz.store.postgres.runs import (
 from parallelz.store.postgres.schema import allow_slices
 from parallelz.store.postgres.shared_values import delete_unused_values, resolve
 from parallelz.store.postgres.signing import Signer, columns_to_check
-from parallelz.store.postgres.sql import compare, keys_of, widened
+from parallelz.store.postgres.sql import compare, holds, operand, widened
 from parallelz.store.postgres.writer import MAKE_BATCH, PostgresTables, storable
 from parallelz.store.query import (
     Compare,
     Condition,
     column,
+    comparisons,
     parse,
-    predicate,
     to_sql,
 )
 from parallelz.store.record import Record
-from parallelz.store.recorded_run import EngineChange
 from parallelz.store.rows import (
     FunctionRow,
     legible,
@@ -304,7 +304,7 @@ class PostgresStore(Store):
             condition = self._without_regex(cursor, condition, order, limit, run, span)
             columns = [*map(column, keys), *more.values()]
             statement, values = self._selection(
-                cursor, condition, columns, order, limit, run, span
+                cursor, condition, (columns, []), order, limit, run, span
             )
             # Not prepared, because the server hashes a list of ids only if it plans with it.
             cursor.execute(statement, values, prepare=False)
@@ -350,21 +350,21 @@ class PostgresStore(Store):
         self,
         cursor: Cursor,
         condition: Condition,
-        columns: Sequence[str],
+        columns: tuple[list[str], list[object]],
         order: Sequence[str],
         limit: int | None,
         run: int | None,
         span: Span | None,
     ) -> tuple[bytes, list[object]]:
-        """Return a query and its parameters. Its rows begin with these columns."""
+        """Return a query with parameters. Its rows begin with `columns`: SQL and parameters."""
         sorted_by = [column(key.removeprefix("-")) for key in order]
-        listed = ", ".join([*columns, *sorted_by, "seq"])
-        first = f"ORDER BY {_ordering(order, len(columns) + 1)} LIMIT %b"
+        listed = ", ".join([*columns[0], *sorted_by, "seq"])
+        first = f"ORDER BY {_ordering(order, len(columns[0]) + 1)} LIMIT %b"
         # Each part is sorted and limited by itself, because the server can then use an index.
         parts, values = [], []
         for source, own in self._sources(cursor, condition, run, span):
             parts.append(f"(SELECT {listed} {source} {first})")
-            values += [*own, limit]
+            values += [*columns[1], *own, limit]
         return f"{' UNION ALL '.join(parts)} {first}".encode(), [*values, limit]
 
     def _without_regex(
@@ -380,17 +380,17 @@ class PostgresStore(Store):
         wide = widened(condition)
         if wide == condition:
             return condition
-        matches = predicate(condition)
-        keys = sorted({"msg_id", *keys_of(condition)})
-        query = self._selection(cursor, wide, [*map(column, keys)], order, None, run, span)
+        own: list[object] = []
+        columns = ["msg_id", *(operand(each, own) for each in comparisons(condition))]
+        query = self._selection(cursor, wide, (columns, own), order, None, run, span)
         found: list[object] = []
         with cursor.connection.cursor("candidates", binary=True) as candidates:
             candidates.itersize = FETCH_COUNT
-            for row in candidates.execute(*query):
+            for task_id, *operands in candidates.execute(*query):
                 if len(found) == limit:
                     break
-                if matches(task := dict(zip(keys, row, strict=False))):
-                    found.append(task["msg_id"])
+                if holds(condition, iter(operands)):
+                    found.append(task_id)
         return Compare("msg_id", "$in", tuple(found))
 
     # -- forgetting ------------------------------------------------------------------------

@@ -11,12 +11,12 @@ from operator import itemgetter
 from parallelz.store.interface import ITEM_KEYS, PAGE_COUNT, Page, Span
 from parallelz.store.query import (
     KEYS,
+    ORDERINGS,
     Compare,
     Condition,
     Kind,
     column,
     compiled,
-    ordering,
     to_sql,
 )
 from parallelz.store.rows import legible
@@ -140,7 +140,7 @@ def compare(condition: Compare, values: list[object]) -> str:
 
 
 def _symbol(name: str) -> str:
-    return "REGEXP" if name == "$regex" else ordering(name)
+    return "REGEXP" if name == "$regex" else ORDERINGS[name]
 
 
 def _compare_tag(condition: Compare, values: list[object]) -> str:

@@ -35,6 +35,7 @@ from parallelz.store.interface import (
     CLUSTER_STOPPED,
     RESTORED_KEYS,
     DamageError,
+    EngineChange,
     Journaled,
     Page,
     RecordError,
@@ -45,7 +46,6 @@ from parallelz.store.interface import (
 )
 from parallelz.store.query import Condition, parse, to_sql
 from parallelz.store.record import Record
-from parallelz.store.recorded_run import EngineChange
 from parallelz.store.rows import (
     DATA_COLUMNS,
     INT_MAX,
