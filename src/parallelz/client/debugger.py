@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
 from typing import SupportsIndex
 
 from parallelz.client.engines import resolve
-from parallelz.client.results.debugger import converse, debug_failed, debug_first, open_stopped
+from parallelz.client.results.debugger import debug_any, debug_failed, debug_first
 from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.results.task_group import places_of
 from parallelz.client.tasks import Jobs, ids_of
@@ -45,16 +44,8 @@ def debug(connection: Connection, task: Jobs, engine: SupportsIndex | None) -> N
 
 
 def _debug_stopped(connection: Connection, engine_id: EngineId | None) -> bool:
-    """Open the debugger of the task that stopped first; return whether there was one."""
     connection.spin()
-    for stopped in list(connection.debuggers.stopped.values()):
-        if engine_id in (None, stopped.engine_id):
-            debugged = open_stopped(connection, stopped.task_id)
-            if debugged is not None:
-                with contextlib.suppress(KeyboardInterrupt):  # a way to leave
-                    converse(connection, debugged)
-                return True
-    return False
+    return debug_any(connection, lambda stopped: engine_id in (None, stopped.engine_id))
 
 
 def _debug_named(connection: Connection, task_ids: list[TaskId]) -> None:

@@ -13,8 +13,7 @@ from typing import Any, SupportsIndex, cast
 import msgspec
 
 from parallelz.client.last_tasks import CLUSTER_STOPPED, warn_of_unfinished
-from parallelz.client.results.progress.bars import progress_bar
-from parallelz.client.results.task_group import settle
+from parallelz.client.results.task_group import deadline_of, settle, time_left
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import NO_STORE, find_records
 from parallelz.errors import ClusterError, EngineError, NoEnginesRegistered, RemoteError
@@ -201,11 +200,12 @@ def _has_count(connection: Connection, n: int, timeout_s: float | None) -> bool:
 
 
 def _show_arrivals(connection: Connection, n: int, timeout_s: float | None) -> None:
-    until_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
-    with progress_bar(n, "engine") as bar:  # which may take longer than the timeout
+    until_s = deadline_of(timeout_s)
+    from parallelz.client.results.progress.bars import Bar  # may take longer than the timeout
+
+    with Bar(n, "engine") as bar:
         bar.update(min(len(connection.ledger.engines), n))
-        while bar.n < n and time.monotonic() < until_s:
-            left_s = None if timeout_s is None else until_s - time.monotonic()
+        while bar.n < n and (left_s := time_left(until_s)) != 0:
             _has_count(connection, int(bar.n) + 1, left_s)
             bar.update(min(len(connection.ledger.engines), n) - bar.n)
 

@@ -8,12 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from parallelz.client.performance.metrics import METRICS, metrics_text
+from parallelz.client.performance import metrics
+from parallelz.client.performance.metrics import Metric, metrics_text
 from parallelz.ids import EngineId
 from parallelz.protocol.answers import EngineLoad, Overview, Totals
 
 GRAFANA = Path(__file__).parents[3] / "examples" / "grafana.json"
 LINE = re.compile(r'([a-z_]+)(?:\{((?:[a-z]+="(?:[^"\\]|\\.)*",?)+)\})? (\S+)')
+
+METRICS = [each for each in vars(metrics).values() if isinstance(each, Metric)]
 
 
 def _load(number: int, host: str, state: str, function: str) -> EngineLoad:

@@ -384,7 +384,7 @@ def test_a_progress_bar_writes_few_lines_where_there_is_no_terminal(
     lines = capsys.readouterr().err.splitlines()
     assert ["0/4" in line for line in lines] == [True, True]  # at the start and at the end
     monkeypatch.setattr(bars, "LINE_PERIOD_S", 0.0)
-    with bars.progress_bar(3, "task") as bar:
+    with bars.Bar(3, "task") as bar:
         for _ in range(3):
             bar.update(1)
     shown = re.findall(r"\d/3", capsys.readouterr().err)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
@@ -11,7 +12,6 @@ from typing import Any
 from parallelz.client.results.output.headings import KINDS, HeadedWriter
 from parallelz.client.results.output.live_bars import NotebookLines, live_lines
 from parallelz.client.results.output.reader import OutputReader
-from parallelz.client.results.progress.bars import bar_text
 from parallelz.ids import ranges
 
 HOLD_S = 0.2
@@ -170,7 +170,7 @@ class TerminalOutput(CellOutput):
             lines = [*chain(*map(writer.changing_lines, self._engine_ids, self._changing))]
             if progress is not None:
                 elapsed_s = now_s - self._started_s
-                lines.append(bar_text(progress, self._count, "engine", "%px", elapsed_s))
+                lines.append(_bar_text(progress, self._count, "engine", "%px", elapsed_s))
             self._lines.show(lines)
 
     def end(self) -> None:
@@ -221,3 +221,15 @@ def _end_of(text: str, length_max: int | None) -> str:
         return text
     end = text[-length_max:]
     return "...\n" + (end.partition("\n")[2] or end)
+
+
+def _bar_text(done: int, total: int, unit: str, label: str, elapsed_s: float) -> str:
+    """Return a progress bar as one line of text, which changes at most once per second."""
+    from tqdm import tqdm
+
+    has_blocks = (getattr(sys.stderr, "encoding", None) or "").lower().startswith("utf")
+    return str(
+        tqdm.format_meter(
+            done, total, int(elapsed_s), prefix=label, unit=unit, ascii=not has_blocks
+        )
+    )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import sys
 from collections.abc import Callable, Mapping
@@ -13,7 +14,6 @@ from IPython.core.magic import needs_local_scope, no_var_expand
 
 from parallelz.client.magics.cell_watch import CellWatch
 from parallelz.client.magics.completion import complete_on_engines
-from parallelz.client.magics.expansion import expanded
 from parallelz.client.magics.options import NO_SIGNAL, CellOptions, make_parser, targets_of
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.views.direct import DirectView
@@ -32,6 +32,16 @@ _CONFIG_OPTIONS = make_parser("pxconfig", runs=True, shows=False)
 
 _STAYS_HERE = re.compile(
     r"%{1,2}(auto)?px | %result\b | (autopx\w* | (exit|quit)(\(\))?)\s*$", re.VERBOSE
+)
+_PARTS = re.compile(
+    r"""
+    \b(?:[fF][rR]?|[rR][fF])  # an f-string, whose braces belong to the engines
+    (?:\"{3}.*?\"{3} | '{3}.*?'{3} | "(?:\\.|[^"\\])*" | '(?:\\.|[^'\\])*')
+    | \$(?P<dollar>\$)
+    | \$(?P<name>[^\W\d]\w*(?:\.[^\W\d]\w*)*)
+    | \{(?P<expression>[^{}]+)\}
+    """,
+    re.VERBOSE | re.DOTALL,
 )
 
 
@@ -250,3 +260,38 @@ for _function, _parser in (
     (ParallelMagics.pxconfig, _CONFIG_OPTIONS),
 ):
     _function.__doc__ = f"{_function.__doc__}\n\n{_parser.format_help()}"  # for `%px?`
+
+
+# -- local values in the code of a line ------------------------------------------------
+
+
+def expanded(code: str, names: Mapping[str, object]) -> str:
+    """Replace ``$name`` and ``{expression}`` by their values here, as IPython does for magics.
+
+    Expressions that cannot be evaluated here are left unchanged. So are f-strings, sets and
+    dictionaries, which IPython would change as well, because this is code and not the arguments
+    of a command.
+    """
+
+    def value_of(part: re.Match[str]) -> str:
+        if part["dollar"]:
+            return "$"
+        source = part["name"] or part["expression"]
+        if source is None or not _refers_to_names(source):
+            return part[0]
+        try:
+            return str(eval(source, dict(names)))
+        except Exception:  # noqa: BLE001 - it may be meant for the engines
+            return part[0]
+
+    return _PARTS.sub(value_of, code)
+
+
+def _refers_to_names(source: str) -> bool:
+    """Return whether this is an expression with names, and not the items of a set."""
+    try:
+        expression = ast.parse(source.strip(), mode="eval").body
+    except SyntaxError:
+        return False
+    is_set = isinstance(expression, ast.Tuple | ast.Starred)
+    return not is_set and any(isinstance(node, ast.Name) for node in ast.walk(expression))

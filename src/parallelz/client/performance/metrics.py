@@ -72,21 +72,6 @@ UNRECORDED = Metric(
 )
 TROUBLE = Metric("parallelz_history_failing", "gauge", "Whether the database fails.")
 
-METRICS = (
-    UP,
-    ENGINES,
-    TASKS,
-    ENDED,
-    QUEUED,
-    RAN,
-    RECEIVED,
-    MEMORY,
-    HELD,
-    TRANSFERRED,
-    UNRECORDED,
-    TROUBLE,
-)
-
 
 def metrics_text(overview: Overview | None, memory_bytes: Mapping[str, int]) -> str:
     """Return the metrics of a cluster.

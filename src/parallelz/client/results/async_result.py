@@ -40,13 +40,11 @@ from parallelz.client.results.output.display import GroupBy, show_outputs
 from parallelz.client.results.output.echo import echo_outputs
 from parallelz.client.results.output.live_bars import live_bars
 from parallelz.client.results.output.streaming import OutputStream
-from parallelz.client.results.progress.bars import progress_bar
 from parallelz.client.results.progress.estimate import Estimate
 from parallelz.client.results.progress.summary import (
     Summary,
     count_states,
     failed_tasks,
-    follow,
     function_names,
 )
 from parallelz.client.results.slice_values import SliceValues, pick
@@ -303,14 +301,14 @@ class AsyncResult(Future[Any]):
         return_when
             As in `wait`.
         """
+        from parallelz.client.results.progress.bars import Bar, follow
+
         limit_s = limit_of(timeout)
         wait_briefly = partial(self._wait_for_first, return_when, limit_of(interval))
         estimate = Estimate(self._connection, self._places, self._task_lengths())
         with (
             contextlib.closing(estimate),
-            progress_bar(
-                len(self), "task", self._names(), done=self.progress, is_estimated=True
-            ) as bar,
+            Bar(len(self), "task", self._names(), done=self.progress, is_estimated=True) as bar,
             self._bars_of_tasks() if is_notebook() else contextlib.nullcontext(),
         ):
             follow(bar, estimate, wait_briefly, self._summary, lambda: self.progress, limit_s)

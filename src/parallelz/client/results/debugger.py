@@ -64,7 +64,7 @@ def debug_stopped(
     """
     if not (connection.debuggers.stopped and _is_user_here()):
         return False
-    debugged = open_stopped(connection, next(iter(connection.debuggers.stopped), ""))
+    debugged = _open_first(connection, lambda _: True)
     if debugged is not None:
         converse(connection, debugged, show_output)
     return debugged is not None
@@ -76,15 +76,26 @@ def _is_user_here() -> bool:
     return is_notebook() or (sys.stdin is not None and sys.stdin.isatty())
 
 
-def open_stopped(connection: Connection, task_id: str) -> Debugged | None:
-    """Open the debugger of a task that has stopped; return None if it has not."""
-    stopped = connection.debuggers.stopped.get(task_id)  # type: ignore[call-overload]
-    if stopped is None:
-        return None
-    if number_of(stopped.task_id) not in connection.ledger.awaited:  # its engine died
-        connection.debuggers.stopped.pop(stopped.task_id, None)
-        return None
-    return connection.debuggers.open(stopped.task_id, _theme())
+def _open_first(
+    connection: Connection, is_wanted: Callable[[Debugged], bool]
+) -> Debugged | None:
+    """Open the debugger of the wanted task that stopped first, if there is one."""
+    debuggers = connection.debuggers
+    for stopped in filter(is_wanted, list(debuggers.stopped.values())):
+        if number_of(stopped.task_id) not in connection.ledger.awaited:  # its engine died
+            debuggers.stopped.pop(stopped.task_id, None)
+        elif (debugged := debuggers.open(stopped.task_id, _theme())) is not None:
+            return debugged
+    return None
+
+
+def debug_any(connection: Connection, is_wanted: Callable[[Debugged], bool]) -> bool:
+    """Let the user debug a wanted task that has stopped; return whether there was one."""
+    debugged = _open_first(connection, is_wanted)
+    if debugged is not None:
+        with contextlib.suppress(KeyboardInterrupt):  # a way to leave
+            converse(connection, debugged)
+    return debugged is not None
 
 
 class _Left(KeyboardInterrupt):
@@ -188,14 +199,7 @@ def debug_first(connection: Connection, places: Sequence[Place]) -> None:
     ids = {submission.task_id(index) for submission, index in places}
     stopped = connection.debuggers.stopped
     notice_s = time.monotonic() + BUSY_NOTICE_S
-    while True:
-        debugged = None
-        for task_id in [task_id for task_id in stopped if task_id in ids]:
-            debugged = debugged or open_stopped(connection, task_id)
-        if debugged is not None:
-            with contextlib.suppress(KeyboardInterrupt):  # a way to leave
-                converse(connection, debugged)
-            return
+    while not debug_any(connection, lambda each: each.task_id in ids):
         failed = next(filter(has_failed, places), None)
         if failed is not None:
             _debug_place(connection, failed)

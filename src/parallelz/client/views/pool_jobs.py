@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache, partial
 from queue import Empty, SimpleQueue
-from typing import Any, Generic, Protocol, Self, TypeVar, cast
+from typing import Any, Generic, Self, TypeVar, cast
 
 from parallelz.client.results.outcomes import Failed, is_parallelz_error
 from parallelz.client.results.output.headings import KINDS
@@ -49,13 +49,6 @@ def _timeout_class() -> type[Exception]:
     return type("TimeoutError", bases, {"__module__": __name__})
 
 
-class Job(Protocol):
-    """An unfinished call of a pool."""
-
-    def abandon(self, reason: str) -> None:
-        """Cancel the tasks, and make those who wait for them raise an error."""
-
-
 class Jobs:
     """The unfinished jobs of a pool, and a thread that releases its engines after the last one.
 
@@ -70,7 +63,9 @@ class Jobs:
 
     def __init__(self, connection: Connection, release: Callable[[], object]) -> None:
         self.connection = connection
-        self.pending: dict[Job, object] = {}  # with the pool, to keep it alive
+        self.pending: dict[
+            PoolResult[Any] | PoolIterator[Any], object
+        ] = {}  # with the pool, to keep it alive
         self.is_closed = self.is_terminated = False
         self._news: SimpleQueue[None] = SimpleQueue()
         self._thread = threading.Thread(
@@ -79,13 +74,13 @@ class Jobs:
         connection.pump.end_watchers.add(self)
         self._thread.start()
 
-    def add(self, job: Job, pool: object) -> None:
+    def add(self, job: PoolResult[Any] | PoolIterator[Any], pool: object) -> None:
         """Add a job whose tasks were submitted."""
         self.pending[job] = pool
         if self.is_terminated:  # by another thread, just now
             job.abandon(TERMINATED)
 
-    def remove(self, job: Job) -> None:
+    def remove(self, job: PoolResult[Any] | PoolIterator[Any]) -> None:
         """Forget a job that has finished."""
         self.pending.pop(job, None)
         if self.is_closed and not self.pending:

@@ -6,12 +6,13 @@ import math
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Iterator, MutableSequence
-from typing import Literal, NamedTuple, Protocol, SupportsIndex
+from typing import Literal, NamedTuple, SupportsIndex
 
-from parallelz.client.wire.outgoing.outbox import SmallTask, Unsent
-from parallelz.ids import number_of
+from parallelz.client.wire.outgoing.outbox import Unsent, numbers_in
 from parallelz.options.values import integer_of
-from parallelz.protocol.messages import SubmitDirect, SubmitMap, SubmitTask
+from parallelz.protocol.messages import SubmitMap
+from parallelz.protocol.roles import ToClient
+from parallelz.transport.peer import PeerLink
 
 OUTSTANDING_MAX = 2_000_000
 """The default limit of unfinished tasks per client."""
@@ -34,22 +35,6 @@ def check_when_full(value: WhenFull) -> WhenFull:
     return value
 
 
-class ThrottledLink(Protocol):
-    """What `Backpressure` needs from a link; see `transport.link.LinkEnd`."""
-
-    @property
-    def has_room(self) -> bool:
-        """Whether the controller accepts more data."""
-
-    @property
-    def kept_bytes(self) -> int:
-        """Total size of unacknowledged envelopes in bytes."""
-
-    @property
-    def acknowledged_count(self) -> int:
-        """How many envelopes the controller has acknowledged."""
-
-
 class Backpressure:
     """Notices when submissions cannot be sent for a while, because no earlier task ends.
 
@@ -64,7 +49,7 @@ class Backpressure:
     """
 
     def __init__(
-        self, link: ThrottledLink, waiting: deque[Unsent], notices: MutableSequence[str]
+        self, link: PeerLink[ToClient], waiting: deque[Unsent], notices: MutableSequence[str]
     ) -> None:
         self._link = link
         self._waiting = waiting
@@ -127,26 +112,10 @@ class _Span(NamedTuple):
 def _spans(waiting: Iterable[Unsent]) -> Iterator[_Span]:
     count = 0
     for unsent in waiting:
-        if isinstance(unsent, SmallTask):
-            number = unsent.submission.first_number
-            yield _Span(number, number + 1, count, is_map=False)
-            count += 1
-            continue
-        match message := unsent[0]:
-            case SubmitTask():
-                number = number_of(message.task_id)
-                yield _Span(number, number + 1, count, is_map=False)
-                count += 1
-            case SubmitMap():
-                first = message.first_number
-                yield _Span(first, first + len(message.items), count, is_map=True)
-                count += len(message.items)
-            case SubmitDirect():
-                first = message.first_number
-                yield _Span(first, first + len(message.engine_ids), count, is_map=False)
-                count += 1
-            case _:
-                pass
+        if numbers := numbers_in(unsent):
+            is_map = isinstance(unsent, tuple) and isinstance(unsent[0], SubmitMap)
+            yield _Span(numbers.start, numbers.stop, count, is_map)
+            count += len(numbers) if is_map else 1
 
 
 def _order(before: int) -> str:

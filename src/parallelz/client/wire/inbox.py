@@ -13,14 +13,14 @@ from parallelz.client.wire.debugger import Debuggers
 from parallelz.client.wire.held_results import HeldMessage, HeldResults
 from parallelz.client.wire.outgoing.definitions import Definitions
 from parallelz.client.wire.outgoing.name_conflicts import NameConflicts
-from parallelz.client.wire.outgoing.outbox import FOLLOWING, SmallTask, Unsent, pop_definitions
+from parallelz.client.wire.outgoing.outbox import FOLLOWING, Unsent, numbers_in, pop_definitions
 from parallelz.client.wire.pending.answer import Answer
 from parallelz.client.wire.pending.held_result import HeldResult
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pump import Pump
 from parallelz.client.wire.receipts import Receipts
 from parallelz.client.wire.widgets import WidgetViews
-from parallelz.ids import Digest, TaskId, number_of, ranges
+from parallelz.ids import Digest, TaskId, ranges
 from parallelz.protocol.buffers import SharedBuffer
 from parallelz.protocol.envelope import Buffer, Item
 from parallelz.protocol.messages import (
@@ -71,7 +71,7 @@ class Inbox:
         self.held = HeldResults(ledger)
         self._definitions = definitions
         self._registration = registration  # keeps other threads from submitting
-        self._views = WidgetViews(self._put_control)
+        self._views = WidgetViews(lambda message: self.pump.put_control(message))
 
     def handle(  # noqa: C901, PLR0912 - one arm for each kind of message, and nothing else
         self,
@@ -122,10 +122,6 @@ class Inbox:
         """Warn if waiting tasks may run on an engine that lacks a name."""
         if self._ledger.awaited and self.engine_names.checked is not self._ledger.engines:
             self.pump.notices.extend(self.engine_names.take_warnings())
-
-    def _put_control(self, message: Message) -> None:
-        self.pump.control_waiting.append((message, ()))
-        self.pump.wake()
 
     def _provide(self, task_id: TaskId) -> None:
         """Send a result that another task needs, as soon as it is ready."""
@@ -235,17 +231,7 @@ class Inbox:
 
 def _first_number(waiting: Iterable[Unsent]) -> float:
     """Return the number of the first task that has not been sent."""
-    for unsent in waiting:
-        if isinstance(unsent, SmallTask):
-            return unsent.submission.first_number
-        match message := unsent[0]:
-            case SubmitTask():
-                return number_of(message.task_id)
-            case SubmitMap() | SubmitDirect():
-                return message.first_number
-            case _:
-                pass
-    return math.inf
+    return next(chain.from_iterable(map(numbers_in, waiting)), math.inf)
 
 
 def _sent_tasks(kept: Iterable[msgspec.Raw]) -> tuple[float, dict[Digest, None]]:

@@ -15,7 +15,6 @@ import itertools
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from types import SimpleNamespace
-from typing import Protocol
 
 from parallelz.serialize.bytecode import READING_METHODS
 from parallelz.serialize.modules.files import tree_of
@@ -27,16 +26,6 @@ CONTAINER_LENGTH_MAX = 100
 """Each call compares containers, so larger ones are left out."""
 
 _ERRORS = (ValueError, TypeError, SyntaxError, MemoryError, RecursionError)
-
-
-class Constant(Protocol):
-    """What the source says about a variable."""
-
-    def fits(self, value: object) -> bool:
-        """Return whether a value is as the source says, or may be."""
-
-    def __str__(self) -> str:
-        """Return it as text for users."""
 
 
 class Literal:
@@ -105,6 +94,10 @@ class _Made:
 
     def __str__(self) -> str:
         return self._text
+
+
+Constant = Literal | _OwnFunction | _Made
+"""What the source says about a variable. `fits` tells whether a value is so, or may be."""
 
 
 def _are_equal(value: object, constant: object) -> bool:

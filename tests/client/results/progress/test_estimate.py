@@ -13,7 +13,7 @@ from helpers_client import TIMEOUT_S
 from helpers_script import Said, scripted
 
 from parallelz import Client
-from parallelz.client.results.progress.bars import progress_bar
+from parallelz.client.results.progress.bars import Bar
 from parallelz.client.results.progress.estimate import Estimate
 from parallelz.client.results.task_group import places_of
 from parallelz.client.wire.pending.answer import Answer
@@ -44,7 +44,7 @@ def test_bar_counts_down_while_no_task_ends(monkeypatch: pytest.MonkeyPatch) -> 
 
     terminal = Terminal()
     monkeypatch.setattr(sys, "stderr", terminal)
-    with progress_bar(3, "task", is_estimated=True) as bar:
+    with Bar(3, "task", is_estimated=True) as bar:
         bar.mininterval = 0  # type: ignore[attr-defined]
         bar.update(1)
         for bar.left_s in (61, 60):

@@ -1,12 +1,17 @@
-"""Progress bars."""
+"""Progress bars. Import this module late, because tqdm is slow to import and seldom needed."""
 
 from __future__ import annotations
 
-import sys
-from types import TracebackType
-from typing import Any, Protocol, Self, cast
+from collections.abc import Callable
+from typing import Any
 
+from tqdm.auto import tqdm
+
+from parallelz.client.results.progress.estimate import Estimate
+from parallelz.client.results.progress.summary import Summary
+from parallelz.client.results.task_group import deadline_of, time_left
 from parallelz.ipython_shell import is_notebook
+from parallelz.protocol.states import FAILED
 from parallelz.system import streams
 
 FORMAT = "{l_bar}{bar}| {n_fmt}/{total_fmt} [{elapsed}<{left}, {rate_fmt}{postfix}]"
@@ -14,40 +19,6 @@ FORMAT = "{l_bar}{bar}| {n_fmt}/{total_fmt} [{elapsed}<{left}, {rate_fmt}{postfi
 
 LINE_PERIOD_S = 5.0
 """Between two lines of a progress bar, where stderr is no terminal."""
-
-
-class Bar(Protocol):
-    """The methods of a progress bar that parallelz uses."""
-
-    n: float
-    leave: bool | None
-    left_s: float | None  # shown as the time that is left; None: unknown
-
-    def update(self, n: float = 1) -> object:
-        """Advance by `n`."""
-        ...
-
-    def set_postfix_str(self, s: str = "", refresh: bool = True) -> object:  # noqa: FBT001, FBT002
-        """Show a text after the rate."""
-        ...
-
-    def turn_red(self) -> None:
-        """Show that something has failed, from now on."""
-        ...
-
-    def close(self) -> object:
-        """End the bar, which stays visible if `leave` is True."""
-        ...
-
-    def __enter__(self) -> Self: ...
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-        /,
-    ) -> None: ...
 
 
 class _Lines:
@@ -62,10 +33,8 @@ class _Lines:
         """Do nothing, because each state is written at once."""
 
 
-def progress_bar(
-    total: int, unit: str, label: str = "", *, done: int = 0, is_estimated: bool = False
-) -> Bar:
-    """Return a progress bar: a widget in notebooks, text in a terminal.
+class Bar(tqdm):  # type: ignore[type-arg]
+    """A progress bar: a widget in notebooks, text in a terminal.
 
     Elsewhere, for example in the log of a batch job, it writes a line every few seconds if
     there is progress.
@@ -77,73 +46,93 @@ def progress_bar(
     is_estimated
         Whether to show `Bar.left_s`, and not the estimate of tqdm, which expects a steady rate.
     """
-    from tqdm.auto import tqdm  # slow to import, and seldom needed
 
-    class OwnBar(tqdm):  # type: ignore[type-arg]
-        monitor_interval = 0  # no thread that refreshes bars: ours are updated all the time
-        left_s: float | None = None
-        container: Any  # the widget, in notebooks
-        is_red = False
+    monitor_interval = 0  # no thread that refreshes bars: ours are updated all the time
+    left_s: float | None = None  # shown as the time that is left; None: unknown
+    container: Any  # the widget, in notebooks
+    _handle: Any = None  # of its display
+    _is_red = False
 
-        def turn_red(self) -> None:
-            """Show that something has failed, from now on."""
-            self.is_red = True
-            if handle is not None:
-                self.container.children[1].bar_style = "danger"
-            elif is_notebook() or streams.is_terminal():
-                self.colour = "red"
+    def __init__(
+        self,
+        total: int,
+        unit: str,
+        label: str = "",
+        *,
+        done: int = 0,
+        is_estimated: bool = False,
+    ) -> None:
+        start: dict[str, Any] = {
+            "total": total,
+            "unit": unit,
+            "desc": label or None,
+            "initial": done,
+            "smoothing": 0,  # the rate since the start: several tasks often end together
+            "bar_format": FORMAT if is_estimated else None,
+            "miniters": 0,  # update the time even without progress
+        }
+        if not (is_notebook() or streams.is_terminal()):
+            start.update(file=_Lines(), position=0, mininterval=LINE_PERIOD_S, miniters=1)
+        # tqdm chooses its bars for notebooks only if ipywidgets is installed.
+        if is_notebook() and _are_widgets():
+            from IPython.display import display
 
-        @property
-        def format_dict(self) -> dict[str, Any]:
-            """Return what can be used in the format of the bar."""
-            known = dict(super().format_dict)
-            left = "?" if self.left_s is None else self.format_interval(self.left_s)
-            return known | {"left": left}
+            super().__init__(**start, display=False)
+            self._handle = display(self.container, display_id=True)  # type: ignore[no-untyped-call]
+        else:
+            super().__init__(**start)
 
-        def close(self) -> None:
-            """End the bar. Saved notebooks keep its text, which must say how far it came."""
-            is_open = not self.disable  # and False when it is closed again at its deletion
-            super().close()
-            if is_open and handle is not None and self.leave:
-                if self.is_red:
-                    self.turn_red()  # tqdm has made a full bar green
-                handle.update(self.container)
+    def turn_red(self) -> None:
+        """Show that something has failed, from now on."""
+        self._is_red = True
+        if self._handle is not None:
+            self.container.children[1].bar_style = "danger"
+        elif is_notebook() or streams.is_terminal():
+            self.colour = "red"
 
-    start: dict[str, Any] = {
-        "total": total,
-        "unit": unit,
-        "desc": label or None,
-        "initial": done,
-        "smoothing": 0,  # the rate since the start: several tasks often end together
-        "bar_format": FORMAT if is_estimated else None,
-        "miniters": 0,  # update the time even without progress
-    }
-    if not (is_notebook() or streams.is_terminal()):
-        start |= {"file": _Lines(), "position": 0, "mininterval": LINE_PERIOD_S, "miniters": 1}
-    handle: Any = None
-    if is_notebook() and _is_widget(tqdm):
-        from IPython.display import display
+    @property
+    def format_dict(self) -> dict[str, Any]:
+        """Return what can be used in the format of the bar."""
+        known = dict(super().format_dict)
+        left = "?" if self.left_s is None else self.format_interval(self.left_s)
+        return known | {"left": left}
 
-        bar = OwnBar(**start, display=False)
-        handle = display(bar.container, display_id=True)  # type: ignore[no-untyped-call]
-        return cast(Bar, bar)
-    return cast(Bar, OwnBar(**start))
+    def close(self) -> None:
+        """End the bar. Saved notebooks keep its text, which must say how far it came."""
+        is_open = not self.disable  # and False when it is closed again at its deletion
+        super().close()
+        if is_open and self._handle is not None and self.leave:
+            if self._is_red:
+                self.turn_red()  # tqdm has made a full bar green
+            self._handle.update(self.container)
 
 
-def _is_widget(kind: type) -> bool:
-    """Return whether tqdm has chosen its bars for notebooks, which need ipywidgets."""
+def follow(
+    bar: Bar,
+    estimate: Estimate,
+    wait_briefly: Callable[[], bool],
+    summarize: Callable[[], Summary],
+    progress: Callable[[], int],
+    limit_s: float | None,
+) -> None:
+    """Update a bar after each `wait_briefly`, until that returns True or the time is up.
+
+    Unlike `summarize`, `progress` may ask the history.
+    """
+    until_s = deadline_of(limit_s)
+    while True:
+        is_over = wait_briefly()
+        summary = summarize()
+        bar.set_postfix_str(", ".join(summary.setbacks()), refresh=False)
+        if summary.states[FAILED]:
+            bar.turn_red()
+        bar.left_s = estimate.left_s()
+        bar.update(progress() - bar.n)
+        if is_over or time_left(until_s) == 0:
+            return
+
+
+def _are_widgets() -> bool:
     from tqdm.notebook import tqdm_notebook
 
-    return issubclass(kind, tqdm_notebook)
-
-
-def bar_text(done: int, total: int, unit: str, label: str, elapsed_s: float) -> str:
-    """Return a progress bar as one line of text, which changes at most once per second."""
-    from tqdm import tqdm
-
-    has_blocks = (getattr(sys.stderr, "encoding", None) or "").lower().startswith("utf")
-    return str(
-        tqdm.format_meter(
-            done, total, int(elapsed_s), prefix=label, unit=unit, ascii=not has_blocks
-        )
-    )
+    return issubclass(tqdm, tqdm_notebook)

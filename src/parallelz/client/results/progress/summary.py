@@ -1,4 +1,4 @@
-"""The progress of a result: as text, as a table for notebooks, and as a progress bar."""
+"""The progress of a result: as text, and as a table for notebooks."""
 
 from __future__ import annotations
 
@@ -8,9 +8,7 @@ from typing import NamedTuple
 
 from parallelz.client.results.failure_table import FailedPlace, failure_rows
 from parallelz.client.results.html_table import html_table
-from parallelz.client.results.progress.bars import Bar
-from parallelz.client.results.progress.estimate import Estimate
-from parallelz.client.results.task_group import Place, deadline_of, time_left
+from parallelz.client.results.task_group import Place
 from parallelz.protocol.safe_strings import counted
 from parallelz.protocol.states import ABORTED, FAILED, is_failure, state_of
 
@@ -81,28 +79,3 @@ def function_names(places: Iterable[Place]) -> str:
     """Return the names of the first few functions that the tasks call."""
     names = list(dict.fromkeys(submission.name for submission, _ in places))
     return ", ".join(names[:NAMES_COUNT_MAX]) + ", ..." * (len(names) > NAMES_COUNT_MAX)
-
-
-def follow(
-    bar: Bar,
-    estimate: Estimate,
-    wait_briefly: Callable[[], bool],
-    summarize: Callable[[], Summary],
-    progress: Callable[[], int],
-    limit_s: float | None,
-) -> None:
-    """Update a bar after each `wait_briefly`, until that returns True or the time is up.
-
-    Unlike `summarize`, `progress` may ask the history.
-    """
-    until_s = deadline_of(limit_s)
-    while True:
-        is_over = wait_briefly()
-        summary = summarize()
-        bar.set_postfix_str(", ".join(summary.setbacks()), refresh=False)
-        if summary.states[FAILED]:
-            bar.turn_red()
-        bar.left_s = estimate.left_s()
-        bar.update(progress() - bar.n)
-        if is_over or time_left(until_s) == 0:
-            return

@@ -19,7 +19,7 @@ import msgspec
 
 from parallelz.client.wire.outgoing.messages import submit_message
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.ids import Digest
+from parallelz.ids import Digest, number_of
 from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import (
     AskHistory,
@@ -27,6 +27,7 @@ from parallelz.protocol.messages import (
     DefineFunction,
     Message,
     ProvideValue,
+    SubmitDirect,
     SubmitMap,
     SubmitTask,
 )
@@ -74,6 +75,22 @@ def as_message(unsent: Unsent) -> Item:
         options=submission.options,
     )
     return (message, ())
+
+
+def numbers_in(unsent: Unsent) -> range:
+    """Return the numbers of the tasks that an entry submits."""
+    if isinstance(unsent, SmallTask):
+        return range(unsent.submission.first_number, unsent.submission.first_number + 1)
+    match message := unsent[0]:
+        case SubmitTask():
+            first, count = number_of(message.task_id), 1
+        case SubmitMap():
+            first, count = message.first_number, len(message.items)
+        case SubmitDirect():
+            first, count = message.first_number, len(message.engine_ids)
+        case _:
+            return range(0)
+    return range(first, first + count)
 
 
 def pop_merged(
