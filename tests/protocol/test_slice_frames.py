@@ -1,53 +1,86 @@
-"""Neighbours in shared memory travel as one frame, and are the same items afterwards."""
+"""Each form of a slice's items is the same sequence of pickles, however it is cut and sent."""
 
+import pickle
+from array import array
+from itertools import accumulate
+
+import msgspec
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
-from parallelz.protocol.buffers import SharedBuffer, view_of
+from parallelz.errors import SerializationError
+from parallelz.protocol.buffers import Gone, SharedBuffer, view_of
 from parallelz.protocol.held import missing
 from parallelz.protocol.messages import SubmitMap
-from parallelz.protocol.slices import copied_out, for_message, item_sizes, with_frames
+from parallelz.protocol.slices import (
+    Items,
+    Numbers,
+    Pickles,
+    RangeCalls,
+    Times,
+    for_message,
+    sizes_of,
+    with_frames,
+)
 from parallelz.transport.pool import Pool
 from parallelz.transport.shared_memory import Leases
 
 DATA = [b"\x80" + bytes([size % 251]) * size for size in (3000, 5, 20_000, 2500, 4000)]
+BOUNDS = array("q", accumulate(map(len, DATA), initial=100)).tobytes()
 
 
 @pytest.fixture
 def items(tmp_path, monkeypatch):
     monkeypatch.setattr("parallelz.transport.pool.USED_MAX", 1.0)  # however full the disk is
     pool = Pool(tmp_path, "me")
-    yield [data if len(data) < 100 else pool.pack([data[:7], data[7:]]) for data in DATA]
+    pool.pack([b"an earlier slice"])
+    yield Pickles(BOUNDS, pool.pack(DATA))
     pool.close()
 
 
-def test_neighbours_are_one_frame_for_readers_here_and_on_other_hosts(items, tmp_path):
-    inline, (frame,), sizes = for_message(items)
-    assert item_sizes(inline, [frame], sizes) == [*map(len, DATA)]
+@pytest.mark.parametrize("part", [slice(0, 5), slice(1, 4), slice(4, 9)])
+def test_a_part_is_one_frame_for_readers_here_and_on_other_hosts(items, tmp_path, part):
+    sent, (frame,) = for_message(items[part])
+    assert sizes_of(sent) == [*map(len, DATA[part])]
     leases = Leases(tmp_path)
     for arrived in (leases.take(frame.ref), bytes(view_of(frame))):
-        copies = [*map(copied_out, with_frames(inline, [arrived], sizes))]
-        assert [*map(bytes, copies)] == DATA
-        assert [*map(type, copies)] == [bytes, bytes, memoryview, bytes, bytes]
+        whole = with_frames(sent, [arrived])
+        assert [*map(bytes, whole)] == DATA[part]
+        assert [*map(type, whole)] == [bytes, bytes, memoryview, bytes, bytes][part]
+        assert bytes(whole[-1]) == DATA[part][-1]
     leases.close()
 
 
-def test_a_gap_begins_another_frame(items):
-    inline, frames, sizes = for_message([items[0], *items[3:]])
-    assert sizes == [[3001], [2501, 4001]]
-    again = with_frames(inline, frames, sizes)
-    assert [each.ref for each in again] == [items[0].ref, items[3].ref, items[4].ref]
-    assert all(isinstance(each, SharedBuffer) for each in again)
-
-
-def test_a_packed_result_does_not_get_its_head_twice():
-    assert type(copied_out(memoryview(DATA[0]), head=b"classes")) is memoryview
-
-
 def test_each_item_of_a_frame_that_had_no_memory_says_so():
-    assert with_frames([b"", b""], [missing(9000)], [[4000, 5000]]) == [missing(9000)] * 2
+    items = with_frames(Pickles(BOUNDS, b""), [missing(9000)])
+    assert [*items[1:3], items[4]] == [missing(9000)] * 3
 
 
-@pytest.mark.parametrize("sizes", [[[1]], [[1], [1]], [[1, 1, 1]], [[]], [[3, -1]]])
-def test_sizes_for_other_items_are_refused(sizes):
-    with pytest.raises(ValueError, match=r"slice has|empty"):
-        SubmitMap(0, b"f", 0.0, [b"", b""], frame_count=1, sizes=sizes)
+def test_memory_that_is_gone_fails_only_whoever_reads_an_item(items):
+    gone = Pickles(BOUNDS, SharedBuffer(items.data.ref, Gone("it was removed")))
+    with pytest.raises(SerializationError, match="it was removed"):
+        view_of(gone[1:][2])
+
+
+@given(st.integers(0, 7), st.integers(0, 7))
+def test_all_forms_are_cut_like_lists(start, end):
+    calls = [(0, (number,), {}) for number in range(3, 13, 2)]
+    pickles = [pickle.dumps(call, 3) for call in calls]
+    bounds = array("q", accumulate(map(len, pickles), initial=9)).tobytes()
+    column = array("q", range(3, 13, 2)).tobytes()
+    forms = RangeCalls(3, 2, 5), Numbers("q", column, True), Pickles(bounds, b"".join(pickles))
+    for form in forms:
+        part = msgspec.msgpack.decode(msgspec.msgpack.encode(form[start:end]), type=Items)
+        assert [*map(pickle.loads, part)] == calls[start:end]
+        assert [pickle.loads(part[at]) for at in range(len(part))] == calls[start:end]
+    assert [*Times(array("d", range(5)).tobytes())[start:end]] == [*range(5)][start:end]
+
+
+@pytest.mark.parametrize(
+    ("items", "frame_count"),
+    [([b""], 1), (Pickles(BOUNDS, b""), 0), (Pickles(BOUNDS, b""), 2), (Pickles(BOUNDS, 7), 1)],
+)
+def test_frames_for_other_items_are_refused(items, frame_count):
+    with pytest.raises(ValueError, match="slice has frames for other items"):
+        SubmitMap(0, b"f", 0.0, items, frame_count=frame_count)

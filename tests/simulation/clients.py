@@ -32,12 +32,12 @@ from parallelz.protocol.messages import (
     Welcome,
 )
 from parallelz.protocol.roles import ToClient
-from parallelz.protocol.slices import RangeCalls, without_frames
+from parallelz.protocol.slices import Items, RangeCalls, for_message
 from parallelz.settings import PAYLOAD_BYTES_MAX
 from simulation.history import each_end_of
 from simulation.network import Network
 from simulation.peers import SimProcess
-from simulation.work import Kind, Plan, SimWork, unframed, work_for
+from simulation.work import Kind, Plan, SimWork, pickles_of, unframed, work_for
 
 LINGER_S = 0.002  # from the goodbye to the end of the process
 DIGESTS = [Digest(bytes([n]) * 16) for n in range(4)]
@@ -138,10 +138,11 @@ class SimClient(SimProcess):
         self._loop.wake()
 
     def submit_map(self, works: list[SimWork], options: TaskOptions | None) -> list[TaskId]:
-        """Submit a slice of balanced tasks, of which every fourth or so is a frame."""
-        encoded = ((work, msgspec.msgpack.encode(work)) for work in works)
-        items: list[Buffer] = [data if w.value % 4 else memoryview(data) for w, data in encoded]
-        return self._submit_slice(works, options, *without_frames(items))
+        """Submit a slice of balanced tasks, which is a frame every third time or so."""
+        items: Items = [*map(msgspec.msgpack.encode, works)]
+        if works[0].value % 3 == 0:
+            items = pickles_of(items, is_frame=True)
+        return self._submit_slice(works, options, *for_message(items))
 
     def submit_range(self, numbers: range, options: TaskOptions | None) -> list[TaskId]:
         """Submit a slice of a map over a range."""
@@ -152,8 +153,8 @@ class SimClient(SimProcess):
         self,
         works: list[SimWork],
         options: TaskOptions | None,
-        items: list[bytes] | RangeCalls,
-        frames: list[Buffer],
+        items: Items,
+        frames: Sequence[Buffer],
     ) -> list[TaskId]:
         first = len(self.plans)
         task_ids = self._plan("balanced", works, options)

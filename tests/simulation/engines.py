@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
-from parallelz.engine.crash_log.plain_result import PlainResult
-from parallelz.engine.tasks.results import ResultList, Results
+from parallelz.engine.crash_log.log import Series
+from parallelz.engine.tasks.results import LoggedResults, Results
 from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
 from parallelz.errors import UnknownFunction
 from parallelz.ids import Digest, EngineId, TaskId, task_id_of
@@ -34,7 +35,7 @@ from parallelz.protocol.messages import (
     Welcome,
 )
 from parallelz.protocol.roles import ToEngine
-from parallelz.protocol.slices import with_frames
+from parallelz.protocol.slices import Times
 from simulation.network import Network
 from simulation.peers import Result, SimProcess
 from simulation.work import (
@@ -45,6 +46,7 @@ from simulation.work import (
     Run,
     SimWork,
     Witness,
+    pickles_of,
     result_of,
     unframed,
     work_in,
@@ -99,7 +101,7 @@ class SimEngine(SimProcess):
         self._current: tuple[QueuedTask, SimWork, float] | None = None  # and since when
         self._end_s: float | None = None  # of what runs
         self._results = Results(self._queue)
-        self._list: ResultList | None = None  # for the next result of a batch
+        self._list: _Log | None = None  # for the next result of a batch
         self._bulk_controller_id = ""
         self._is_armed = False
         self._clears: list[str] = []
@@ -270,12 +272,19 @@ class SimEngine(SimProcess):
 
     def _add_to_batch(self, task: QueuedTask, result: TaskFinished, *, is_frame: bool) -> None:
         """Keep a result as `BatchRunner` does: without the head of its batch, or as a frame."""
-        item: Any = memoryview(result.data) if is_frame else result.data.removeprefix(HEAD)
-        plain = PlainResult(result.started_s, result.completed_s, item)
-        if not (self._list and self._list.add(task, plain)):
-            self._list = self._results.begin_list(task, self.timeline.now_s)
-            self._list.head = HEAD
-            self._list.add(task, plain)
+        kind = (task.session_id, task.run, is_frame)
+        log = self._list
+        if log is None or (log.kind, log.series.last) != (kind, task.start):
+            log = self._list = _Log(
+                kind, Series(task.start + 1, task.start, task.run, 0.0, HEAD)
+            )
+            logged = LoggedResults(log, log.series, task.session_id, log.numbers)
+            self._results.begin(logged, self.timeline.now_s)
+        elif not self._results:
+            self._results.since_s = self.timeline.now_s
+        log.numbers.append(task.number)
+        log.finished.append(result)
+        log.series.last += 1
 
     def _results_are_due(self) -> bool:
         return self.timeline.now_s - self._results.since_s >= RESULTS_PERIOD_S
@@ -366,13 +375,29 @@ class SimEngine(SimProcess):
             self._on_end(self, cause)
 
 
+class _Log:
+    """A fake of the crash log, with one series."""
+
+    def __init__(self, kind: tuple[str, int, bool], series: Series) -> None:
+        self.kind, self.series = kind, series
+        self.numbers: list[int] = []
+        self.finished: list[TaskFinished] = []
+
+    def results(self, series: Series, first: int, last: int):
+        each, is_frame = (
+            self.finished[first - series.first : last + 1 - series.first],
+            self.kind[2],
+        )
+        items = [one.data if is_frame else one.data.removeprefix(HEAD) for one in each]
+        started_s = Times(array("d", [one.started_s for one in each]).tobytes())
+        completed_s = Times(array("d", [one.completed_s for one in each]).tobytes())
+        return started_s, completed_s, pickles_of(items, is_frame=is_frame)
+
+
 def _singles(message: Message, buffers: Sequence[Buffer]) -> list[Result]:
     """Return the results in a message as a supervisor finds them, each for itself."""
     if isinstance(message, BatchFinished):
-        each = zip(
-            message.singles(), with_frames(message.data, buffers, message.sizes), strict=True
-        )
-        return [(single, [item] * single.frame_count) for single, item in each]
+        return [message.single(place, buffers) for place in range(len(message.data))]
     return [(message, buffers)] if isinstance(message, TaskFinished) else []
 
 

@@ -137,7 +137,7 @@ def each_end_of(
     """Yield the end of each task of a batch, as a message of its own would say it."""
     results = [
         message.head + item if isinstance(item, bytes) else bytes(view_of(item))
-        for item in with_frames(message.data, frames, message.sizes)
+        for item in with_frames(message.data, frames)
     ]
     each = zip(
         message.each_number, message.started_s, message.completed_s, results, strict=True

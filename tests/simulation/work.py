@@ -7,7 +7,9 @@ witness sees what no process of a real cluster does: every start and every end, 
 from __future__ import annotations
 
 import pickle
+from array import array
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -15,6 +17,7 @@ import msgspec
 from parallelz.ids import EngineId, SessionId, TaskId
 from parallelz.protocol.buffers import Buffer, view_of
 from parallelz.protocol.messages import TaskOptions
+from parallelz.protocol.slices import Pickles
 
 Outcome = Literal["ok", "error", "flaky", "unmet", "busy"]
 Kind = Literal["balanced", "direct"]
@@ -50,6 +53,12 @@ def work_in(data: bytes) -> SimWork:
         _, (number,), _ = pickle.loads(data)
         return work_for(number)
     return msgspec.msgpack.decode(data, type=SimWork)
+
+
+def pickles_of(items: Sequence[bytes], *, is_frame: bool) -> Pickles:
+    """Return items one after another, in the message or as its frame."""
+    bounds, data = array("q", accumulate(map(len, items), initial=7)), b"".join(items)
+    return Pickles(bounds.tobytes(), memoryview(data) if is_frame else data)
 
 
 def unframed(data: bytes, buffers: Sequence[Buffer]) -> tuple[bytes, Sequence[Buffer]]:

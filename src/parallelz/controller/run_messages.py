@@ -8,9 +8,9 @@ from parallelz.controller.host_data.staging import Stage
 from parallelz.controller.work import KeptResult, Work
 from parallelz.core.events import PlaceBatch
 from parallelz.ids import Digest, task_id_of
-from parallelz.protocol.envelope import Buffer, Sender
+from parallelz.protocol.envelope import Sender
 from parallelz.protocol.messages import Input, RunBatch, RunTask
-from parallelz.protocol.slices import RangeCalls, for_message, payload_of
+from parallelz.protocol.slices import Items, for_message, payload_of
 
 
 class Runs:
@@ -20,14 +20,14 @@ class Runs:
         self._sender = sender
         self._first: PlaceBatch | None = None
         self._digest = Digest(b"")
-        self._items: list[Buffer] | RangeCalls = []
+        self._items: Items = []
         self._numbers: list[int] = []  # as in `RunBatch`
 
     def calls(self, digest: Digest) -> bool:
         """Return whether tasks with this function are waiting to be put."""
         return self._first is not None and digest == self._digest
 
-    def add(self, placed: PlaceBatch, digest: Digest, items: list[Buffer] | RangeCalls) -> None:
+    def add(self, placed: PlaceBatch, digest: Digest, items: Items) -> None:
         """Add tasks without buffers and inputs; this object may change `items`."""
         first = self._first
         if (
@@ -39,11 +39,9 @@ class Runs:
             self.put()
             self._first, self._digest, self._items, self._numbers = placed, digest, items, []
 
-    def _extend(
-        self, first: PlaceBatch, placed: PlaceBatch, items: list[Buffer] | RangeCalls
-    ) -> bool:
+    def _extend(self, first: PlaceBatch, placed: PlaceBatch, items: Items) -> bool:
         """Append items to the waiting ones; return whether that is possible."""
-        if isinstance(self._items, RangeCalls) or isinstance(items, RangeCalls):
+        if not (isinstance(self._items, list) and isinstance(items, list)):
             return False
         end = first.number + len(self._items)
         if not self._numbers and placed.number != end:
@@ -58,18 +56,15 @@ class Runs:
         first, self._first = self._first, None
         if first is None:
             return
-        if len(self._items) == 1:
+        items, frames = for_message(self._items)
+        if len(items) == 1 and not frames:
             data, buffers = payload_of(self._items[0])
             task_id = task_id_of(first.session_id, first.number)
             task = RunTask(task_id, first.run, self._digest, data, len(buffers))
             self._sender.put(task, buffers)
             return
-        each = self._items
-        items, frames, sizes = (
-            (each, [], []) if isinstance(each, RangeCalls) else for_message(each)
-        )
         where = (first.session_id, first.number, first.run, self._digest)
-        self._sender.put(RunBatch(*where, items, self._numbers, len(frames), sizes), frames)
+        self._sender.put(RunBatch(*where, items, self._numbers, len(frames)), frames)
 
     def put_task(self, placed: PlaceBatch, work: Work, values: Sequence[KeptResult]) -> None:
         """Put a task that has buffers, inputs or cores on the link, after the waiting ones."""

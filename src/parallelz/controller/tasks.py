@@ -5,6 +5,7 @@ The core only sees headers. The payloads stay here, unread, until their task has
 
 from __future__ import annotations
 
+import itertools
 from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import assert_never
@@ -76,7 +77,7 @@ from parallelz.protocol.messages import (
     TaskOptions,
     TraceTasks,
 )
-from parallelz.protocol.slices import RangeCalls, payload_of, with_frames
+from parallelz.protocol.slices import Items, Pickles, payload_of, with_frames
 from parallelz.store.restored import RestoredTask
 
 
@@ -270,16 +271,12 @@ class Tasks:
         buffers: Sequence[Buffer],
     ) -> None:
         """Keep the arguments of new tasks. A client may submit tasks again after a break."""
-        items: list[Buffer] | RangeCalls
+        items: Items
         match message:
             case SubmitMap():
-                first, sent = message.first_number, message.items
-                # A copy, because the original is still to be recorded.
-                items = (
-                    sent
-                    if isinstance(sent, RangeCalls)
-                    else with_frames(sent, buffers, message.sizes)
-                )
+                first, items = message.first_number, with_frames(message.items, buffers)
+                if isinstance(items, list):
+                    items = items.copy()  # the original is still to be recorded
                 buffers = ()
                 if items and self._scheduler.takes_whole(message, client):
                     work = Work(message.digest, definition, items, len(items))
@@ -299,13 +296,12 @@ class Tasks:
         board, options = self._scheduler.board, message.options
         are_new = board.ended.of(client).is_new(first)
         each_options = message.each_options if isinstance(message, SubmitMap) else ()
-        for index, data in enumerate(items):
+        for index in range(len(items)):
             number = first + index
             if not are_new and board.is_known(client, number):
                 continue
-            work = Work(
-                message.digest, definition, [data], 1, buffers, is_shared=len(items) > 1
-            )
+            own = items[index : index + 1] if isinstance(items, Pickles) else [items[index]]
+            work = Work(message.digest, definition, own, 1, buffers, is_shared=len(items) > 1)
             self._work[client, number] = work
             work.tally = self._tallies.add(definition.name, client, number, 1, message)
             if each_options:
@@ -517,12 +513,11 @@ class Tasks:
         if count == len(event.data) and all(end.run_count == run_count for end in ends):
             self._answer(event, frames, engine_id, run_count)
             return rest
-        places = {number: place for place, number in enumerate(event.each_number)}
-        items = with_frames(event.data, frames, event.sizes)
+        places = dict(zip(event.each_number, itertools.count()))
         for end in ends:
-            part = [places[number] for number in range(end.number, end.number + end.count)]
-            own = [items[place] for place in part if not event.data[place]] if frames else ()
-            self._answer(event.part(part), own, end.engine_id, end.run_count)
+            start = places[end.number]
+            part = event.part(start, start + end.count, frames)
+            self._answer(*part, end.engine_id, end.run_count)
         return rest
 
     def _answer(
@@ -544,16 +539,16 @@ class Tasks:
             finished.numbers,
             finished.head,
             len(frames),
-            finished.sizes,
         )
         client_id = finished.session_id
         if self._saving.ending:
             self._saving.save_batch(client_id, ended, frames)
         if self._inputs.wanted:
-            items = with_frames(finished.data, frames, finished.sizes)
-            for number, item in zip(finished.each_number, items, strict=True):
-                result = KeptResult(*payload_of(item, finished.head))
-                self._inputs.offer(task_id_of(client_id, number), result)
+            items = with_frames(finished.data, frames)
+            for place, number in enumerate(finished.each_number):
+                if (task_id := task_id_of(client_id, number)) in self._inputs.wanted:
+                    result = KeptResult(*payload_of(items[place], finished.head))
+                    self._inputs.offer(task_id, result)
         client = self._sessions.by_id.get(client_id)
         if client is not None:
             client.bulk.put(ended, frames)
@@ -624,7 +619,7 @@ class Tasks:
             self._tallies.finish(work.tally, action.status, action.count, now_s)
         if work.count:
             start = action.number - action.origin
-            if not isinstance(work.items, RangeCalls):
+            if isinstance(work.items, list):
                 work.items[start : start + action.count] = [b""] * action.count
             return
         del self._work[key]

@@ -13,7 +13,7 @@ from parallelz.ids import Digest, TaskId
 from parallelz.protocol.buffers import size_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import TaskOptions
-from parallelz.protocol.slices import RangeCalls
+from parallelz.protocol.slices import Items
 from parallelz.store.record import keeps
 
 
@@ -22,7 +22,7 @@ class Work(msgspec.Struct, gc=False):
 
     digest: Digest
     definition: Definition
-    items: list[Buffer] | RangeCalls  # the arguments of each task; b"" if it has ended
+    items: Items  # the arguments of each task; in a list, b"" if it has ended
     count: int  # of live tasks
     buffers: Sequence[Buffer] = ()  # if there is only one task
     inputs: Sequence[TaskId] = ()

@@ -251,7 +251,6 @@ class Scheduler:
         """End the tasks that an engine has run successfully."""
         engine = self.roster.by_session.get(source)
         session_id, numbers = event.session_id, event.each_number
-        started_s, completed_s = event.started_s, event.completed_s
         place = 0
         while place < len(numbers):
             number = numbers[place]
@@ -259,17 +258,14 @@ class Scheduler:
             if batch is None or (batch.number, batch.session_id) != (number, session_id):
                 batch = self.tasks.at(session_id, number)
             if engine is None or batch is None or batch.engine_id != engine.id:
-                self._finish(event.single(place), source)  # it has moved on
+                self._finish(event.single(place)[0], source)  # it has moved on
                 place += 1
                 continue
-            if batch.count == 1:
-                ran_s = completed_s[place] - started_s[place]
-                place += 1
-            else:
+            end = place + 1
+            if batch.count > 1:
                 end = series_end(numbers, place, batch.end - number)
                 batch = self.tasks.cut(batch, number, number + end - place)
-                ran_s = sum(completed_s[place:end]) - sum(started_s[place:end])
-                place = end
+            ran_s, place = event.ran_s(place, end), end
             if event.run == batch.placed_count:
                 self._succeed(batch, engine, ran_s / batch.count)
         if engine is not None:

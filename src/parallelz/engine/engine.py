@@ -187,7 +187,7 @@ class Engine:
             None
             if started is None
             else BatchRunner(
-                self._runner, started, self._results, self._sharing.pack, self._kept
+                self._runner, started, self._results, self._sharing.room_for, self._kept
             )
         )
         self._bulk_controller_id = ""

@@ -38,7 +38,6 @@ class SharedRef(msgspec.Struct, frozen=True, array_like=True, gc=False):
     generation: int  # of the content, because segments are reused
     offset: int
     nbytes: int
-    is_packed: bool = False  # it is one of many items in its segment, so readers take a copy
 
 
 class MemoryHolder(Protocol):
@@ -123,10 +122,6 @@ class MappedFile:
         if mapping is None:
             return self.copy(ref)
         return memoryview(mapping)[ref.offset : ref.offset + ref.nbytes]
-
-    def read(self, ref: SharedRef) -> bytes:
-        """Return a copy of the bytes of a packed item."""
-        return os.pread(self.fd, ref.nbytes, ref.offset)
 
     def copy(self, ref: SharedRef) -> memoryview:
         """Return a copy of the bytes of a buffer."""
@@ -274,6 +269,13 @@ def view_of(buffer: Buffer) -> memoryview:
     if isinstance(buffer, SharedBuffer | Pieces):
         return buffer.view()
     return memoryview(buffer).toreadonly()
+
+
+def copy_of(buffer: Buffer, start: int, end: int) -> bytes:
+    """Return a copy of a part of a buffer. Raises the same errors as its `view`."""
+    if type(buffer) is SharedBuffer and isinstance(buffer.holder, MappedFile):
+        return os.pread(buffer.holder.fd, end - start, buffer.ref.offset + start)
+    return bytes(view_of(buffer)[start:end])
 
 
 def own_views_of(buffers: Sequence[Buffer], *, are_ours: bool) -> list[memoryview]:

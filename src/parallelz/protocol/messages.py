@@ -17,8 +17,16 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from parallelz.ids import Digest, EngineId, SessionId, TaskId, task_id_of
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.outputs import Outputs, Published
-from parallelz.protocol.slices import RangeCalls, Sizes, check_frames
+from parallelz.protocol.slices import (
+    Items,
+    Times,
+    check_frames,
+    for_message,
+    payload_of,
+    with_frames,
+)
 
 PROTOCOL_VERSION = 18
 
@@ -225,16 +233,15 @@ class SubmitMap(Message, frozen=True):
     first_number: int  # `items[i]` has this number plus `i`; see `task_id_of`
     digest: Digest
     submitted_s: float
-    items: list[bytes] | RangeCalls  # see `slices`
+    items: Items
     options: TaskOptions | None = None
     times_s: list[float] = []  # `submitted_s` of each item, if there were several calls
     each_options: list[TaskOptions | None] = []  # the options of each item, if they differ
     frame_count: int = 0
-    sizes: Sizes = []
 
     def __post_init__(self) -> None:
         """Refuse a message whose tasks have no certain options or arguments."""
-        check_frames(self.items, self.frame_count, self.sizes)
+        check_frames(self.items, self.frame_count)
         if self.each_options and len(self.each_options) != len(self.items):
             raise ValueError("a map has options for another number of tasks")
 
@@ -288,10 +295,9 @@ class RunBatch(Message, frozen=True):
     first_number: int
     run: int  # as in `RunTask`
     digest: Digest
-    items: list[bytes] | RangeCalls  # see `slices`
+    items: Items
     numbers: list[int] = []  # of the tasks; []: they are consecutive from `first_number` on
     frame_count: int = 0
-    sizes: Sizes = []
 
     @property
     def each_number(self) -> Sequence[int]:
@@ -349,17 +355,16 @@ class BatchFinished(Message, frozen=True):
     session_id: SessionId
     first_number: int
     run: int  # as in `RunTask`
-    started_s: list[float]  # of each task, as in `TaskFinished`
-    completed_s: list[float]
-    data: list[bytes]  # see `slices`
+    started_s: list[float] | Times  # of each task, as in `TaskFinished`
+    completed_s: list[float] | Times
+    data: Items
     numbers: list[int] = []  # as in `RunBatch`
     head: bytes = b""  # what each pickle in `data` begins with: the classes that they need
     frame_count: int = 0
-    sizes: Sizes = []
 
     def __post_init__(self) -> None:
         """Refuse a message whose columns do not all describe the same tasks."""
-        check_frames(self.data, self.frame_count, self.sizes)
+        check_frames(self.data, self.frame_count)
         count = len(self.data)
         if not len(self.started_s) == len(self.completed_s) == count:
             raise ValueError("a batch has results of different lengths")
@@ -371,38 +376,32 @@ class BatchFinished(Message, frozen=True):
         """The number of each task."""
         return self.numbers or range(self.first_number, self.first_number + len(self.data))
 
-    def part(self, indexes: Sequence[int]) -> BatchFinished:
-        """Return the message for some of the tasks, with a frame for each large item."""
-        numbers = [self.each_number[index] for index in indexes]
-        data = [self.data[index] for index in indexes]
-        return BatchFinished(
-            self.session_id,
-            numbers[0],
-            self.run,
-            [self.started_s[index] for index in indexes],
-            [self.completed_s[index] for index in indexes],
-            data,
-            numbers,
-            self.head,
-            data.count(b"") if self.frame_count else 0,
-        )
+    def ran_s(self, start: int, end: int) -> float:
+        """Return for how long the tasks at these places have run together."""
+        if isinstance(self.started_s, Times):
+            return self.completed_s[end - 1] - self.started_s[start]
+        return sum(self.completed_s[start:end]) - sum(self.started_s[start:end])
 
-    def single(self, index: int) -> TaskFinished:
-        """Return the message for one of the tasks."""
-        data = self.data[index]
-        return TaskFinished(
-            task_id_of(self.session_id, self.each_number[index]),
-            "ok",
-            self.started_s[index],
-            self.completed_s[index],
-            data and self.head + data,
-            int(not data and self.frame_count > 0),
-            run=self.run,
+    def part(
+        self, start: int, end: int, frames: Sequence[Buffer]
+    ) -> tuple[BatchFinished, Sequence[Buffer]]:
+        """Return the message and the frames for some tasks, whose numbers are consecutive."""
+        data, frames = for_message(with_frames(self.data, frames)[start:end])
+        times_s = self.started_s[start:end], self.completed_s[start:end]
+        first = self.each_number[start]
+        message = BatchFinished(
+            self.session_id, first, self.run, *times_s, data, [], self.head, len(frames)
         )
+        return message, frames
 
-    def singles(self) -> list[TaskFinished]:
-        """Return the message for each task."""
-        return [self.single(index) for index in range(len(self.data))]
+    def single(
+        self, place: int, frames: Sequence[Buffer] = ()
+    ) -> tuple[TaskFinished, Sequence[Buffer]]:
+        """Return the message and the frames for one of the tasks."""
+        data, own = payload_of(with_frames(self.data, frames)[place], self.head)
+        task_id = task_id_of(self.session_id, self.each_number[place])
+        times_s = self.started_s[place], self.completed_s[place]
+        return TaskFinished(task_id, "ok", *times_s, data, len(own), run=self.run), own
 
 
 class LiveOutput(Message, frozen=True):
@@ -535,14 +534,13 @@ class BatchEnded(Message, frozen=True):
 
     first_number: int
     engine_id: EngineId
-    started_s: list[float]  # of each task, as in `TaskEnded`
-    completed_s: list[float]
-    data: list[bytes]
+    started_s: list[float] | Times  # of each task, as in `TaskEnded`
+    completed_s: list[float] | Times
+    data: Items
     retries: int = 0
     numbers: list[int] = []  # as in `RunBatch`
     head: bytes = b""  # as in `BatchFinished`
     frame_count: int = 0
-    sizes: Sizes = []
 
     @property
     def each_number(self) -> Sequence[int]:

@@ -3,45 +3,54 @@
 Each item is a payload of its own. So the controller can cut a slice anywhere without unpickling
 it, an item that cannot be unpickled fails alone, and no two tasks share an object.
 
-* A small item is bytes in the message.
-* A larger one is in a frame of the message, and ``b""`` stands in its place. Its writer *packs*
-  it into shared memory. Neighbours there are one frame, and `Sizes` says where each one ends.
-* The numbers of a ``range`` are not pickled at all; see `RangeCalls`.
+* Small calls are a list of pickles in the message, and so are the results of single tasks.
+* `Pickles` lie one after another, with a table. Large ones are the only frame of the message,
+  which their writer has put into shared memory.
+* `Numbers`, and those of a ``range`` (`RangeCalls`), are not pickled at all.
+
+Each of these is a sequence of pickles, and a part of it costs no work for each item.
 """
 
 from __future__ import annotations
 
+import contextlib
 import pickle
-from collections.abc import Iterator, Sequence
-from itertools import accumulate, chain, pairwise
-from typing import cast, overload
+from array import array
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate, repeat
+from typing import Any, Literal, overload
 
 import msgspec
+from msgspec.structs import replace
 
+from parallelz.errors import SerializationError
 from parallelz.protocol.buffers import (
     INLINE_BYTES_MAX,
     Buffer,
-    MappedFile,
     SharedBuffer,
-    SharedRef,
+    copy_of,
     size_of,
     view_of,
 )
 
 SLICE_COUNT_MAX = 1024
+FLAT_COUNT_MAX = 8192  # in a slice of items that take next to no time to pickle
 ITEM_BYTES_MAX = 1024 * 1024  # the history keeps every payload up to this size
 PACKED_BYTES_MIN = 2048  # a smaller item costs less in the message than in shared memory
 RANGE_NUMBER_MAX = 2**62  # so that a number and a step fit into the integers of a database
-_ONLY_BYTES = frozenset([bytes])
+CELL_BYTES = 8  # of a number, a time or a position in a column
+PLAIN_PROTOCOL = 3
+"""A pickle with this protocol has only built-in types, so it need not be searched."""
 
-Sizes = list[list[int]]
-"""For each frame of a message, the sizes of its items. Empty: each frame is one item."""
+Code = Literal["q", "d"]
+CODES: dict[type, Code] = {int: "q", float: "d"}
+"""For `array.array` and `memoryview`."""
 
 RANGE_CALL = b"\x80\x03(I0\n(I%d\nt}t."
 """The pickle of a call with one integer. It is text, so that SQL can create it, too."""
 
 
-class RangeCalls(msgspec.Struct, frozen=True, gc=False):
+class RangeCalls(msgspec.Struct, frozen=True, gc=False, tag=True):
     """The calls for the numbers of a range. It behaves like the list of their pickles."""
 
     start: int
@@ -50,7 +59,7 @@ class RangeCalls(msgspec.Struct, frozen=True, gc=False):
 
     def __post_init__(self) -> None:
         """Refuse a range that would take long to expand, or that a database cannot store."""
-        if not (0 <= self.length <= SLICE_COUNT_MAX and self.step and fits(self.numbers)):
+        if not (0 <= self.length <= FLAT_COUNT_MAX and self.step and fits(self.numbers)):
             raise ValueError("a slice has an invalid range")
 
     @classmethod
@@ -84,99 +93,196 @@ def fits(numbers: range) -> bool:
     return max(abs(numbers.start), abs(numbers.stop), abs(numbers.step)) <= RANGE_NUMBER_MAX
 
 
-def inline_bytes(items: Sequence[bytes] | RangeCalls) -> int:
+class Numbers(msgspec.Struct, frozen=True, gc=False, tag=True):
+    """Results that are numbers of one type, or calls with only such a number."""
+
+    code: Code
+    column: bytes
+    are_calls: bool = False
+
+    def __post_init__(self) -> None:
+        """Refuse a part of a number."""
+        _check_column(self.column)
+
+    @property
+    def numbers(self) -> list[Any]:
+        """The values themselves."""
+        return memoryview(self.column).cast(self.code).tolist()
+
+    def __len__(self) -> int:
+        return len(self.column) // CELL_BYTES
+
+    def __iter__(self) -> Iterator[bytes]:
+        numbers = self.numbers
+        values = zip(repeat(0), zip(numbers), repeat({})) if self.are_calls else numbers
+        return map(pickle.dumps, values, repeat(PLAIN_PROTOCOL))
+
+    @overload
+    def __getitem__(self, key: int) -> bytes: ...
+    @overload
+    def __getitem__(self, key: slice) -> Numbers: ...
+    def __getitem__(self, key: int | slice) -> bytes | Numbers:
+        part = Numbers(self.code, _cells(self.column, key, len(self)), self.are_calls)
+        return part if isinstance(key, slice) else next(iter(part))
+
+
+class Pickles(msgspec.Struct, frozen=True, gc=False, tag=True):
+    """Pickles that lie one after another. An item that is taken out is a copy.
+
+    Attributes
+    ----------
+    bounds
+        A column: where the first item begins, and where each ends, from any origin.
+    data
+        Bytes if all items are small. Otherwise the frame, and b"" while that travels.
+    """
+
+    bounds: bytes
+    data: Any
+
+    def __post_init__(self) -> None:
+        """Refuse a table without a beginning, or with a part of a number."""
+        _check_column(self.bounds or b" ")
+
+    @classmethod
+    def of(cls, sizes: Iterable[int], data: Buffer) -> Pickles:
+        """Return the items that have these sizes."""
+        return cls(array("q", accumulate(sizes, initial=0)).tobytes(), data)
+
+    @property
+    def nbytes(self) -> int:
+        """The size of all items."""
+        bounds = memoryview(self.bounds).cast("q")
+        return bounds[-1] - bounds[0]
+
+    def __len__(self) -> int:
+        return len(self.bounds) // CELL_BYTES - 1
+
+    def __iter__(self) -> Iterator[Any]:
+        bounds = memoryview(self.bounds).cast("q").tolist()
+        ends = [*map(bounds[0].__rsub__, bounds)]
+        if type(self.data) is bytes:
+            return map(self.data.__getitem__, map(slice, ends, ends[1:]))
+        if size_of(self.data) != ends[-1]:  # a placeholder, which explains itself when loaded
+            return repeat(self.data, len(self))
+        return map(self._large, ends, ends[1:])
+
+    def _large(self, start: int, end: int) -> Buffer:
+        """Return an item of the frame."""
+        with contextlib.suppress(SerializationError):  # whoever loads the item gets this error
+            return item_of(copy_of(self.data, start, end))
+        return self.data  # type: ignore[no-any-return]
+
+    @overload
+    def __getitem__(self, key: int) -> Any: ...  # noqa: ANN401 - a `Buffer`; see `item_of`
+    @overload
+    def __getitem__(self, key: slice) -> Pickles: ...
+    def __getitem__(self, key: int | slice) -> Any:
+        cells, data = _cells(self.bounds, key, len(self), 1), self.data
+        if len(cells) < len(self.bounds) and size_of(data) == self.nbytes:
+            bounds, origin = memoryview(cells).cast("q"), memoryview(self.bounds).cast("q")[0]
+            start, end = bounds[0] - origin, bounds[-1] - origin
+            if isinstance(data, SharedBuffer):
+                ref = replace(data.ref, offset=data.ref.offset + start, nbytes=end - start)
+                data = SharedBuffer(ref, data.holder)
+            else:
+                data = (data if type(data) is bytes else view_of(data))[start:end]
+        part = Pickles(cells, data)
+        return part if isinstance(key, slice) else next(iter(part))
+
+
+class Times(msgspec.Struct, frozen=True, gc=False):
+    """A column of Unix times of tasks, each of which began when the one before it ended."""
+
+    column: bytes
+
+    def __post_init__(self) -> None:
+        """Refuse a part of a number."""
+        _check_column(self.column)
+
+    def __len__(self) -> int:
+        return len(self.column) // CELL_BYTES
+
+    def __iter__(self) -> Iterator[float]:
+        return iter(memoryview(self.column).cast("d"))
+
+    @overload
+    def __getitem__(self, key: int) -> float: ...
+    @overload
+    def __getitem__(self, key: slice) -> Times: ...
+    def __getitem__(self, key: int | slice) -> float | Times:
+        if isinstance(key, slice):
+            return Times(_cells(self.column, key, len(self)))
+        return memoryview(self.column).cast("d")[key]
+
+
+def _check_column(column: bytes) -> None:
+    if len(column) % CELL_BYTES:
+        raise ValueError("a slice has an invalid column")
+
+
+def _cells(column: bytes, key: int | slice, count: int, more_count: int = 0) -> bytes:
+    """Return the part of a column for some of `count` items, and `more_count` further cells."""
+    found = range(count)[key]
+    start, end = (found, found + 1) if isinstance(found, int) else (found.start, found.stop)
+    return column[CELL_BYTES * start : CELL_BYTES * (max(start, end) + more_count)]
+
+
+Items = list[bytes] | RangeCalls | Numbers | Pickles
+"""The calls or results of a slice."""
+
+
+def inline_bytes(items: Items) -> int:
     """Return how many bytes items take in their message."""
-    return 0 if isinstance(items, RangeCalls) else sum(map(len, items))
+    match items:
+        case list():
+            return sum(map(len, items))
+        case Pickles():
+            return len(items.data)
+        case Numbers():
+            return len(items.column)
+        case _:
+            return 0
 
 
-def check_frames(items: list[bytes] | RangeCalls, frame_count: int, sizes: Sizes) -> None:
-    """Raise ValueError if a message has frames, but these do not hold its empty items."""
-    if sizes and (len(sizes) != frame_count or min(map(min, sizes)) < 0):
-        raise ValueError("a slice has sizes for other frames")
-    count = sum(map(len, sizes)) or frame_count
-    if count and (isinstance(items, RangeCalls) or items.count(b"") != count):
+def check_frames(items: Items, frame_count: int) -> None:
+    """Raise ValueError unless the items are either in their message or in its only frame."""
+    if not isinstance(items, Pickles):
+        is_valid = not frame_count
+    else:
+        size = len(items.data) if type(items.data) is bytes else None
+        is_valid = (frame_count, size) in ((1, 0), (0, items.nbytes))
+    if not is_valid:
         raise ValueError("a slice has frames for other items")
 
 
-def for_message(items: list[Buffer]) -> tuple[list[bytes], list[Buffer], Sizes]:
-    """Return items as a message has them: the small ones, its frames and their sizes."""
-    inline, large = without_frames(items)
-    firsts: list[Buffer] = []
-    sizes: Sizes = []
-    holder, end = None, 0
-    for item in large:
-        if type(item) is not SharedBuffer:
-            holder = None
-            firsts.append(item)
-            sizes.append([size_of(item)])
-            continue
-        ref = item.ref
-        if item.holder is holder and ref.offset == end:
-            sizes[-1].append(ref.nbytes)
-        else:
-            firsts.append(item)
-            sizes.append([ref.nbytes])
-        holder, end = item.holder, ref.offset + ref.nbytes
-    return inline, [*map(_joined, firsts, sizes)], sizes
+def for_message(items: Items) -> tuple[Items, Sequence[Buffer]]:
+    """Return items as a message has them, and its frames."""
+    if isinstance(items, Pickles) and type(items.data) is not bytes:
+        return Pickles(items.bounds, b""), (items.data,)
+    return items, ()
 
 
-def _joined(first: Buffer, sizes: list[int]) -> Buffer:
-    if len(sizes) == 1 or not isinstance(first, SharedBuffer):
-        return first
-    ref = msgspec.structs.replace(first.ref, nbytes=sum(sizes), is_packed=False)
-    return SharedBuffer(ref, first.holder)
+def with_frames(items: Items, frames: Sequence[Buffer]) -> Items:
+    """Undo `for_message`."""
+    if not frames or not isinstance(items, Pickles):
+        return items
+    (frame,) = frames
+    return Pickles(items.bounds, memoryview(frame) if type(frame) is bytes else frame)
 
 
-def _split(frame: Buffer, sizes: list[int]) -> Sequence[Buffer]:
-    if len(sizes) == 1 or size_of(frame) != sum(sizes):  # then it is a placeholder
-        return [frame] * len(sizes)
-    if not isinstance(frame, SharedBuffer):
-        view = view_of(frame)
-        return [bytes(view[a:b]) for a, b in pairwise(accumulate(sizes, initial=0))]
-    ref, holder = frame.ref, frame.holder
-    where = (ref.pool, ref.segment, ref.generation)
-    spans = zip(accumulate(sizes, initial=ref.offset), sizes, strict=False)
-    return [SharedBuffer(SharedRef(*where, *span, True), holder) for span in spans]  # noqa: FBT003
+def sizes_of(items: Items) -> list[int]:
+    """Return the size of each item, without reading a frame."""
+    if isinstance(items, Pickles):
+        bounds = memoryview(items.bounds).cast("q")
+        return [*map(int.__sub__, bounds[1:], bounds)]
+    return [*map(len, items)]
 
 
-def with_frames(
-    items: Sequence[bytes], frames: Sequence[Buffer], sizes: Sizes | None = None
-) -> list[Buffer]:
-    """Return the items of a message with the large ones in their places."""
-    if not frames:
-        return [*items]
-    large = chain.from_iterable(map(_split, frames, sizes)) if sizes else frames
-    rest = (memoryview(frame) if type(frame) is bytes else frame for frame in large)
-    return [item or next(rest) for item in items]
-
-
-def item_sizes(items: Sequence[bytes], frames: Sequence[Buffer], sizes: Sizes) -> list[int]:
-    """Return the size of each item of a message."""
-    large = chain.from_iterable(sizes) if sizes else map(size_of, frames)
-    return [len(item) or next(large, 0) for item in items]
-
-
-def copied_out(item: Buffer, head: bytes = b"") -> Buffer:
-    """Return an item that keeps no shared memory from being reused.
-
-    A pickle that fits into a message becomes bytes again, unless that would give it a `head`.
-    """
-    if type(item) is SharedBuffer and isinstance(item.holder, MappedFile):
-        data = item.holder.read(item.ref)
-    elif type(item) is memoryview and item.nbytes < INLINE_BYTES_MAX:
-        data = bytes(item)
-    else:
-        return item
-    is_small = len(data) < INLINE_BYTES_MAX and data.startswith(pickle.PROTO) and not head
+def item_of(data: bytes) -> Buffer:
+    """Return an item that has arrived: bytes only if it is a pickle that fits into a message."""
+    is_small = len(data) < INLINE_BYTES_MAX and data.startswith(pickle.PROTO)
     return data if is_small else memoryview(data)
-
-
-def without_frames(items: list[Buffer]) -> tuple[list[bytes], list[Buffer]]:
-    """Return the items for a message, and its frames. Only bytes can be in a message."""
-    if _ONLY_BYTES.issuperset(map(type, items)):
-        return cast("list[bytes]", items), []
-    inline = [item if type(item) is bytes else b"" for item in items]
-    return inline, [item for item in items if type(item) is not bytes]
 
 
 def payload_of(item: Buffer, head: bytes = b"") -> tuple[bytes, Sequence[Buffer]]:
@@ -185,6 +291,6 @@ def payload_of(item: Buffer, head: bytes = b"") -> tuple[bytes, Sequence[Buffer]
     Parameters
     ----------
     head
-        The common prefix of all small items in its message.
+        The common prefix of all items in its message that are bytes.
     """
     return (head + item, ()) if type(item) is bytes else (b"", (item,))

@@ -10,12 +10,12 @@ from itertools import chain, repeat, starmap
 from operator import itemgetter
 from typing import Any, cast
 
-from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer, size_of
-from parallelz.protocol.slices import copied_out, payload_of, without_frames
+from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer
+from parallelz.protocol.slices import Items, Numbers, Pickles, RangeCalls, payload_of
 from parallelz.serialize import payload
 from parallelz.serialize.item_pickler import PLAIN_START, SMALL_BYTES_MAX, start_of_arrays
 from parallelz.serialize.memo_prefix import prefix_in
-from parallelz.serialize.payload import NUMPY_MARK, Call
+from parallelz.serialize.payload import NUMPY_MARK, PLAIN
 from parallelz.serialize.reducers.arrays import with_fixed_arrays
 from parallelz.serialize.references import may_mention_reference
 from parallelz.system.signal_errors import pass_on_signal_error
@@ -23,6 +23,19 @@ from parallelz.system.signal_errors import pass_on_signal_error
 GROUP_COUNT = 64  # calls that are prepared together
 _PREFIX_COST = 40  # a byte of a prefix takes as long to load as so many bytes take to copy
 _READ_BYTES = 512  # pickle copies the whole buffer of its file for each item
+
+
+Loaded = tuple[object, ...] | list[Any] | None
+"""A call: its arguments if it has nothing else; a `Call` as a list; None: it is not loaded."""
+
+
+def all_bytes(items: Items) -> list[bytes] | None:
+    """Return the items as a list if all of them could be in a message."""
+    if isinstance(items, Pickles) and items.nbytes >= len(items) * INLINE_BYTES_MAX:
+        return None  # without a copy of them
+    each = [*items]
+    is_inline = isinstance(items, Pickles) and type(items.data) is bytes
+    return each if is_inline or set(map(type, each)) == {bytes} else None
 
 
 def are_plain(items: Sequence[bytes]) -> bool:
@@ -50,28 +63,29 @@ def load_items(items: Sequence[bytes]) -> list[Any]:
     return values
 
 
-def load_calls(
-    items: Sequence[Buffer], first: int, group_count: int = GROUP_COUNT
-) -> Iterator[Call | None]:
+def load_calls(items: Items, first: int, group_count: int = GROUP_COUNT) -> Iterator[Loaded]:
     """Yield the calls from `first` on; None for each that the caller must unpickle itself.
 
     Unpickling an object runs the user's code, which may print, hang or crash. That must count
     for the right task, so only calls of built-in types and bare arrays are unpickled ahead of
     their turn, `group_count` at a time.
     """
+    if isinstance(items, RangeCalls | Numbers):
+        return zip(items[first:].numbers)
     starts = range(first, len(items), group_count)
     return chain.from_iterable(_calls(items[start : start + group_count]) for start in starts)
 
 
-def _calls(group: Sequence[Buffer]) -> Iterable[Call | None]:
-    items, frames = without_frames([*group])
-    if frames and size_of(frames[0]) < INLINE_BYTES_MAX:
-        items, frames = without_frames([*map(copied_out, group)])
-    if frames:
+def _calls(group: Items) -> Iterable[Loaded]:
+    if (items := all_bytes(group)) is None:
         return _until_failure(map(_call_in, group), len(group))
     if (is_plain := are_plain(items)) or _all_begin_with(start_of_arrays(), items):
         with contextlib.suppress(Exception):
-            return load_plain(items) if is_plain else load_items(items)
+            calls = load_plain(items) if is_plain else load_items(items)
+            kinds, args, kwargs = zip(*calls, strict=True)
+            return (
+                _until_failure(iter(calls), len(calls)) if any(kinds) or any(kwargs) else args
+            )
     else:
         start, first = _alike(items)
         if not any(map(may_mention_reference, (start, *items[:first]))):
@@ -83,7 +97,7 @@ def _calls(group: Sequence[Buffer]) -> Iterable[Call | None]:
 
 def _call_in(item: Buffer) -> object:
     """Unpickle a call of any size; return None if it may contain a `Reference`."""
-    pickled, buffers = payload.pickle_in(*payload_of(copied_out(item)))
+    pickled, buffers = payload.pickle_in(*payload_of(item))
     if may_mention_reference(bytes(pickled)):
         return None
     return with_fixed_arrays(pickle.loads(pickled, buffers=buffers))
@@ -101,11 +115,11 @@ def _each_alike(start: bytes, items: Sequence[bytes]) -> Iterator[Any]:
     return map(with_fixed_arrays, loaded, repeat(holders)) if NUMPY_MARK in start else loaded
 
 
-def _until_failure(loaded: Iterator[Any], count: int) -> Iterator[Any]:
-    """Yield `count` values; None from the first failure on."""
+def _until_failure(calls: Iterator[Any], count: int) -> Iterator[Loaded]:
+    """Yield `count` calls; None from the first failure on."""
     try:
-        for value in loaded:
-            yield value
+        for call in calls:
+            yield call and ([*call] if call[0] != PLAIN or call[2] else call[1])
             count -= 1
     except Exception as error:  # noqa: BLE001 - the user's own __setstate__ may raise anything
         pass_on_signal_error(error)

@@ -22,17 +22,16 @@ from collections import deque
 from collections.abc import Callable, Sequence, Set
 from itertools import chain
 from operator import itemgetter, length_hint
-from struct import Struct
 from types import FunctionType, SimpleNamespace
 from typing import Any, ClassVar, NamedTuple, NoReturn
 
-from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer, Frame, SharedBuffer
-from parallelz.protocol.slices import ITEM_BYTES_MAX
+from parallelz.protocol.buffers import INLINE_BYTES_MAX, Frame
+from parallelz.protocol.slices import ITEM_BYTES_MAX, PLAIN_PROTOCOL
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.class_cache import Classes, head_of
 from parallelz.serialize.inspection import is_importable
 from parallelz.serialize.memo_prefix import prefix_of
-from parallelz.serialize.payload import PLAIN_PROTOCOL, SIMPLE_TYPES, Call
+from parallelz.serialize.payload import SIMPLE_TYPES, Call
 from parallelz.serialize.reducers.arrays import (
     ARRAY_MAKER,
     Array,
@@ -47,29 +46,15 @@ from parallelz.serialize.reducers.table import reducers, serializers
 from parallelz.system.signal_errors import pass_on_signal_error
 
 _CODE_COUNT_MAX = 64  # in a prefix
-_FLAT_LENGTH_MAX = 256 * 1024  # of all tuples, and of all strings, in a slice
+_FLAT_LENGTH_MAX = 512 * 1024  # of all tuples, and of all strings, in a slice
 SMALL_BYTES_MAX = 2048  # copying a larger item takes longer than loading it alone
 PLAIN_START = bytes([0x80, PLAIN_PROTOCOL])
 """What follows has only built-in types, and those that a prefix before it names."""
 _OTHER_START = b"\x80\x05"
 
-# ``pack(start, number, pickle.STOP)`` pickles a number three times as fast as pickle does.
-FLOAT_START, pack_float = PLAIN_START + pickle.BINFLOAT, Struct(">3sdc").pack
-INT_START, pack_int32 = PLAIN_START + pickle.BININT, Struct("<3sic").pack
-
 
 Pickled = bytes | list[Frame]
 """An item that fits into a message, or the parts of a larger one, which include its head."""
-
-Pack = Callable[[Sequence[Frame]], SharedBuffer | None]
-"""Copies the parts of an item into shared memory, if there is any."""
-
-
-def packed(pickled: Pickled, pack: Pack, head: bytes = b"") -> Buffer:
-    """Return an item in shared memory; or else as bytes if it fits into a message."""
-    if isinstance(pickled, bytes):
-        return pack((head, pickled)) or pickled
-    return pack(pickled) or memoryview(b"".join(pickled))
 
 
 def dump_flat(calls: Sequence[Call]) -> list[bytes] | None:

@@ -43,6 +43,7 @@ from parallelz.protocol.buffers import (
 )
 from parallelz.protocol.held import check_present
 from parallelz.protocol.safe_strings import brief_repr, text_of
+from parallelz.protocol.slices import PLAIN_PROTOCOL
 from parallelz.serialize.by_value.class_cache import ClassCache, Classes, arrived_class
 from parallelz.serialize.by_value.pickler import ByValuePickler, Link, Raw, Share, dump_linked
 from parallelz.serialize.memo_prefix import without_unused
@@ -58,8 +59,6 @@ T = TypeVar("T")
 
 _BLOCK = 1
 _PICKLE = 0x80  # the first bytes of every pickle
-PLAIN_PROTOCOL = 3
-"""A pickle with this protocol has only built-in types, so it need not be searched."""
 _LARGE = 2**62
 _CHANGEABLE = 2**63
 _ALIGNMENT = 16  # marks arrays and the memory of bytes objects

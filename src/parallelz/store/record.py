@@ -14,28 +14,35 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
+from itertools import accumulate, islice, pairwise
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from parallelz.errors import SerializationError
 from parallelz.ids import Digest, SessionId
-from parallelz.protocol.buffers import Buffer, Frame, size_of, view_of
+from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer, Frame, size_of, view_of
 from parallelz.protocol.envelope import DECODE_ERRORS
 from parallelz.protocol.messages import (
     BatchEnded,
     EngineInfo,
-    Message,
     SubmitDirect,
     SubmitMap,
     SubmitMessage,
     TaskEnded,
 )
-from parallelz.protocol.slices import Sizes, inline_bytes, item_sizes, with_frames
+from parallelz.protocol.slices import (
+    SLICE_COUNT_MAX,
+    Items,
+    RangeCalls,
+    inline_bytes,
+    item_of,
+    sizes_of,
+)
 from parallelz.settings import PAYLOAD_BYTES_MAX, UNCLAIMED_BYTES_MAX
 
-VERSION = 2
+VERSION = 3
 """The version of records in a journal, including the messages in them.
 
 When the first change after a release breaks that release's records, increase this, and describe
@@ -43,7 +50,6 @@ those records in `sqlite.old_journal`. The stored files in tests/releases notice
 """
 
 RECORD_BYTES_MAX = 16 * 1024 * 1024
-_NO_FRAMES: dict[str, Any] = {"frame_count": 0, "sizes": []}
 
 
 class BaseRecord(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
@@ -116,34 +122,70 @@ Record = (
 class WithFrames:
     """The record of a slice whose large items are separate frames, perhaps in shared memory."""
 
-    def __init__(
-        self,
-        raw: msgspec.Raw,
-        record: SubmissionRecord | BatchEndRecord,
-        frames: Sequence[Buffer],
-    ) -> None:
+    def __init__(self, raw: msgspec.Raw, frames: Sequence[Buffer]) -> None:
         self.raw, self.frames = raw, frames
-        self._record = record
         self._nbytes = len(raw) + _size_of(frames)
 
     def __len__(self) -> int:
         return self._nbytes
 
-    def whole(self, *, as_views: bool) -> Record:
-        """Return the record with all items; raise SerializationError if one is gone."""
-        message: Message = self._record.message
-        if isinstance(message, BatchEnded):
-            small = [item and message.head + item for item in message.data]
-            data = self._items(small, message.sizes, as_views=as_views)
-            message = msgspec.structs.replace(message, data=data, head=b"", **_NO_FRAMES)
-        elif isinstance(message, SubmitMap):
-            items = self._items([*message.items], message.sizes, as_views=as_views)
-            message = msgspec.structs.replace(message, items=items, **_NO_FRAMES)
-        return msgspec.structs.replace(self._record, message=message)
 
-    def _items(self, small: list[bytes], sizes: Sizes, *, as_views: bool) -> list[Frame]:
-        views = [*map(view_of, with_frames(small, self.frames, sizes))]
-        return [*views] if as_views else [*map(bytes, views)]
+def unpacked(
+    record: Record, frames: Sequence[Buffer] = (), *, as_views: bool = False
+) -> list[Record]:
+    """Return a record as stores take it: slices have lists or a range, and a limited length.
+
+    Parameters
+    ----------
+    as_views
+        Whether large items may be memoryviews.
+
+    Raises
+    ------
+    SerializationError
+        If a frame is gone.
+    """
+    if isinstance(record, BatchEndRecord):
+        ended = record.message
+        data, head = _listed(ended.data, frames, as_views=as_views), ended.head
+        if frames and head:  # large items have their own
+            data, head = [head + each if _lacks_head(each) else each for each in data], b""
+        times_s = {"started_s": [*ended.started_s], "completed_s": [*ended.completed_s]}
+        return [
+            replace(
+                record, message=replace(ended, data=data, head=head, frame_count=0, **times_s)
+            )
+        ]
+    if not (isinstance(record, SubmissionRecord) and isinstance(record.message, SubmitMap)):
+        return [record]
+    message, items = record.message, record.message.items
+    if not isinstance(items, RangeCalls):
+        items = _listed(items, frames, as_views=as_views)
+    records: list[Record] = []
+    for start in range(0, len(items), SLICE_COUNT_MAX):
+        part = slice(start, start + SLICE_COUNT_MAX)
+        some = replace(
+            message,
+            first_number=message.first_number + start,
+            items=items[part],
+            times_s=message.times_s[part],
+            each_options=message.each_options[part],
+            frame_count=0,
+        )
+        records.append(replace(record, message=some, sizes=record.sizes[part]))
+    return records
+
+
+def _listed(items: Items, frames: Sequence[Buffer], *, as_views: bool) -> list[Any]:
+    if not frames:
+        return [*items]
+    view, bounds = view_of(frames[0]), accumulate(sizes_of(items), initial=0)
+    views = [view[start:end] for start, end in pairwise(bounds)]
+    return views if as_views else [*map(bytes, views)]
+
+
+def _lacks_head(item: Frame) -> bool:
+    return len(item) < INLINE_BYTES_MAX and type(item_of(bytes(item))) is bytes
 
 
 def with_their_frames(
@@ -157,7 +199,7 @@ def with_their_frames(
         if isinstance(record, SubmissionRecord | BatchEndRecord):
             message = record.message
             if isinstance(message, SubmitMap | BatchEnded) and message.frame_count:
-                yield WithFrames(raw, record, [*islice(frames, message.frame_count)])
+                yield WithFrames(raw, [*islice(frames, message.frame_count)])
                 continue
         yield raw
 
@@ -222,8 +264,8 @@ def submitted(
     sizes: list[int] = []
     if isinstance(message, SubmitMap):
         if not has_room or payload_bytes(message, buffers) > RECORD_BYTES_MAX:
-            sizes = item_sizes([*message.items], buffers, message.sizes)
-            message = msgspec.structs.replace(message, items=[b""] * len(sizes), **_NO_FRAMES)
+            sizes = sizes_of(message.items)
+            message = msgspec.structs.replace(message, items=[b""] * len(sizes), frame_count=0)
     else:
         size = len(message.data)
         count = 1

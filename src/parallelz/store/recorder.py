@@ -600,10 +600,8 @@ def _decoded(
     records = []
     for raw in raws:
         try:
-            if isinstance(raw, msgspec.Raw):
-                records.append(record.decode(raw))
-            else:
-                records.append(raw.whole(as_views=as_views))
+            decoded = record.decode(_raw_of(raw))
+            records += record.unpacked(decoded, _frames_of([raw]), as_views=as_views)
         except (SerializationError, *DECODE_ERRORS) as error:
             bad.append(error)
     return records

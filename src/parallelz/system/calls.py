@@ -10,12 +10,13 @@ import functools
 import os
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 # Its number on all processors. Older versions of libc have no function for it.
 _PIDFD_OPEN = 434
 _MFD_CLOEXEC = 1
+PARTS_MAX = 512  # in one call that writes, which accepts 1024
 
 
 def open_pidfd(pid: int) -> int:
@@ -82,3 +83,12 @@ def find_malloc_trim() -> Callable[[int], object]:
         return ctypes.CDLL(None).malloc_trim
     except (AttributeError, OSError, TypeError):
         return lambda _: None
+
+
+def write_parts(fd: int, parts: Sequence[bytes | bytearray | memoryview], position: int) -> int:
+    """Write into a file from a position on; return the end, which is short if it is full."""
+    if len(parts) <= PARTS_MAX:
+        return position + os.pwritev(fd, parts, position)
+    for start in range(0, len(parts), PARTS_MAX):
+        position += os.pwritev(fd, parts[start : start + PARTS_MAX], position)
+    return position

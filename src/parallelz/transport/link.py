@@ -69,8 +69,6 @@ class LinkEnd(ABC, Generic[M]):
         Whether a new controller gets the envelopes that the previous one did not acknowledge.
     take_shared
         Called for each buffer that arrives through shared memory.
-    took_shared
-        Called after those of each envelope.
     open_values
         Returns the buffers of an envelope without markers, before it is acknowledged.
     is_connected
@@ -95,7 +93,6 @@ class LinkEnd(ABC, Generic[M]):
         self.introduction: Callable[[int], Sequence[Item]] = lambda count: ()
         self._engine_id = EngineId(-1)
         self.take_shared: Callable[[SharedRef], Buffer] = _not_taken
-        self.took_shared: Callable[[], None] = lambda: None
         self.open_values: Callable[[Sequence[Buffer]], Sequence[Buffer]] | None = None
         self._sender = Sender(shares_memory=True)  # envelopes to the controller
         self._receiver = Receiver(settles=settle)
@@ -190,7 +187,6 @@ class LinkEnd(ABC, Generic[M]):
             return
         self._sender.acknowledge(envelope.acknowledged)
         if shared:
-            self.took_shared()
             self._ack_by_s = -math.inf  # the owner of that memory waits to use it again
         if not buffers:
             for message in envelope.messages:

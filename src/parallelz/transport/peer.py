@@ -126,7 +126,7 @@ class PeerLink(LinkEnd[M]):
         )
         super().__init__(hello, incoming, settle=settle)
         if leases is not None:
-            self.take_shared, self.took_shared = leases.take, leases.close_latest
+            self.take_shared = leases.take
         self.line: UnixClient | ZmqClient = (
             UnixClient(endpoint.unix_socket_path, link, endpoint.heartbeat)
             if endpoint.unix_socket_path

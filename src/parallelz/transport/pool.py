@@ -9,7 +9,6 @@ must find and clear first. The items of a map are too small for a segment each, 
 from __future__ import annotations
 
 import contextlib
-import errno
 import itertools
 import logging
 import math
@@ -24,6 +23,7 @@ from parallelz import settings
 from parallelz.ids import SessionId
 from parallelz.protocol.buffers import Buffer, Frame, SharedBuffer, SharedRef, size_of, view_of
 from parallelz.protocol.connection import ConnectionInfo
+from parallelz.system.calls import write_parts
 from parallelz.system.descriptors import may_keep_another
 from parallelz.transport.shared_memory import (
     DATA_START,
@@ -44,7 +44,6 @@ UNUSED_S = 1.0
 """A segment that has been unused for this long is returned to the system."""
 
 PACKED_BYTES = 4 * 1024 * 1024  # the size of a segment for packed items
-PARTS_MAX = 512  # of an item in one call of the system, which accepts 1024
 ALIGNMENT = 64
 WRITE_BYTES = 64 * 1024 * 1024  # in one call, so that other threads get a turn
 USED_MAX = 0.5  # share of the file system that all processes together may use
@@ -86,12 +85,15 @@ class _Segment:
         os.close(self.fd)
 
 
-class _Placed:
+class Placed:
     """Keeps the content of a segment; the segment is free when nothing refers to this."""
 
-    __slots__ = ("_released", "end", "generation", "segment")
+    __slots__ = ("_owner", "_released", "end", "generation", "segment")
 
-    def __init__(self, segment: _Segment, generation: int, released: deque[_Segment]) -> None:
+    def __init__(
+        self, owner: SessionId, segment: _Segment, generation: int, released: deque[_Segment]
+    ) -> None:
+        self._owner = owner
         self.segment = segment
         self._released = released
         self.generation = generation
@@ -99,6 +101,22 @@ class _Placed:
 
     def __del__(self) -> None:
         self._released.append(self.segment)
+
+    def append(self, parts: Sequence[Frame]) -> int:
+        """Write at the `end`, and return the new one; 0 if there is no room."""
+        segment, end = self.segment, self.end + sum(map(len, parts))
+        try:
+            if end > segment.nbytes or write_parts(segment.fd, parts, self.end) < end:
+                return 0
+        except OSError:
+            return 0
+        self.end = end
+        return end
+
+    def buffer(self, start: int, end: int) -> SharedBuffer:
+        """Return a part of the segment."""
+        where = (self._owner, self.segment.number, self.generation)
+        return SharedBuffer(SharedRef(*where, start, end - start), self)
 
     def view(self, ref: SharedRef) -> memoryview:
         """Return the bytes of a buffer in the segment."""
@@ -137,7 +155,7 @@ class Pool:
         self._segments: dict[int, _Segment] = {}
         self._idle: list[_Segment] = []
         self._released: deque[_Segment] = deque()
-        self._packing: _Placed | None = None  # the segment that gets the next packed item
+        self._packing: Placed | None = None  # the segment that gets the next packed item
         self._packed = (0, 0)  # its generation and its end at the last `tick`
         self._packed_s = 0.0  # since when these are the same
         self._numbers = itertools.count()
@@ -162,25 +180,27 @@ class Pool:
         return self._write(views, total + ALIGNMENT * len(views)) or buffers
 
     def pack(self, parts: Sequence[Frame]) -> SharedBuffer | None:
-        """Append an item to a segment of many; return None if there is no room."""
-        nbytes = sum(map(len, parts))
-        try:
-            with self._lock:
-                placed = self._packing
-                if placed is None or placed.end + nbytes > placed.segment.nbytes:
+        """Append the items of a slice to a segment of many; return None if there is no room."""
+        with self._lock:
+            if (placed := self.room_for(sum(map(len, parts)))) is None:
+                return None
+            start = placed.end
+            if end := placed.append(parts):
+                return placed.buffer(start, end)
+        self._warn("it cannot be written")
+        return None
+
+    def room_for(self, nbytes: int) -> Placed | None:
+        """Return a segment to append to, for the only thread that does; None without room."""
+        with self._lock:
+            placed = self._packing
+            if placed is None or placed.end + nbytes > placed.segment.nbytes:
+                try:
                     placed = self._packing = self._begin(max(DATA_START + nbytes, PACKED_BYTES))
-                    if placed is None:
-                        return None
-                segment, position = placed.segment, placed.end
-                placed.end += nbytes
-                joined = parts if len(parts) <= PARTS_MAX else [b"".join(parts)]
-                if os.pwritev(segment.fd, joined, position) < nbytes:
-                    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        except OSError as error:
-            self._warn(str(error))
-            return None
-        where = (self._session_id, segment.number, placed.generation, position, nbytes)
-        return SharedBuffer(SharedRef(*where, is_packed=True), placed)
+                except OSError as error:
+                    self._warn(str(error))
+                    return None
+            return placed
 
     def _write(self, views: Sequence[memoryview], nbytes: int) -> list[SharedBuffer]:
         """Copy buffers that need `nbytes` into a segment; return [] if there is no room."""
@@ -200,13 +220,10 @@ class Pool:
         except OSError as error:
             self._warn(str(error))
             return []
-        where = (self._session_id, placed.segment.number, placed.generation)
-        return [
-            SharedBuffer(SharedRef(*where, offset, view.nbytes), placed)
-            for offset, view in zip(offsets, views, strict=True)
-        ]
+        spans = zip(offsets, views, strict=True)
+        return [placed.buffer(offset, offset + view.nbytes) for offset, view in spans]
 
-    def _begin(self, nbytes: int) -> _Placed | None:
+    def _begin(self, nbytes: int) -> Placed | None:
         """Return an empty segment that holds `nbytes`, or None if there is no room."""
         if self._is_changing:  # a destructor interrupts this thread and sends data
             return None
@@ -223,7 +240,7 @@ class Pool:
         except BaseException:
             self._drop(segment)
             raise
-        return _Placed(segment, generation, self._released)
+        return Placed(self._session_id, segment, generation, self._released)
 
     def _take(self, nbytes: int) -> _Segment | None:
         """Return a locked segment that holds `nbytes`, or None if there is no room."""
@@ -391,8 +408,12 @@ class Sharing:
         return buffers if self._pool is None else self._pool.place(buffers)
 
     def pack(self, parts: Sequence[Frame]) -> SharedBuffer | None:
-        """Copy an item of a slice into shared memory if possible; see `Pool.pack`."""
+        """Copy the items of a slice into shared memory if possible; see `Pool.pack`."""
         return None if self._pool is None else self._pool.pack(parts)
+
+    def room_for(self, nbytes: int) -> Placed | None:
+        """See `Pool.room_for`."""
+        return None if self._pool is None else self._pool.room_for(nbytes)
 
     def tick(self, now_s: float) -> float:
         """Do what is due at `now_s`; return when to call this again."""

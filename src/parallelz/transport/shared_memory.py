@@ -146,19 +146,13 @@ class Leases:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._latest: Lease | None = None
         self._spare = SpareDescriptor()
         self._leases: weakref.WeakValueDictionary[tuple[str, int, int], Lease] = (
             weakref.WeakValueDictionary()
         )
 
-    def close_latest(self) -> None:
-        """Close the segment of the latest packed buffers, which `take` has kept open."""
-        self._latest = None
-
     def close(self) -> None:
         """Close all files that no buffer needs."""
-        self._latest = None
         self._spare.release()
 
     def take(self, ref: SharedRef) -> Buffer:
@@ -167,13 +161,7 @@ class Leases:
         The bytes do not change while anything refers to them. If they are gone already, reading
         the buffer raises an error that says so.
         """
-        buffer = self.hold(ref, wait=True)
-        if ref.is_packed and isinstance(buffer, SharedBuffer):
-            holder = buffer.holder
-            if isinstance(holder, Lease):
-                self._latest = holder
-                return holder.read(ref)
-        return buffer
+        return self.hold(ref, wait=True)
 
     def hold(self, ref: SharedRef, *, wait: bool = False) -> Buffer:
         """Return a buffer to be forwarded; its bytes stay while that object lives.

@@ -12,8 +12,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-import msgspec
-
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.detached import DetachedResult
 from parallelz.client.results.map_results import AsyncMapResult
@@ -26,6 +24,7 @@ from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CannotCache
 from parallelz.ids import NOWHERE, SessionId, TaskId, parse_task_id
 from parallelz.protocol.buffers import view_of
+from parallelz.protocol.slices import CELL_BYTES, Pickles, Times
 from parallelz.serialize.item_loader import are_plain
 from parallelz.system.signal_errors import pass_on_signal_error
 
@@ -54,12 +53,13 @@ def submission_of_hits(name: str) -> Submission:
 
 
 def add_hits(submission: Submission, hits: Sequence[tuple[bytes, Sequence[Any]]]) -> None:
-    """Add pickled results; plain ones as a slice, which takes a tenth of the memory."""
+    """Add pickled results; plain ones as a slice, which takes little memory."""
     assert submission.several is not None
     now_s, first, items = submission.submitted_s, submission.count, [data for data, _ in hits]
     if len(hits) > 1 and are_plain(items) and not any(frames for _, frames in hits):
-        packed = msgspec.msgpack.encode(([0] * len(hits), [0] * len(hits), items))
-        sliced = SliceAnswer(first, first + len(hits), NOWHERE, now_s, 0, b"", packed)
+        never = Times(bytes(CELL_BYTES * len(hits)))
+        columns = never, never, Pickles.of(map(len, items), b"".join(items))
+        sliced = SliceAnswer(first, first + len(hits), NOWHERE, now_s, 0, b"", *columns)
         submission.several += [sliced] * len(hits)
     else:
         submission.several += (Answer("ok", NOWHERE, 0, 0, d, now_s, 0, f) for d, f in hits)

@@ -25,11 +25,11 @@ from parallelz.ids import EngineId, TaskId
 from parallelz.protocol.messages import EngineInfo, ErrorInfo, TaskOptions
 from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.safe_strings import text_of
-from parallelz.protocol.slices import payload_of, without_frames
+from parallelz.protocol.slices import Numbers, payload_of
 from parallelz.serialize.by_value.class_cache import load_head
 from parallelz.serialize.exceptions import FailedItem, rebuild
 from parallelz.serialize.execute_reply import ExecuteReply
-from parallelz.serialize.item_loader import are_plain, load_items, load_plain
+from parallelz.serialize.item_loader import all_bytes, are_plain, load_items, load_plain
 from parallelz.serialize.payload import load
 from parallelz.system.gc_pause import collection_paused
 from parallelz.system.signal_errors import pass_on_signal_error
@@ -192,15 +192,17 @@ def value_of(ledger: Ledger, submission: Submission, index: int, method: str = "
 
 def values_of(answer: SliceAnswer) -> list[object]:
     """Return the values of all tasks in a slice, or [] if one of them needs `outcome_of`."""
-    items = answer.columns[2]
-    inline, frames = without_frames(items)
+    items = answer.items
+    if isinstance(items, Numbers):
+        return items.numbers
+    inline = all_bytes(items)
     try:
         with collection_paused():
-            if not frames and are_plain(inline):
+            if inline and are_plain(inline):
                 return load_plain(inline)
             _classes = load_head(answer.head)  # they are known while this refers to them
             values = (
-                [load(*payload_of(item)) for item in items] if frames else load_items(inline)
+                load_items(inline) if inline else [load(*payload_of(item)) for item in items]
             )
     except BaseException as error:  # it runs code of the user's classes, which may exit
         if _is_by_the_user(error):

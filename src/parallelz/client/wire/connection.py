@@ -43,7 +43,7 @@ from parallelz.client.wire.outgoing.messages import (
 from parallelz.client.wire.outgoing.name_conflicts import NameConflicts
 from parallelz.client.wire.outgoing.outbox import FOLLOWING, Unsent, unsent_of
 from parallelz.client.wire.outgoing.rng_warning import SentGenerators
-from parallelz.client.wire.outgoing.slicing import Slicer, calls_of, range_slices
+from parallelz.client.wire.outgoing.slicing import Slicer, calls_of, number_slices
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.pump import Pump, wait_in_task
@@ -426,8 +426,8 @@ class Connection:
         self._check_room()
         definition = self.definitions.of(function)
         with self._open_map(function, options) as sent:
-            if (ranges := range_slices(kind, sequences)) is not None:
-                self._add_to_map(sent, [(definition, each) for each in ranges])
+            if (slices := number_slices(kind, sequences)) is not None:
+                self._add_to_map(sent, [(definition, each) for each in slices])
                 return sent.submissions
             calls = calls_of(kind, sequences)
             for parts in self._sliced(function, definition, calls):

@@ -14,9 +14,9 @@ from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.registration import HAS_GIL
 from parallelz.ids import task_id_of
-from parallelz.protocol.envelope import Buffer, Item
+from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import SubmitMap, TaskOptions
-from parallelz.protocol.slices import SLICE_COUNT_MAX, RangeCalls, for_message
+from parallelz.protocol.slices import SLICE_COUNT_MAX, Items, for_message
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import Payload
 
@@ -29,7 +29,7 @@ class PreparedTask(NamedTuple):
     call: arguments.OpenCall | None  # with the results that are its inputs
 
 
-Part = list[Buffer] | RangeCalls | PreparedTask
+Part = Items | PreparedTask
 """The content of one message: the items of a slice, or one task with buffers or inputs."""
 
 
@@ -86,11 +86,9 @@ class OpenMap:
                 last.inputs[number - last.first_number] = part.call.holds
             task_id = task_id_of(session_id, number)
             return last, submit_message(task_id, definition, now_s, part.payload, options)
-        items, frames, sizes = (
-            (part, [], []) if isinstance(part, RangeCalls) else for_message(part)
-        )
+        items, frames = for_message(part)
         message = SubmitMap(
-            number, definition.digest, now_s, items, options, [], [], len(frames), sizes
+            number, definition.digest, now_s, items, options, [], [], len(frames)
         )
         return last, (message, frames)
 

@@ -58,6 +58,7 @@ from parallelz.protocol.messages import (
     TaskEnded,
     TaskOptions,
 )
+from parallelz.protocol.slices import inline_bytes
 from parallelz.settings import PAYLOAD_BYTES_MAX, UNCLAIMED_BYTES_MAX
 from parallelz.store import record
 from parallelz.store.argument_files import ArgumentFiles
@@ -267,7 +268,7 @@ class Recording:
             args = (session_id, message, engine_uuid, self._wall_clock())
             item = Unencoded(record.batch_ended, args, frames)
         if not is_present(client):
-            size = sum(map(size_of, [*message.data, *frames]))
+            size = inline_bytes(message.data) + sum(map(size_of, frames))
             self._keep_unclaimed(session_id, len(message.data), size)
         task_ids = TaskIds(session_id, message.each_number)
         self._add_end(item, task_ids, engine, client if is_behind(client) else None)

@@ -56,7 +56,7 @@ class Saving:
         self, client: SessionId, batch: BatchEnded, frames: Sequence[Buffer]
     ) -> None:
         """The same as `save`, for the tasks of a slice."""
-        items = with_frames(batch.data, frames, batch.sizes)
+        items = with_frames(batch.data, frames)
         ends = []
         for place, number in enumerate(batch.each_number):
             data, own = payload_of(items[place], batch.head)

@@ -58,7 +58,6 @@ from parallelz.protocol.messages import (
     TaskFinished,
     TasksDropped,
 )
-from parallelz.protocol.slices import payload_of, with_frames
 from parallelz.store.restored import Ends, FindEnds, RestoredTask, ended_from
 
 logger = logging.getLogger(__name__)
@@ -201,9 +200,8 @@ class Rejoining:
         elif self._was_placed(message, engine):
             self._tasks.handle(message, engine, now_s, buffers, places=False)
         else:
-            items = with_frames(message.data, buffers, message.sizes)
-            for each, item in zip(message.singles(), items, strict=True):
-                self.take(link, engine, each, payload_of(item)[1], now_s)
+            for place in range(len(message.data)):
+                self.take(link, engine, *message.single(place, buffers), now_s)
 
     def _was_placed(self, message: BatchFinished, source: SessionId) -> bool:
         """Return whether this controller has placed all of these tasks on their sender."""

@@ -17,17 +17,30 @@ import os
 import struct
 from array import array
 from collections.abc import Callable, Iterator, Sequence
-from typing import NamedTuple
+from typing import Any
 
 import msgspec
 
 from parallelz.engine.crash_log.chunks import CHUNK_BYTES, CHUNKS_COUNT, ChunkAllocator
 from parallelz.engine.crash_log.plain_result import PlainResult
+from parallelz.errors import SerializationError
 from parallelz.ids import SessionId, TaskId, task_id_of
-from parallelz.protocol.buffers import SharedBuffer, SharedRef, view_of
+from parallelz.protocol.buffers import Frame, SharedBuffer, SharedRef, copy_of, view_of
 from parallelz.protocol.envelope import DECODE_ERRORS, Buffer, encode, with_shared
 from parallelz.protocol.messages import TaskFinished
-from parallelz.system.calls import new_memory_file
+from parallelz.protocol.slices import (
+    CELL_BYTES,
+    CODES,
+    Code,
+    Items,
+    Numbers,
+    Pickles,
+    Times,
+    item_of,
+    payload_of,
+)
+from parallelz.system.calls import new_memory_file, write_parts
+from parallelz.transport.pool import Placed
 
 SLOTS_COUNT = 65_536
 """How many of the latest starts are remembered; an engine has at most this many open tasks."""
@@ -39,14 +52,15 @@ _NAME_BYTES = 64
 _NAME = struct.Struct(f"={_NAME_BYTES}s")
 # Then there is a slot for each start in several columns.
 _NAMES_START = 64  # the session of the task
-_NUMBERS_START = _NAMES_START + SLOTS_COUNT * _NAME_BYTES  # then its number; see `Columns`
-_COLUMN_BYTES = SLOTS_COUNT * 8
+_NUMBERS_START = _NAMES_START + SLOTS_COUNT * _NAME_BYTES  # then its number; see `CrashLog`
+_COLUMN_BYTES = SLOTS_COUNT * CELL_BYTES
 _SLOTS_END = _NUMBERS_START + 4 * _COLUMN_BYTES
 # An entry for one result: number of the start; sizes of message and references; frame count.
 _HEAD = struct.Struct("=qQQQ")
-# An entry for a series of plain results, which follow it: negative number of the first start;
-# size of `PlainResult.head`, which comes first; run; when the first task started.
-_SERIES = struct.Struct("=qQQd")
+# An entry for a `Series`: negative number of the first start; run; when the first task started;
+# sizes of its head and of the reference to its segment, which follow; the code of its numbers.
+_SERIES = struct.Struct("=qQdQQc")
+_NO_CODE = b" "
 _RESULTS_START = _SLOTS_END + -_SLOTS_END % mmap.PAGESIZE
 SPARE_START = _RESULTS_START + CHUNKS_COUNT * CHUNK_BYTES
 """From here on, the file is free for `stack_dump`."""
@@ -56,10 +70,11 @@ KEPT_COUNT = 4
 """The system gets the memory of further chunks back as soon as they are not needed."""
 _MAPPED_BYTES = _RESULTS_START + MAPPED_COUNT * CHUNK_BYTES
 
-_REF_START = b"\0shared"  # no pickle begins like this
-
 _decode = msgspec.msgpack.Decoder(TaskFinished).decode
+_decode_ref = msgspec.msgpack.Decoder(SharedRef).decode
 _decode_refs = msgspec.msgpack.Decoder(list[tuple[int, SharedRef]]).decode
+
+_DAMAGE_ERRORS = (*DECODE_ERRORS, struct.error, OverflowError, OSError, SerializationError)
 
 Finished = tuple[TaskFinished, Sequence[Buffer]]
 
@@ -72,17 +87,39 @@ class Phase(enum.IntEnum):
     LEAVING = 2  # the controller has told it to stop
 
 
-class Columns(NamedTuple):
-    """The results in the slots, indexed by `slot_of` a start. `places` must be written last."""
+class Series(msgspec.Struct, gc=False):
+    """The plain results of tasks that each started when the one before it completed.
 
-    completed_s: memoryview[float]  # of a plain result
-    ends: memoryview  # the position after its data
-    places: memoryview  # the position of the entry of any result; 0: there is none
+    They are written only here. The messages that report them are made from the log, too.
 
+    Attributes
+    ----------
+    first, last
+        The numbers of their starts. The writer raises `last` after each result.
+    started_s
+        When the first task started.
+    head
+        As in `BatchFinished`.
+    code
+        Their type if they are numbers, which then stand in `CrashLog.cells`. Otherwise the
+        cells have the position after each pickle.
+    is_large
+        Whether the pickles travel as a frame.
+    placed
+        The segment that has the pickles. None: they follow the entry in the log.
+    start
+        The position of the first pickle.
+    """
 
-def data_for(ref: SharedRef) -> bytes:
-    """Return the data of a plain result that lies in the host's shared memory."""
-    return _REF_START + encode([(0, ref)])
+    first: int
+    last: int
+    run: int
+    started_s: float
+    head: bytes = b""
+    code: Code | None = None
+    is_large: bool = False
+    placed: Placed | None = None
+    start: int = 0
 
 
 def slot_of(number: int) -> int:
@@ -105,8 +142,8 @@ class CrashLog:
         File descriptor of the memory, for a child process to inherit.
     counters
         See `expect`.
-    columns, write
-        See `finish_plain`.
+    completed_s, cells, write
+        See `begin`. The columns are indexed by `slot_of` a start.
     """
 
     def __init__(self, fd: int | None = None) -> None:
@@ -119,9 +156,11 @@ class CrashLog:
         view = memoryview(self._memory)
         self.counters = view[:_NAMES_START].cast("q")
         starts = range(_NUMBERS_START, _SLOTS_END, _COLUMN_BYTES)
-        numbers, times, ends, places = (view[at : at + _COLUMN_BYTES] for at in starts)
-        self._numbers, self._places = numbers.cast("Q"), places.cast("q")
-        self.columns = Columns(times.cast("d"), ends.cast("q"), self._places)
+        numbers, times, cells, places = (view[at : at + _COLUMN_BYTES] for at in starts)
+        self._numbers = numbers.cast("Q")
+        self._places = places.cast("q")  # of the entry of each result; 0: there is none
+        self.completed_s = times.cast("d")  # 0: its series has no result for this start
+        self.cells: dict[Code, Any] = {code: cells.cast(code) for code in CODES.values()}
         self.write = self._memory.write
         self._begin_to_write()
 
@@ -173,36 +212,81 @@ class CrashLog:
         start = _NAMES_START + slot * _NAME_BYTES
         self._memory[start : start + len(names)] = names
         self._numbers[slot : slot + count] = memoryview(array("Q", numbers[:count]))
-        self._places[slot : slot + count] = memoryview(bytes(8 * count)).cast("q")
+        zeros = memoryview(bytes(CELL_BYTES * count))
+        self._places[slot : slot + count] = zeros.cast("q")
+        self.completed_s[slot : slot + count] = zeros.cast("d")
         return count
 
-    def finish_plain(self, number: int, run: int, result: PlainResult) -> tuple[int, int, int]:
-        """Record the result of a task without output and buffers; see `finish`.
+    def finish_plain(self, number: int, run: int, result: PlainResult) -> None:
+        """Record the result of a task without output and buffers; see `finish`."""
+        self._end_series()
+        entry = _SERIES.pack(-number, run, result.started_s, 0, 0, _NO_CODE) + result.data
+        slot, place = slot_of(number), self._add_entry(entry)
+        self.completed_s[slot], self.cells["q"][slot] = result.completed_s, self._position
+        self._places[slot] = place
 
-        This begins a series. Until the next call of any method, the caller may `write` the data
-        of the following starts itself and fill in their `columns`, if they have the same run
-        and head, and each started when the one before it completed.
+    def begin(self, series: Series, count: int, nbytes: int) -> int:
+        """Begin a series of at most `count` expected starts, with room for `nbytes`.
+
+        Until the next call of another method than `append` and `results`, the caller records
+        each result: first its pickle, then its cell, and at last `completed_s`.
 
         Returns
         -------
-        tuple of three positions
-            That of the entry, the end of the data so far, and how far the data may reach.
+        int
+            Up to which position the caller may `write` pickles, which is faster than `append`.
         """
         self._end_series()
-        entry = _SERIES.pack(-number, len(result.head), run, result.started_s)
-        entry += result.head + result.data
-        if self._position + len(entry) > self._end:
-            self._advance(len(entry))
-        place, end, slot = self._position, self._position + len(entry), slot_of(number)
+        placed, code = series.placed, (series.code or "").encode() or _NO_CODE
+        ref = b"" if placed is None else encode(placed.buffer(placed.end, placed.end).ref)
+        fields = (-series.first, series.run, series.started_s, len(series.head), len(ref), code)
+        place = self._add_entry(_SERIES.pack(*fields) + series.head + ref, 0 if ref else nbytes)
+        slot = slot_of(series.first)
+        self._places[slot : slot + count] = memoryview(array("q", [place]) * count)
+        series.start = self._position if placed is None else placed.end
+        if series.is_large or self._position > self._mapped_end:
+            return 0
+        self._memory.seek(self._position)
+        self._is_in_series = True
+        return self._mapped_end
+
+    def append(self, parts: Sequence[Frame]) -> int:
+        """Add a pickle to the series; return the position after it, or 0 without room."""
+        self._end_series()
+        if self._position + sum(map(len, parts)) > self._end:
+            return 0
+        self._position = write_parts(self.fd, parts, self._position)
+        return self._position
+
+    def _add_entry(self, entry: bytes, more_bytes: int = 0) -> int:
+        """Write where there is room for `more_bytes` afterwards; return the position."""
+        if self._position + len(entry) + more_bytes > self._end:
+            self._advance(len(entry) + more_bytes)
+        place = self._position
+        self._position = end = place + len(entry)
         if end > self._mapped_end:
-            self._position += os.pwrite(self.fd, entry, place)
+            os.pwrite(self.fd, entry, place)
         else:
-            self._memory.seek(place)
-            self.write(entry)
-            self._is_in_series = True
-        completed_s, ends, places = self.columns
-        completed_s[slot], ends[slot], places[slot] = result.completed_s, end, place
-        return place, end, self._mapped_end
+            self._memory[place:end] = entry
+        return place
+
+    def results(self, series: Series, first: int, last: int) -> tuple[Times, Times, Items]:
+        """Return when some tasks of a series started and completed, and their results."""
+        slot, end = slot_of(first), slot_of(last) + 1
+        started_s, start = series.started_s, series.start
+        if first != series.first:
+            started_s, start = self.completed_s[slot - 1], self.cells["q"][slot - 1]
+        completed, cells = bytes(self.completed_s[slot:end]), self.cells["q"][slot:end]
+        times = Times(struct.pack("=d", started_s) + completed[:-CELL_BYTES]), Times(completed)
+        if series.code:
+            return *times, Numbers(series.code, bytes(cells))
+        data: Buffer
+        if series.placed is not None:
+            data = series.placed.buffer(start, cells[-1])
+        else:
+            data = os.pread(self.fd, cells[-1] - start, start)
+            data = memoryview(data) if series.is_large else data
+        return *times, Pickles(struct.pack("=q", start) + cells, data)
 
     def _end_series(self) -> None:
         if self._is_in_series:
@@ -212,18 +296,10 @@ class CrashLog:
         """Record the result of a task. Tasks may finish in another order than they start."""
         self._end_series()
         message = encode(finished)
-        size = _HEAD.size + len(message)
-        if buffers or self._position + size > self._mapped_end:
-            self._finish_slowly(number, message, buffers)
+        if not buffers and len(message) <= CHUNK_BYTES:
+            entry = _HEAD.pack(number, len(message), 0, 0) + message
+            self._places[slot_of(number)] = self._add_entry(entry)
             return
-        place, memory = self._position, self._memory
-        self._position += size
-        _HEAD.pack_into(memory, place, number, len(message), 0, 0)
-        memory[place + _HEAD.size : self._position] = message
-        self._places[slot_of(number)] = place
-
-    def _finish_slowly(self, number: int, message: bytes, buffers: Sequence[Buffer]) -> None:
-        """Record a result that has buffers or needs more room."""
         refs = [
             (at, each.ref) for at, each in enumerate(buffers) if isinstance(each, SharedBuffer)
         ]
@@ -287,7 +363,7 @@ class CrashLog:
         results: list[Finished] = []
         for number, task_id, place in self._open_slots():
             # A crashing engine may have written anything anywhere.
-            with contextlib.suppress(*DECODE_ERRORS, struct.error, OverflowError, OSError):
+            with contextlib.suppress(*_DAMAGE_ERRORS):
                 result = self._read(number, task_id, place, take_shared) if place else None
                 if result is not None and result[0].frame_count == len(result[1]):
                     results.append(result)
@@ -338,36 +414,38 @@ class CrashLog:
         place: int,
         take_shared: Callable[[SharedRef], Buffer],
     ) -> Finished | None:
-        first, head_size, run, started_s = _SERIES.unpack(
-            os.pread(self.fd, _SERIES.size, place)
-        )
-        completed_s, ends, places = self.columns
-        slot, before, start = (
-            slot_of(number),
-            slot_of(number - 1),
-            place + _SERIES.size + head_size,
-        )
-        if number != -first:
-            if not places[before] == places[slot_of(-first)] == place:
-                return None
-            start, started_s = ends[before], completed_s[before]
-        size = ends[slot] - start
-        if not (0 < size <= RESULT_BYTES_MAX and head_size <= RESULT_BYTES_MAX):
+        entry = os.pread(self.fd, _SERIES.size, place)
+        first, run, started_s, head_size, ref_size, code = _SERIES.unpack(entry)
+        slot, before, ends = slot_of(number), slot_of(number - 1), self.cells["q"]
+        if not self.completed_s[slot] or head_size + ref_size > RESULT_BYTES_MAX:
             return None
-        head, data = (
-            os.pread(self.fd, head_size, place + _SERIES.size),
-            os.pread(self.fd, size, start),
-        )
-        if not data.startswith(_REF_START):
-            return PlainResult(started_s, completed_s[slot], data, head).message(
-                task_id, run
-            ), ()
-        finished = TaskFinished(task_id, "ok", started_s, completed_s[slot], b"", 1, run=run)
-        return finished, with_shared((), _decode_refs(data[len(_REF_START) :]), take_shared)
+        rest = os.pread(self.fd, head_size + ref_size, place + len(entry))
+        ref = _decode_ref(rest[head_size:]) if ref_size else None
+        start = place + len(entry) + len(rest) if ref is None else ref.offset
+        if number != -first:
+            if not self._places[before] == self._places[slot_of(-first)] == place:
+                return None
+            start, started_s = ends[before], self.completed_s[before]
+        size = ends[slot] - start
+        item: Buffer
+        if code != _NO_CODE:
+            item = Numbers("d" if code == b"d" else "q", bytes(ends[slot : slot + 1]))[0]
+        elif not 0 < size <= RESULT_BYTES_MAX:
+            return None
+        elif ref is None:
+            item = item_of(os.pread(self.fd, size, start))
+        else:
+            shared = take_shared(msgspec.structs.replace(ref, offset=start, nbytes=size))
+            item = item_of(copy_of(shared, 0, size))
+        data, frames = payload_of(item, rest[:head_size])
+        times_s = started_s, self.completed_s[slot]
+        return TaskFinished(task_id, "ok", *times_s, data, len(frames), run=run), frames
 
     def close(self) -> None:
         """Release the memory."""
-        for view in (self.counters, self._numbers, *self.columns):
+        for view in (self.counters, self._numbers, self._places, self.completed_s):
+            view.release()
+        for view in self.cells.values():
             view.release()
         self._memory.close()
         os.close(self.fd)

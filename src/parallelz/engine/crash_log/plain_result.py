@@ -14,9 +14,7 @@ class PlainResult(msgspec.Struct, gc=False, frozen=True):
     started_s: float
     completed_s: float
     data: bytes
-    head: bytes = b""  # as in `BatchFinished`
 
     def message(self, task_id: TaskId, run: int) -> TaskFinished:
         """Return the message that reports it on its own."""
-        data = self.head + self.data
-        return TaskFinished(task_id, "ok", self.started_s, self.completed_s, data, run=run)
+        return TaskFinished(task_id, "ok", self.started_s, self.completed_s, self.data, run=run)

@@ -8,40 +8,34 @@ fail, print something, or return what `ItemPickler` leaves to it.
 
 from __future__ import annotations
 
-import pickle
 import time
-from collections.abc import Callable, Iterator
-from itertools import islice
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice, repeat
 from typing import Any, NamedTuple
 
-from parallelz.engine.crash_log.log import CrashLog, data_for, slot_of
-from parallelz.engine.crash_log.plain_result import PlainResult
+from parallelz.engine.crash_log.log import CrashLog, Series, slot_of
 from parallelz.engine.isolation.seeding import borrowed, end_streams, start_stream
 from parallelz.engine.runtime.output import output
 from parallelz.engine.tasks import flush_interval
 from parallelz.engine.tasks.flush_interval import PERIOD_S
 from parallelz.engine.tasks.kept_results import KeptResults
-from parallelz.engine.tasks.results import ResultList, Results
+from parallelz.engine.tasks.results import LoggedResults, Results
 from parallelz.engine.tasks.runner import Outcome, Runner
 from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
-from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer, SharedBuffer, size_of
-from parallelz.protocol.messages import TaskFinished
-from parallelz.protocol.slices import PACKED_BYTES_MIN, RangeCalls, copied_out, payload_of
-from parallelz.serialize.item_loader import GROUP_COUNT, load_calls
-from parallelz.serialize.item_pickler import (
-    FLOAT_START,
-    INT_START,
-    ItemPickler,
-    Pack,
-    Pickled,
-    pack_float,
-    pack_int32,
-    packed,
-)
-from parallelz.serialize.payload import PLAIN, SEEDED, Call
+from parallelz.protocol.buffers import INLINE_BYTES_MAX, Frame
+from parallelz.protocol.slices import CODES, PACKED_BYTES_MIN, Pickles, payload_of
+from parallelz.serialize.item_loader import GROUP_COUNT, Loaded, load_calls
+from parallelz.serialize.item_pickler import ItemPickler, Pickled
+from parallelz.serialize.payload import PLAIN, SEEDED
 from parallelz.serialize.writable_arrays import WRITABLE
+from parallelz.transport.pool import Placed
 
+TURN_COUNT_MIN = 256  # a turn prepares for so many tasks, or for more after a long one
+CELL_MIN, CELL_MAX = -(2**63), 2**63 - 1
 PICKLER_AGE_S = 0.25  # then it forgets classes that later results may not need
+
+Append = Callable[[Sequence[Frame]], int]
+"""Adds a pickle to a series; returns the position after it, or 0 without room."""
 
 
 class LastTask(NamedTuple):
@@ -54,7 +48,16 @@ class LastTask(NamedTuple):
 
 def _is_large(pickled: Pickled) -> bool:
     """Return whether a result is worth keeping on its host."""
-    return not isinstance(pickled, bytes) and sum(map(size_of, pickled)) >= INLINE_BYTES_MAX
+    return not isinstance(pickled, bytes) and sum(map(len, pickled)) >= INLINE_BYTES_MAX
+
+
+def _is_number(value: Any) -> bool:  # noqa: ANN401 - any result
+    """Return whether a result fits into a column."""
+    return type(value) is float or (type(value) is int and CELL_MIN <= value <= CELL_MAX)
+
+
+def _no_room(parts: Sequence[Frame]) -> int:
+    return 0
 
 
 class BatchRunner:
@@ -66,8 +69,8 @@ class BatchRunner:
         Where the engine notes the tasks that it starts.
     results
         Gets the plain results.
-    pack
-        Gets the results that are too large to travel in a message.
+    room_for
+        Returns shared memory for results that are too large to travel in a message.
     kept
         Knows the tasks whose results stay on this host.
 
@@ -82,7 +85,7 @@ class BatchRunner:
         runner: Runner,
         started: CrashLog,
         results: Results,
-        pack: Pack = lambda parts: None,
+        room_for: Callable[[int], Placed | None] = lambda nbytes: None,
         kept: KeptResults | None = None,
     ) -> None:
         self._kept = kept
@@ -90,16 +93,20 @@ class BatchRunner:
         self._runner = runner
         self._started = started
         self._results = results
-        self._pack = pack
+        self._room_for = room_for
         self.was_idle = True
         self._pickler = ItemPickler(has_head=True)
         self._reset_s = 0.0  # when the pickler was reset
         self._ended = (0, 0)  # the function of the last turn, and its last start
+        self._count = 0  # of the tasks of the last turn
+        self._expected: Sequence[int] = ()  # the numbers of the tasks of this turn
+        self._first_start = 0  # and the number of its first start
         self._task_s = 0.0  # how long each task of the last turn took
 
     def accepts(self, batch: QueuedBatch) -> bool:
         """Return whether `run` can run these tasks."""
-        return len(batch.numbers) > 1 and not self._runner.tracing.expected
+        is_slice = len(batch.numbers) > 1 or isinstance(batch.items, Pickles)
+        return is_slice and not self._runner.tracing.expected
 
     def period_s(self, queue: WorkQueue) -> float:
         """Return for how long the next tasks may run before their results are sent."""
@@ -138,30 +145,29 @@ class BatchRunner:
         Return the last one if its outcome is not a plain result.
         """
         first = len(batch.numbers) - batch.left_count
-        left = batch.numbers[first:]
+        left = batch.numbers[first : first + max(TURN_COUNT_MIN, 32 * self._count)]
         if not left:  # the I/O thread has taken the last ones
             return None
         task = batch.task(first)  # is changed into each task in turn
-        places = islice(batch.places, self._started.expect(batch.session_id, left))
-        results = self._results.begin_list(
-            task, numbers=tuple(left) if isinstance(left, list) else left
-        )
+        self._expected = left[: self._started.expect(batch.session_id, left)]
         self._is_kept = self._kept is not None and self._kept.is_required(task)
         self._prepare_pickler(batch)
         self._runner.is_disturbed = False
         before_count = self._started.count
+        self._first_start = before_count + 1
         output.begin(task)
         output.is_touched = output.is_used
         began_s = time.monotonic()
-        number, outcome = self._run_each(batch, task, places, results, period_s)
+        number, outcome = self._run_each(batch, task, period_s)
         end_streams()
         self._pickler.release()
         self._ended = (id(batch.function), number)
-        self._task_s = (time.monotonic() - began_s) / max(number - before_count, 1)
+        self._count = number - before_count
+        self._task_s = (time.monotonic() - began_s) / max(self._count, 1)
         if outcome is None:
             output.pause()
             return None
-        task.start += number - before_count - 1
+        task.start += self._count - 1
         return LastTask(task, number, outcome)
 
     def _prepare_pickler(self, batch: QueuedBatch) -> None:
@@ -180,27 +186,24 @@ class BatchRunner:
             self._reset_s = now_s
 
     def _run_each(  # noqa: C901, PLR0912, PLR0915 - each further call would slow down all tasks
-        self,
-        batch: QueuedBatch,
-        task: QueuedTask,
-        places: Iterator[int],
-        results: ResultList,
-        period_s: float,
+        self, batch: QueuedBatch, task: QueuedTask, period_s: float
     ) -> tuple[int, Outcome | None]:
-        """Return the number of the last start, and its outcome unless that is in `results`."""
-        runner, pickler, started = self._runner, self._pickler, self._started
-        add_start, add_end = results.started_s.append, results.completed_s.append
-        add_item, clock, stop = results.items.append, time.time, pickle.STOP
-        counters, write = started.counters, started.write
-        times_s, ends, entries = started.columns
-        numbers, after_task, first_number = batch.numbers, runner.after_task, started.count + 1
-        call, arguments = self._general_call(batch, task), range(len(numbers))
-        number, slot, head = started.count, slot_of(started.count + 1), b""
-        entry = position = limit = 0  # of the series in `started`; 0: there is none
+        """Return the number of the last start, and its outcome unless that is in a series."""
+        runner, pickler, log, clock = self._runner, self._pickler, self._started, time.time
+        counters, write, times_s, dump = log.counters, log.write, log.completed_s, pickler.dump
+        numbers, after_task, is_kept = batch.numbers, runner.after_task, self._is_kept
+        calls: Iterator[Loaded] = repeat(None)
+        function: Any = None
+        series: Any = None
+        kind: Any = None  # of the numbers in `series`
+        cells: Any = None
+        data: Any
+        append: Append = _no_room
+        number, slot, head = log.count, slot_of(log.count + 1), b""
+        position = limit = 0  # for `write`
         began_s = started_s = clock()
         end_s = began_s + period_s
-        data: Any
-        for place in places:
+        for place in islice(batch.places, len(self._expected)):
             counters[0] = number = number + 1
             task.number = numbers[place]
             try:
@@ -208,17 +211,16 @@ class BatchRunner:
                     runner.running = task
                     if runner.to_interrupt:
                         runner.obey_interrupt(task)
-                    value = call(arguments[place])
+                    if type(loaded := next(calls)) is tuple and not borrowed:
+                        value = function(*loaded)
+                    else:
+                        value = self._call(batch, task, place, function, loaded)
                     if runner.is_disturbed:
                         return number, runner.succeed(task, value, started_s)
-                    if (kind := type(value)) is float:
-                        data = pack_float(FLOAT_START, value, stop)
-                    elif kind is int and -(2**31) <= value < 2**31:
-                        data = pack_int32(INT_START, value, stop)
-                    elif (data := pickler.dump(value)) is None:
+                    if type(value) is kind and (kind is float or CELL_MIN <= value <= CELL_MAX):
+                        data = None
+                    elif (data := dump(value)) is None:
                         return number, runner.succeed(task, value, started_s)
-                    elif pickler.head is not head:
-                        results.head, head, limit = pickler.head, pickler.head, 0
                     for each in after_task:
                         each()
                     runner.running = None
@@ -226,86 +228,114 @@ class BatchRunner:
                     return number, runner.fail(task, error, started_s)
             except BaseException as error:  # noqa: BLE001 - an interrupt hit our own code
                 return number, runner.give_up(task, error, started_s)
-            if output.is_touched or runner.is_disturbed or (self._is_kept and _is_large(data)):
-                return number, self._concluded(task, data, head, started_s)
-            completed_s, item = clock(), data
-            if type(data) is not bytes or len(data) >= PACKED_BYTES_MIN:
-                item, data = self._packed(data, head)
-            if not data:
-                limit = self._log_frame(task, number, item, started_s, completed_s)
-            elif position + len(data) > limit:
-                result = PlainResult(started_s, completed_s, data, head)
-                entry, position, limit = started.finish_plain(number, batch.run, result)
+            if (
+                output.is_touched
+                or runner.is_disturbed
+                or (is_kept and data and _is_large(data))
+            ):
+                return number, self._concluded(task, data or dump(value), started_s)
+            if data is None:
+                cells[slot] = value
+            elif (
+                type(data) is bytes
+                and position < limit
+                and len(data) < PACKED_BYTES_MIN
+                and pickler.head is head
+            ):
+                cells[slot] = position = position + write(data)
+            elif pickler.head is head and (
+                end := append((data,) if type(data) is bytes else data)
+            ):
+                cells[slot] = end
             else:
-                position += write(data)
-                times_s[slot], ends[slot], entries[slot] = completed_s, position, entry
-            add_start(started_s)
-            add_end(completed_s)
-            add_item(item)
-            if not began_s <= completed_s < end_s:
+                if series is None:
+                    function, calls = self._quick_calls(batch, place + 1, period_s)
+                    kind = type(value) if _is_number(value) else None
+                else:
+                    kind = None
+                series = Series(
+                    number, number - 1, batch.run, started_s, pickler.head, CODES.get(kind)
+                )
+                append, position, limit = self._begin(series, batch, data)
+                cells, head = log.cells[series.code or "q"], series.head
+                cells[slot] = value if kind else position
+            times_s[slot] = started_s = clock()
+            series.last = number
+            if not began_s <= started_s < end_s:
                 break
-            started_s, slot = completed_s, slot + 1
-            if number == first_number:
-                call, arguments = self._quick_call(batch, call, place + 1, period_s)
+            slot += 1
         return number, None
 
-    def _general_call(self, batch: QueuedBatch, task: QueuedTask) -> Callable[..., Any]:
-        """Return a function that makes any call of a batch, given its place."""
+    def _begin(
+        self, series: Series, batch: QueuedBatch, data: Pickled
+    ) -> tuple[Append, int, int]:
+        """Begin a series with a pickle, unless it has numbers.
 
-        def call(place: int, loaded: Call | None = None) -> object:
-            task.data, task.buffers = payload_of(copied_out(batch.items[place]))
-            return self._runner.call(task, loaded)
+        Returns
+        -------
+        tuple
+            How to append further pickles; the position after this one; and up to which
+            position small ones may be written into the log directly.
+        """
+        log, parts = self._started, [data] if isinstance(data, bytes) else data
+        nbytes = 0 if series.code else sum(map(len, parts))
+        numbers = self._expected[series.first - self._first_start :]
+        series.is_large = nbytes >= PACKED_BYTES_MIN or not isinstance(data, bytes)
+        self._results.begin(LoggedResults(log, series, batch.session_id, numbers))
+        if series.is_large:
+            self._results.hold_buffers = True
+            series.placed = self._room_for(nbytes)
+        limit = log.begin(series, len(numbers), nbytes)
+        if series.code:
+            return _no_room, 0, 0
+        if series.placed is not None:
+            if end := series.placed.append(parts):
+                return series.placed.append, end, 0
+            series.placed = None  # the shared memory is full after all
+            log.begin(series, len(numbers), nbytes)
+        if limit:
+            return _no_room, series.start + log.write(parts[0]), limit - PACKED_BYTES_MIN
+        return log.append if series.is_large else self._append_small, log.append(parts), 0
 
-        return call
+    def _append_small(self, parts: Sequence[Frame]) -> int:
+        is_small = len(parts) == 1 and len(parts[0]) < PACKED_BYTES_MIN
+        return self._started.append(parts) if is_small else 0
 
-    def _quick_call(
-        self, batch: QueuedBatch, general: Callable[..., object], place: int, period_s: float
-    ) -> tuple[Callable[..., object], range]:
-        """Return a faster function for the calls from `place` on, and its argument for each."""
+    def _quick_calls(
+        self, batch: QueuedBatch, place: int, period_s: float
+    ) -> tuple[Any, Iterator[Loaded]]:
+        """Return the function if it can be called directly, and the calls from `place` on."""
         defined = batch.function
         function = None if defined is None or defined.has_parts else defined.reusable
         if function is None:
-            return general, range(len(batch.items))
-        if isinstance(batch.items, RangeCalls):
-            return function, batch.items.numbers
+            return None, repeat(None)
         expected_count = int(period_s / max(self._task_s, 1e-6)) + 1  # in this turn
-        calls = load_calls(batch.items, place, min(max(expected_count, 4), GROUP_COUNT))
+        group_count = min(max(expected_count, 4), GROUP_COUNT)
+        return function, load_calls(batch.items, place, group_count)
 
-        def call(place: int) -> object:
-            loaded = next(calls)
-            if loaded is None:
-                return general(place)
-            kind, args, kwargs = loaded
-            if kind != PLAIN or WRITABLE in kwargs or borrowed:
-                if kind == PLAIN | SEEDED and not kwargs:
-                    start_stream(args[-2], args[-1])
-                    return function(*args[:-2])
-                return general(place, loaded)
-            return function(*args, **kwargs)
+    def _call(
+        self,
+        batch: QueuedBatch,
+        task: QueuedTask,
+        place: int,
+        function: Callable[..., object],
+        loaded: Loaded,
+    ) -> object:
+        """Make a call that has more than positional arguments, or is not loaded yet."""
+        call = None
+        if loaded is not None:
+            kind, args, kwargs = call = (
+                (PLAIN, loaded, {}) if type(loaded) is tuple else (*loaded,)
+            )
+            if kind == PLAIN and WRITABLE not in kwargs and not borrowed:
+                return function(*args, **kwargs)
+            if kind == PLAIN | SEEDED and not kwargs:
+                start_stream(args[-2], args[-1])
+                return function(*args[:-2])
+        task.data, task.buffers = payload_of(batch.items[place])
+        return self._runner.call(task, call)
 
-        return call, range(len(batch.items))
-
-    def _concluded(
-        self, task: QueuedTask, pickled: Pickled, head: bytes, started_s: float
-    ) -> Outcome:
+    def _concluded(self, task: QueuedTask, pickled: Pickled, started_s: float) -> Outcome:
         """Return the outcome of a task that has output, or whose result stays here."""
-        item = packed(pickled, lambda parts: None)
-        return self._runner.conclude(task, *payload_of(item, head), started_s)
-
-    def _log_frame(
-        self, task: QueuedTask, number: int, frame: Buffer, started_s: float, completed_s: float
-    ) -> int:
-        """Copy a frame into the crash log; return 0, because that ends the series there."""
-        finished = TaskFinished(
-            task.task_id, "ok", started_s, completed_s, b"", 1, run=task.run
-        )
-        self._started.finish(number, finished, [frame])
-        return 0
-
-    def _packed(self, pickled: Pickled, head: bytes) -> tuple[Buffer, bytes]:
-        """Return a large result, and its data for the crash log; b"": it has a frame there."""
-        self._results.hold_buffers = True
-        item = packed(pickled, self._pack, head)
-        if isinstance(item, SharedBuffer):
-            return item, data_for(item.ref)
-        return item, item if isinstance(item, bytes) else b""
+        item = pickled if isinstance(pickled, bytes) else memoryview(b"".join(pickled))
+        return self._runner.conclude(task, *payload_of(item, self._pickler.head), started_s)

@@ -18,8 +18,10 @@ from typing import Protocol
 import msgspec
 
 from parallelz import settings
+from parallelz.engine.crash_log.log import CrashLog, Series
 from parallelz.engine.crash_log.plain_result import PlainResult
 from parallelz.engine.tasks.workqueue import QueuedTask, WorkQueue
+from parallelz.ids import SessionId, task_id_of
 from parallelz.protocol.envelope import Buffer, Item
 from parallelz.protocol.messages import (
     BatchFinished,
@@ -45,90 +47,103 @@ class _Report(msgspec.Struct, gc=False):
 
 
 class ResultList:
-    """Plain results of a client's tasks that were started one after another.
+    """Plain results of a client's single tasks that were started one after another.
 
     The main thread adds results without a lock. Any thread may take them out.
-
-    Parameters
-    ----------
-    numbers
-        Of the tasks from `first` on. The caller then appends their results to the columns
-        itself, `items` last because it counts. This must not be a list.
-
-    Attributes
-    ----------
-    started_s, completed_s, items
-        The columns of the results that were not taken out.
-    head
-        As in `BatchFinished`.
     """
 
-    __slots__ = (
-        "_numbers",
-        "_run",
-        "_session_id",
-        "_start",
-        "_taken_count",
-        "completed_s",
-        "head",
-        "items",
-        "started_s",
-    )
+    __slots__ = ("_first", "_numbers", "_results", "_taken_count")
 
-    def __init__(self, first: QueuedTask, numbers: Sequence[int] = ()) -> None:
-        self._session_id = first.session_id
-        self._run = first.run
-        self._start = first.start
-        self._numbers = numbers or []
+    def __init__(self, first: QueuedTask) -> None:
+        self._first = first
+        self._numbers: list[int] = []
+        self._results: list[PlainResult] = []  # that were not taken out
         self._taken_count = 0
-        self.started_s: list[float] = []
-        self.completed_s: list[float] = []
-        self.items: list[Buffer] = []
-        self.head = b""
 
     def __bool__(self) -> bool:
-        return bool(self.items)
+        return bool(self._results)
 
     def add(self, task: QueuedTask, result: PlainResult) -> bool:
         """Add the result of a task if it may come next; return whether it was added."""
-        numbers = self._numbers
+        first = self._first
         if (
-            type(numbers) is not list
-            or task.start != self._start + len(numbers)
-            or task.run != self._run
-            or task.session_id != self._session_id
+            task.start != first.start + len(self._numbers)
+            or task.run != first.run
+            or task.session_id != first.session_id
         ):
             return False
-        numbers.append(task.number)
-        self.started_s.append(result.started_s)
-        self.completed_s.append(result.completed_s)
-        self.items.append(result.data)
+        self._numbers.append(task.number)
+        self._results.append(result)
         return True
 
     def take(self) -> _Report:
         """Take out all results, of which there must be some."""
-        count, before = len(self.items), self._taken_count
-        numbers = self._numbers[before : before + count]
-        first = numbers[0]
-        is_series = type(numbers) is range or [*numbers] == [*range(first, first + count)]
-        data, frames, sizes = for_message(self.items[:count])
+        first, before, results = self._first, self._taken_count, self._results.copy()
+        self._taken_count += len(results)
+        del self._results[: len(results)]
+        numbers = self._numbers[before : self._taken_count]
+        if len(results) == 1:
+            task_id = task_id_of(first.session_id, numbers[0])
+            return _Report(first.start + before, 1, results[0].message(task_id, first.run))
+        batch = BatchFinished(
+            first.session_id,
+            numbers[0],
+            first.run,
+            [each.started_s for each in results],
+            [each.completed_s for each in results],
+            [each.data for each in results],
+            _unless_consecutive(numbers),
+        )
+        return _Report(first.start + before, len(results), batch)
+
+
+class LoggedResults:
+    """The results of a series, which stay in the crash log until any thread takes them out.
+
+    Parameters
+    ----------
+    numbers
+        Of the tasks, from the first of the series on.
+    """
+
+    def __init__(
+        self, log: CrashLog, series: Series, session_id: SessionId, numbers: Sequence[int]
+    ) -> None:
+        self._log, self._series = log, series
+        self._session_id, self._numbers = session_id, numbers
+        self._next = series.first  # the first start that was not taken out
+
+    def __bool__(self) -> bool:
+        return self._series.last >= self._next
+
+    def take(self) -> _Report:
+        """Take out all results, of which there must be some."""
+        series, first, last = self._series, self._next, self._series.last
+        self._next = last + 1
+        numbers = self._numbers[first - series.first : self._next - series.first]
+        started_s, completed_s, items = self._log.results(series, first, last)
+        items, frames = for_message(items)
         batch = BatchFinished(
             self._session_id,
-            first,
-            self._run,
-            self.started_s[:count],
-            self.completed_s[:count],
-            data,
-            [] if is_series else [*numbers],
-            self.head,
+            numbers[0],
+            series.run,
+            started_s,
+            completed_s,
+            items,
+            _unless_consecutive(numbers),
+            series.head,
             len(frames),
-            sizes,
         )
-        self._taken_count += count
-        for values in (self.started_s, self.completed_s, self.items):
-            del values[:count]
-        message = batch if count > 1 or frames else batch.single(0)
-        return _Report(self._start + before, count, message, frames)
+        return _Report(first - 1, len(numbers), batch, frames)
+
+
+def _unless_consecutive(numbers: Sequence[int]) -> list[int]:
+    """Return the `numbers` of a message."""
+    if isinstance(numbers, range) or [*numbers] == [
+        *range(numbers[0], numbers[0] + len(numbers))
+    ]:
+        return []
+    return [*numbers]
 
 
 class ResultLink(Protocol):
@@ -172,7 +187,7 @@ class Results:
         self._queue = queue
         self._lock = threading.Lock()
         self._in_hand: list[_Report] = []
-        self._latest: ResultList | None = None  # also unsent, after the others
+        self._latest: ResultList | LoggedResults | None = None  # also unsent, after the others
         self._put: dict[LinkName, deque[tuple[int, list[_Report]]]] = {
             "bulk": deque(),
             "control": deque(),
@@ -187,8 +202,10 @@ class Results:
     ) -> None:
         """Add a result to those in hand."""
         if isinstance(result, PlainResult):
-            if not self._latest or not self._latest.add(task, result):
-                self.begin_list(task, now_s).add(task, result)
+            latest = self._latest
+            if not (type(latest) is ResultList and latest and latest.add(task, result)):
+                self.begin(latest := ResultList(task), now_s)
+                latest.add(task, result)
             return
         with self._lock:
             self._close_latest(now_s)
@@ -196,14 +213,11 @@ class Results:
         if buffers:
             self.hold_buffers = True
 
-    def begin_list(
-        self, task: QueuedTask, now_s: float | None = None, numbers: Sequence[int] = ()
-    ) -> ResultList:
-        """Return a new unsent list, which begins with this task; see `ResultList`."""
+    def begin(self, latest: ResultList | LoggedResults, now_s: float | None = None) -> None:
+        """Add results to those in hand that are still to come."""
         with self._lock:
             self._close_latest(now_s)
-            self._latest = latest = ResultList(task, numbers)
-            return latest
+            self._latest = latest
 
     def _close_latest(self, now_s: float | None) -> None:
         if self._latest is not None:

@@ -18,7 +18,7 @@ from __future__ import annotations
 import threading
 from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
+from itertools import groupby, islice, repeat
 from operator import length_hint
 
 import msgspec
@@ -27,7 +27,7 @@ from parallelz.engine.tasks.latest_starts import REMEMBERED_COUNT_MAX, LatestSta
 from parallelz.ids import SessionId, TaskId, number_of, session_of, task_id_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import RunBatch, RunTask
-from parallelz.protocol.slices import RangeCalls, copied_out, payload_of, with_frames
+from parallelz.protocol.slices import Items, payload_of, with_frames
 from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.inputs import PickledInput
 
@@ -60,7 +60,7 @@ class QueuedBatch(msgspec.Struct, gc=False):
     numbers: Sequence[int]  # of all tasks
     run: int
     function: DefinedFunction | None
-    items: list[Buffer] | RangeCalls  # their arguments; see `slices`
+    items: Items  # their arguments
     places: Iterator[int]  # in `numbers`, of the tasks that have not started
     buffers: Sequence[Buffer] = ()
     inputs: Sequence[PickledInput] = ()
@@ -74,7 +74,7 @@ class QueuedBatch(msgspec.Struct, gc=False):
         first_number: int,
         run: int,
         function: DefinedFunction | None,
-        items: list[Buffer],
+        items: list[bytes],
         buffers: Sequence[Buffer] = (),
         inputs: Sequence[PickledInput] = (),
     ) -> QueuedBatch:
@@ -105,10 +105,7 @@ class QueuedBatch(msgspec.Struct, gc=False):
         cls, message: RunBatch, function: DefinedFunction | None, frames: Sequence[Buffer] = ()
     ) -> QueuedBatch:
         """Return a batch with all tasks of a message."""
-        numbers, sent = message.each_number, message.items
-        items = (
-            sent if isinstance(sent, RangeCalls) else with_frames(sent, frames, message.sizes)
-        )
+        numbers, items = message.each_number, with_frames(message.items, frames)
         places = iter(range(len(numbers)))
         return cls(message.session_id, numbers, message.run, function, items, places)
 
@@ -119,7 +116,7 @@ class QueuedBatch(msgspec.Struct, gc=False):
 
     def task(self, place: int) -> QueuedTask:
         """Return a task that was taken out."""
-        data, frames = payload_of(copied_out(self.items[place]))
+        data, frames = payload_of(self.items[place])
         return QueuedTask(
             self.session_id,
             self.numbers[place],
@@ -132,14 +129,11 @@ class QueuedBatch(msgspec.Struct, gc=False):
             self.core_count,
         )
 
-    def part(self, places: Sequence[int]) -> QueuedBatch:
-        """Return a batch of some of its tasks, none of which have started."""
-        return msgspec.structs.replace(
-            self,
-            numbers=[self.numbers[place] for place in places],
-            items=[self.items[place] for place in places],
-            places=iter(range(len(places))),
-        )
+    def part(self, start: int, end: int) -> QueuedBatch:
+        """Return a batch of the tasks at these places, none of which have started."""
+        numbers, items = self.numbers[start:end], self.items[start:end]
+        places = iter(range(end - start))
+        return msgspec.structs.replace(self, numbers=numbers, items=items, places=places)
 
 
 class WorkQueue:
@@ -172,18 +166,16 @@ class WorkQueue:
                 self._sender_id = controller_id
 
     def _unrevoked(self, batches: Iterable[QueuedBatch]) -> list[QueuedBatch]:
-        """Return the batches without revoked tasks."""
-        parts = (
-            batch.part(
-                [
-                    place
-                    for place in batch.places
-                    if not self._is_revoked((batch.session_id, batch.numbers[place]), batch.run)
-                ]
-            )
-            for batch in batches
-        )
-        return [part for part in parts if part.numbers]
+        """Return batches, none of whose tasks have started, without the revoked ones."""
+        parts: list[QueuedBatch] = []
+        for batch in batches:
+            start = 0
+            keys = zip(repeat(batch.session_id), batch.numbers)
+            for is_revoked, same in groupby(map(self._is_revoked, keys, repeat(batch.run))):
+                end = start + len([*same])
+                parts += () if is_revoked else (batch.part(start, end),)
+                start = end
+        return parts
 
     def _is_revoked(self, key: tuple[SessionId, int], run: int) -> bool:
         """Return whether a run that has arrived is revoked."""
@@ -327,7 +319,7 @@ class WorkQueue:
             started = batch.numbers[: len(batch.numbers) - len(rest)]
             self._note_started(batch.session_id, started, batch.run)
             if rest:
-                self._waiting.appendleft(batch.part(rest))
+                self._waiting.appendleft(batch.part(rest[0], len(batch.numbers)))
 
     def revoke(
         self, task_ids: Sequence[TaskId], runs: Sequence[int]

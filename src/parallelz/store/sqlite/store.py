@@ -362,7 +362,7 @@ class SqliteStore(Store):
                 run, last = of_run, number
                 entry_count += 1
                 raws = _records_of(data)
-                records += map(_upgraded, raws) if version == 1 else raws
+                records += raws if version == record.VERSION else map(_upgraded, raws)
                 if extent is not None:
                     frames += self._files.read(extent) or map(_lost_frame, extent.sizes)
         return Journaled(run, last, entry_count, records, frames) if entry_count else None
@@ -592,16 +592,20 @@ def _records_of(data: bytes) -> list[msgspec.Raw]:
 
 
 def _upgraded(raw: msgspec.Raw) -> msgspec.Raw:
-    """Return a record of version 1, which a killed cluster has left, in today's form.
+    """Return a record of an earlier version, which a killed cluster has left, in today's form.
 
     Since then, messages have only gained fields, except that the first release had the label
-    and the tags of direct tasks in place of their options.
+    and the tags of direct tasks in place of their options, and that before version 3 the range
+    of a map had no tag.
     """
     with contextlib.suppress(*DECODE_ERRORS):  # will be reported as an invalid record
         match msgspec.msgpack.decode(raw):
             case [kind, client, ["SubmitDirect", *call, str(label), tags], *rest]:
                 message = ["SubmitDirect", *call, TaskOptions(label=label, tags=tags)]
                 return msgspec.Raw(msgspec.msgpack.encode([kind, client, message, *rest]))
+            case [_, _, ["SubmitMap", _, _, _, dict() as calls, *_], *_] as fields:
+                calls["type"] = "RangeCalls"
+                return msgspec.Raw(msgspec.msgpack.encode(fields))
             case _:
                 pass
     return raw

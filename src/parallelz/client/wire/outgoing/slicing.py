@@ -2,17 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from array import array
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice, repeat
 
 from parallelz.client.wire.outgoing.call_pickler import CallPickler
 from parallelz.client.wire.outgoing.copies import BYTES_MAX
-from parallelz.protocol.buffers import Buffer, size_of
-from parallelz.protocol.slices import PACKED_BYTES_MIN, SLICE_COUNT_MAX, RangeCalls, fits
+from parallelz.protocol.buffers import Frame, SharedBuffer
+from parallelz.protocol.slices import (
+    CODES,
+    FLAT_COUNT_MAX,
+    PACKED_BYTES_MIN,
+    SLICE_COUNT_MAX,
+    Items,
+    Numbers,
+    Pickles,
+    RangeCalls,
+    fits,
+)
 from parallelz.serialize.by_value import inherited
 from parallelz.serialize.by_value.captured import members_of
 from parallelz.serialize.by_value.class_cache import Classes
-from parallelz.serialize.item_pickler import ItemPickler, Pack, dump_flat, packed
+from parallelz.serialize.item_pickler import ItemPickler, dump_flat
 from parallelz.serialize.payload import (
     PLAIN,
     Call,
@@ -28,15 +39,27 @@ def calls_of(kind: int, sequences: Sequence[Iterable[object]]) -> Iterator[Call]
     return zip(repeat(kind), zip(*sequences, strict=False), repeat(kwargs))
 
 
-def range_slices(kind: int, sequences: Sequence[Iterable[object]]) -> list[RangeCalls] | None:
-    """Return the slices of a map over one range; None for other maps."""
+def number_slices(kind: int, sequences: Sequence[Iterable[object]]) -> list[Items] | None:
+    """Return the slices of a map over a range, or a list of one type of numbers; else None."""
     numbers = sequences[0]
-    if kind != PLAIN or len(sequences) > 1 or type(numbers) is not range:
+    if kind != PLAIN or len(sequences) > 1:
         return None
-    if not fits(numbers[:]):  # a slice stops a whole step after its last number
+    if type(numbers) is range and fits(
+        numbers[:]
+    ):  # a slice stops a step after its last number
+        starts = range(0, len(numbers), FLAT_COUNT_MAX)
+        return [RangeCalls.of(numbers[start : start + FLAT_COUNT_MAX]) for start in starts]
+    if type(numbers) is not list or not numbers or not (code := CODES.get(type(numbers[0]))):
         return None
-    starts = range(0, len(numbers), SLICE_COUNT_MAX)
-    return [RangeCalls.of(numbers[start : start + SLICE_COUNT_MAX]) for start in starts]
+    if len(set(map(type, numbers))) > 1:
+        return None
+    try:
+        whole = Numbers(code, array(code, numbers).tobytes(), are_calls=True)
+    except OverflowError:
+        return None
+    return [
+        whole[start : start + FLAT_COUNT_MAX] for start in range(0, len(whole), FLAT_COUNT_MAX)
+    ]
 
 
 class Slicer:
@@ -45,7 +68,7 @@ class Slicer:
     Parameters
     ----------
     pack
-        Gets the items that are too large to travel in a message.
+        Copies slices that are too large for a message into shared memory, if there is any.
     joint
         Knows which objects the function refers to. Calls that share them fit into no slice.
 
@@ -60,7 +83,7 @@ class Slicer:
     def __init__(
         self,
         unread: Iterator[Call],
-        pack: Pack,
+        pack: Callable[[Sequence[Frame]], SharedBuffer | None],
         joint: CallPickler,
     ) -> None:
         self._unread = unread
@@ -68,16 +91,17 @@ class Slicer:
         self._joint = joint
         self._pickler: ItemPickler | None = None
         self._framed_bytes = 0
+        self._count = SLICE_COUNT_MAX  # of the calls that are read at once
         self.calls: list[Call] = []
         self.classes: Classes = {}
 
     def read(self) -> bool:
         """Fill `calls`; return whether there are any."""
         if not self.calls:
-            self.calls = list(islice(self._unread, SLICE_COUNT_MAX))
+            self.calls = list(islice(self._unread, self._count))
         return bool(self.calls)
 
-    def pickled(self) -> list[Buffer] | None:
+    def pickled(self) -> Items | None:
         """Return a slice of the first calls, or None if one of them needs `payload.dump`.
 
         That is also so once the frames of the map take `BYTES_MAX`, because `Copies` knows when
@@ -86,33 +110,42 @@ class Slicer:
         with inherited.comparing(self._joint.comparison):
             return self._pickled()
 
-    def _pickled(self) -> list[Buffer] | None:
+    def _pickled(self) -> Items | None:
         calls = self.calls
-        if (flat := dump_flat(calls)) is not None:
-            return [*flat]
+        # Once the items have needed the pickler, most likely all do.
+        if self._pickler is None and (flat := dump_flat(calls)) is not None:
+            is_tiny = len(flat[-1]) * FLAT_COUNT_MAX < SLICE_BYTES // 4
+            self._count = FLAT_COUNT_MAX if is_tiny else SLICE_COUNT_MAX
+            return flat
         if self._framed_bytes > BYTES_MAX:
             return None
         if self._pickler is None:
             self._pickler = ItemPickler(watched=self._joint.ids)
             self.classes = self._pickler.classes
-        dump, items, nbytes = self._pickler.dump, list[Buffer](), 0
-        for item in map(dump, calls):
-            if item is None:
+        self._count = SLICE_COUNT_MAX
+        parts: list[Frame] = []
+        sizes: list[int] = []
+        nbytes = 0
+        for item in map(self._pickler.dump, islice(calls, SLICE_COUNT_MAX)):
+            if isinstance(item, bytes):
+                parts.append(item)
+                size = len(item)
+            elif item is None:
                 return None
-            if type(item) is bytes:
-                nbytes += len(item)
-                items.append(item if len(item) < PACKED_BYTES_MIN else packed(item, self._pack))
             else:
-                items.append(frame := packed(item, self._pack))
-                nbytes += size_of(frame)
-                self._framed_bytes += size_of(frame)
-            if nbytes >= SLICE_BYTES:
+                parts += item
+                size = sum(map(len, item))
+                self._framed_bytes += size
+            sizes.append(size)
+            if (nbytes := nbytes + size) >= SLICE_BYTES:
                 break
         may_share, self._pickler.has_watched = self._pickler.has_watched, False
-        taken = calls[: len(items)]
+        taken = calls[: len(sizes)]
         if (may_share and self._joint.shares(taken)) or self._overlaps_classes(taken):
             return None
-        return items
+        if len(parts) == len(sizes) and nbytes < len(sizes) * PACKED_BYTES_MIN:
+            return parts  # type: ignore[return-value]
+        return Pickles.of(sizes, self._pack(parts) or memoryview(b"".join(parts)))
 
     def _overlaps_classes(self, calls: list[Call]) -> bool:
         ids = members_of_classes(self.classes)

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Sequence
-from typing import cast
 
 import msgspec
 
@@ -12,7 +10,7 @@ from parallelz.ids import EngineId
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import ErrorInfo, Status, TaskEnded
 from parallelz.protocol.outputs import Outputs
-from parallelz.protocol.slices import payload_of
+from parallelz.protocol.slices import Items, Times, payload_of
 
 FREED = memoryview(b"")
 """The only buffer of a result that nobody holds any more; see `Hold`."""
@@ -69,14 +67,6 @@ class Answer(msgspec.Struct, frozen=True, gc=False):
         )
 
 
-Columns = tuple[list[float], list[float], list[Buffer]]
-"""When tasks started, when they completed, and their results as items of a slice."""
-
-_unpacked = functools.lru_cache(maxsize=2)(
-    msgspec.msgpack.Decoder(tuple[list[float], list[float], list[bytes]]).decode
-)
-
-
 class SliceAnswer(msgspec.Struct, frozen=True, gc=False):
     """The ends of consecutive tasks of a map that succeeded without output.
 
@@ -84,8 +74,8 @@ class SliceAnswer(msgspec.Struct, frozen=True, gc=False):
     ----------
     first, end
         The indices of these tasks in their submission.
-    kept
-        The `columns`, or their msgpack, which takes a fourth of the memory for numbers.
+    items
+        Their results: a list if they are large, so that each can be freed.
     """
 
     first: int
@@ -94,20 +84,15 @@ class SliceAnswer(msgspec.Struct, frozen=True, gc=False):
     received_s: float
     retries: int
     head: bytes  # as in `BatchFinished`
-    kept: Columns | bytes
-
-    @property
-    def columns(self) -> Columns:
-        """The fields that differ from task to task."""
-        kept = self.kept
-        return cast("Columns", _unpacked(kept)) if isinstance(kept, bytes) else kept
+    started_s: list[float] | Times
+    completed_s: list[float] | Times
+    items: Items
 
     def answer(self, index: int) -> Answer:
         """Return the end of one of the tasks, given its index in the submission."""
-        started_s, completed_s, items = self.columns
         place = index - self.first
-        data, buffers = payload_of(items[place], self.head)
-        times_s = (started_s[place], completed_s[place])
+        data, buffers = payload_of(self.items[place], self.head)
+        times_s = (self.started_s[place], self.completed_s[place])
         return Answer(
             "ok", self.engine_id, *times_s, data, self.received_s, self.retries, buffers
         )

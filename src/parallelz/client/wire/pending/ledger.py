@@ -12,8 +12,6 @@ import weakref
 from bisect import bisect_right
 from collections.abc import Sequence
 
-import msgspec
-
 from parallelz.client.wire.pending.answer import Answer, SliceAnswer
 from parallelz.client.wire.pending.awaited import AwaitedTasks
 from parallelz.client.wire.pending.submission import Submission
@@ -32,9 +30,8 @@ from parallelz.protocol.messages import (
     Welcome,
 )
 from parallelz.protocol.roles import ToClient
-from parallelz.protocol.slices import copied_out, payload_of, with_frames
+from parallelz.protocol.slices import payload_of, with_frames
 
-PACKED_COUNT_MIN = 500_000  # tasks of a map whose answers are kept in less memory
 REMEMBERED_SLACK = 1024  # how many submissions to add before looking for dropped ones
 
 
@@ -175,9 +172,10 @@ class Ledger:
         """Store the ends of tasks that succeeded, as far as they are awaited."""
         now_s = time.time()
         engine_id, retries, head = ended.engine_id, ended.retries, ended.head
-        numbers, items = ended.each_number, with_frames(ended.data, frames, ended.sizes)
-        if frames:
-            items = [copied_out(item, head) for item in items]
+        numbers, items = ended.each_number, with_frames(ended.data, frames)
+        # Copies, so that a result which the user keeps holds no shared memory.
+        if frames or ended.first_number in self.awaited.singles:
+            items = [*items]
         pop, place = self.awaited.singles.pop, 0
         while place < len(items):
             number, end = numbers[place], place + 1
@@ -189,15 +187,10 @@ class Ledger:
             elif (submission := self.awaited.map_of(number)) is not None:
                 count = _pending_count(submission, numbers[place:])
                 first, end = number - submission.first_number, place + count
-                kept = (
-                    ended.started_s[place:end],
-                    ended.completed_s[place:end],
-                    items[place:end],
-                )
-                is_packed = submission.count >= PACKED_COUNT_MIN and not frames
-                columns = msgspec.msgpack.encode(kept) if is_packed else kept
+                part = slice(place, end)
+                columns = ended.started_s[part], ended.completed_s[part], items[part]
                 submission.take_slice(
-                    SliceAnswer(first, first + count, engine_id, now_s, retries, head, columns)
+                    SliceAnswer(first, first + count, engine_id, now_s, retries, head, *columns)
                 )
                 self.awaited.end_in_map(submission, count)
             place = end

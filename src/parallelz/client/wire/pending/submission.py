@@ -259,9 +259,9 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         for index in itertools.filterfalse(holds.get, indices):
             answer = several[index]
             if isinstance(answer, SliceAnswer):
-                items, place = answer.columns[2], index - answer.first
-                if isinstance(answer.kept, tuple) and size_of(items[place]) >= PACKED_BYTES_MIN:
-                    items[place] = FREED
+                items, place = answer.items, index - answer.first
+                if isinstance(items, list) and size_of(items[place]) >= PACKED_BYTES_MIN:
+                    items[place] = FREED  # type: ignore[call-overload]
             elif answer is not None and answer.status == "ok" and answer.buffers:
                 several[index] = msgspec.structs.replace(answer, data=b"", buffers=(FREED,))
 
