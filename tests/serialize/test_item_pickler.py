@@ -18,7 +18,7 @@ from parallelz.protocol.slices import ITEM_BYTES_MAX, payload_of
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.class_cache import load_head
 from parallelz.serialize.item_loader import are_plain, load_calls, load_items
-from parallelz.serialize.item_pickler import ItemPickler, packed
+from parallelz.serialize.item_pickler import ItemPickler
 from parallelz.serialize.references import Reference
 
 np = pytest.importorskip("numpy")
@@ -54,7 +54,7 @@ values = st.recursive(
 
 
 def unshared(pickled: Any) -> Any:
-    return packed(pickled, lambda parts: None)
+    return pickled if isinstance(pickled, bytes) else memoryview(b"".join(pickled))
 
 
 def shape_of(value: Any, depth: int = 0) -> Any:
@@ -118,7 +118,7 @@ def test_objects_keep_what_only_newer_protocols_store(value: object) -> None:
     results, calls = ItemPickler(has_head=True), ItemPickler()
     loaded = load_items([results.dump(value) for _ in range(4)])
     items = [calls.dump((payload.PLAIN, (value,), {})) for _ in range(4)]
-    loaded += (args[0] for _, args, _ in load_calls(items, 0))
+    loaded += (args[0] for args in load_calls(items, 0))
     assert [*map(repr, loaded)] == [repr(value)] * 8
 
 
@@ -163,7 +163,7 @@ def test_calls_load_like_single_ones(different: list[Any], repeats: list[int]) -
     items = [unshared(pickler.dump((payload.PLAIN, (each,), {}))) for each in arguments]
     calls = [*load_calls(items, 1)]
     for call, item in zip(calls, items[1:], strict=True):
-        assert shape_of(call[1]) == shape_of(payload.load(*payload_of(item))[1])
+        assert shape_of(call) == shape_of(payload.load(*payload_of(item))[1])
 
 
 @pytest.mark.parametrize("padding", [0, 10_000, 100_000])
@@ -175,7 +175,7 @@ def test_a_class_that_only_the_last_item_has_is_noticed(padding: int) -> None:
         return [*load_calls([*map(unshared, items)], 1)][-1]
 
     assert last_call(Reference("x")) is None  # `Runner` resolves it
-    assert not last_call([np.zeros(2), Fraction(1)])[1][0][0].flags.writeable
+    assert not last_call([np.zeros(2), Fraction(1)])[0][0].flags.writeable
 
 
 def _stop() -> None:
@@ -196,6 +196,6 @@ def test_stop_iteration_while_unpickling_shifts_no_item(padding: int, place: int
     items = [*map(pickler.dump, calls)]
     loaded = [*load_calls(items, 0)]
     assert loaded[place] is None
-    assert all(each in (None, call) for each, call in zip(loaded, calls, strict=True))
+    assert all(each in (None, call[1]) for each, call in zip(loaded, calls, strict=True))
     with pytest.raises((StopIteration, pickle.UnpicklingError)):
         load_items(items)

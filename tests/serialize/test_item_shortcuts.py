@@ -10,12 +10,15 @@ from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.protocol.slices import payload_of
 from parallelz.serialize import payload
 from parallelz.serialize.item_loader import load_calls
-from parallelz.serialize.item_pickler import ItemPickler, packed, start_of_arrays
+from parallelz.serialize.item_pickler import ItemPickler, start_of_arrays
 from parallelz.serialize.item_pickler import dump_flat as dump
 
 
 def items_of(values, pickler):
-    return [packed(pickler.dump(value), lambda parts: None) for value in values]
+    return [
+        pickled if isinstance(pickled, bytes) else memoryview(b"".join(pickled))
+        for pickled in map(pickler.dump, values)
+    ]
 
 
 def seen(array):
@@ -33,7 +36,8 @@ def calls_with(arguments):
 def test_flat_calls_load_together_and_alone(arguments: list[object]) -> None:
     calls = calls_with(arguments)
     items = dump(calls)
-    assert repr([*load_calls(items, 0)]) == repr([*map(payload.load, items)]) == repr(calls)
+    assert repr([*map(payload.load, items)]) == repr(calls)
+    assert repr([*load_calls(items, 0)]) == repr([args for _, args, _ in calls])
 
 
 @pytest.mark.parametrize(
@@ -56,7 +60,7 @@ def test_rows_of_an_array_arrive_like_single_arrays(dtype: str, shape: tuple[int
         rows = [whole[number, ...] for number in range(6)]
         expected = [seen(payload.load(*payload.dump(row))) for row in rows]
         calls = load_calls(items_of(calls_with(rows), ItemPickler()), 0)
-        assert [seen(args[0]) for _, args, _ in calls] == expected
+        assert [seen(args[0]) for args in calls] == expected
         results = items_of(rows, ItemPickler(has_head=True))
         assert [seen(payload.load(*payload_of(item))) for item in results] == expected
 

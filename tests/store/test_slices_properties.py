@@ -19,7 +19,7 @@ from simulation.dict_store import DictStore
 from parallelz.client.performance import past_run
 from parallelz.ids import EngineId, TaskId, number_of
 from parallelz.protocol.messages import BatchEnded, ErrorInfo, SubmitMap, TaskOptions
-from parallelz.protocol.slices import RangeCalls, without_frames
+from parallelz.protocol.slices import Pickles, RangeCalls, for_message
 from parallelz.store import record
 from parallelz.store.choice import NO_LIMITS, HistoryOptions
 from parallelz.store.interface import Run
@@ -36,15 +36,16 @@ IDS = [tid(SINGLE), *(tid(first + n) for first in FIRSTS for n in range(LENGTHS[
 SIZES = {"small": 3, "wide": 8000, "large": 9000, "frames": 50}
 
 
-def items_of(kind: str, numbers: Any) -> list[Any]:
-    """Return payloads that differ from each other, and are no valid text."""
+def items_of(kind: str, numbers: Any) -> Any:
+    """Return payloads that differ from each other, and are no valid text; and their frames."""
     items = [b"\x80\0%d" % number + b"\xff\0" * (SIZES[kind] // 2) for number in numbers]
-    return [memoryview(x) if kind == "frames" and n % 3 else x for n, x in enumerate(items)]
+    joined = Pickles.of(map(len, items), memoryview(b"".join(items)))
+    return for_message(joined if kind == "frames" else items)
 
 
 def decoded(raw: msgspec.Raw, frames: list[Any]) -> Record:
-    (found,) = record.with_their_frames([raw], iter(frames))
-    return found.whole(as_views=False) if frames else record.decode(found)
+    (found,) = record.unpacked(record.decode(raw), frames)
+    return found
 
 
 def a_map(first: int, kind: str = "small", label: str = "") -> Record:
@@ -52,14 +53,14 @@ def a_map(first: int, kind: str = "small", label: str = "") -> Record:
     if kind == "range":
         items = RangeCalls(first, -7, count)
     else:
-        items, frames = without_frames(items_of(kind.replace("omitted", "small"), range(count)))
+        items, frames = items_of(kind.replace("omitted", "small"), range(count))
     options = TaskOptions(label=label) if label else None
     message = SubmitMap(first, F, 1.0 + first, items, options, frame_count=len(frames))
     return decoded(record.submitted(ME, message, "f", frames, 2.0, kind != "omitted"), frames)
 
 
 def ends(numbers: Any, kind: str = "small", head: bytes = b"", ended_s: float = 4.0) -> Record:
-    data, frames = without_frames(items_of(kind, numbers))
+    data, frames = items_of(kind, numbers)
     times_s = [[number + part for number in numbers] for part in (0.25, 0.5)]
     listed = [] if isinstance(numbers, range) else numbers
     message = BatchEnded(numbers[0], EngineId(0), *times_s, data, 1, listed, head, len(frames))
@@ -333,7 +334,7 @@ def test_the_size_limit_takes_the_data_of_old_slices_and_spares_pending_ones(new
     with contextlib.closing(new_twins().store) as store:
         for first in range(0, count * length, length):
             numbers = range(first, first + length)
-            message = SubmitMap(first, F, 1.0, items_of("small", numbers))
+            message = SubmitMap(first, F, 1.0, items_of("small", numbers)[0])
             store.apply([record.decode(record.submitted(ME, message, "f", (), 2.0))])
             if first:
                 store.apply([ends(numbers, "wide")])

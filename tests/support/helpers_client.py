@@ -100,7 +100,7 @@ class ThreadEngine(threading.Thread):
             case RunTask():
                 self._queue.append((message, buffers))
             case RunBatch():
-                items = with_frames([*message.items], buffers, message.sizes)
+                items = with_frames(message.items, buffers)
                 for number, item in zip(message.each_number, items, strict=True):
                     data, frames = payload_of(item)
                     task_id = task_id_of(message.session_id, number)

@@ -116,7 +116,12 @@ class FakeController:
                 continue
             assert line is not None
             end = start + getattr(message, "frame_count", 0)
-            for each in message.singles() if isinstance(message, BatchFinished) else [message]:
+            is_batch = isinstance(message, BatchFinished)
+            for each in (
+                [message.single(at)[0] for at in range(len(message.data))]
+                if is_batch
+                else [message]
+            ):
                 self.said.append((line.hello.link, each, buffers[start:end]))
             start = end
         if envelope.number:

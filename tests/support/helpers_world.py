@@ -313,7 +313,7 @@ class Cluster:
         results = self.engines[number].results
         message = _first_batch(results) if together else None
         if message is not None:
-            for result in message.singles():
+            for result, _ in map(message.single, range(len(message.data))):
                 assert results.pop(0) == result
                 self._note_report(number, result)
             self.feed(message, engine_session(number))

@@ -274,9 +274,8 @@ class Tasks:
         items: Items
         match message:
             case SubmitMap():
-                first, items = message.first_number, with_frames(message.items, buffers)
-                if isinstance(items, list):
-                    items = items.copy()  # the original is still to be recorded
+                first = message.first_number
+                items = with_frames(message.items, buffers)[:]  # the original is to be recorded
                 buffers = ()
                 if items and self._scheduler.takes_whole(message, client):
                     work = Work(message.digest, definition, items, len(items))

@@ -280,7 +280,7 @@ def sizes_of(items: Items) -> list[int]:
 
 
 def item_of(data: bytes) -> Buffer:
-    """Return an item that has arrived: bytes only if it is a pickle that fits into a message."""
+    """Return an item that has arrived: as bytes if it is a pickle that fits a message."""
     is_small = len(data) < INLINE_BYTES_MAX and data.startswith(pickle.PROTO)
     return data if is_small else memoryview(data)
 

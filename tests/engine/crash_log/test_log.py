@@ -18,6 +18,8 @@ from parallelz.engine.crash_log.log import (
     SLOTS_COUNT,
     CrashLog,
     Phase,
+    Series,
+    slot_of,
 )
 from parallelz.engine.crash_log.plain_result import PlainResult
 from parallelz.ids import SessionId, TaskId
@@ -211,12 +213,14 @@ def test_each_result_is_read_with_its_head_while_chunks_are_reused(
     with contextlib.closing(CrashLog()) as started:
         expected, settled_count = [], 0
         for number, (head, size, open_count) in enumerate(steps):
-            data = bytes([number]) * size
+            data = b"\x80" + bytes([number]) * (size - 1)
             start = started.add(SessionId("a"), number)
-            started.finish_plain(start, 1, PlainResult(1.0, 2.0, data, head))
-            expected.append(head + data)
+            started.begin(Series(start, start - 1, 1, 1.0, head, is_large=True), 1, size)
+            started.cells["q"][slot_of(start)] = started.append([data])
+            started.completed_s[slot_of(start)] = 2.0
+            expected.append(head + data if size == 1 else data)  # large ones have their own
             started.settle(settled_count := max(settled_count, start - open_count))
-        found = [message.data for message, _ in started.finished(pytest.fail)]
+        found = [m.data or frames[0] for m, frames in started.finished(pytest.fail)]
         assert found == expected[settled_count:]
 
 

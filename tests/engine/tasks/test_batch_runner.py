@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import random
 import sys
 import time
 from collections.abc import Callable, Iterator
+from types import SimpleNamespace
 
 import pytest
 
@@ -21,6 +23,8 @@ from parallelz.serialize import payload
 from parallelz.serialize.functions.cache import DefinitionCache
 from parallelz.serialize.functions.definitions import FunctionTable
 from parallelz.serialize.item_pickler import ItemPickler
+from parallelz.transport.pool import Pool
+from parallelz.transport.shared_memory import Leases
 
 ME = SessionId("me")
 
@@ -28,13 +32,14 @@ ME = SessionId("me")
 class Stage:
     """An engine's main thread, without its connections."""
 
-    def __init__(self) -> None:
+    def __init__(self, room_for=lambda nbytes: None) -> None:
         main = Main()
         self.functions = FunctionTable(main.names)
         self.queue = WorkQueue()
         self.started = CrashLog()
         self.runner = Runner(main)
-        self.batch_runner = BatchRunner(self.runner, self.started, Results(self.queue))
+        self.results = Results(self.queue)
+        self.batch_runner = BatchRunner(self.runner, self.started, self.results, room_for)
 
     def begin(self, function: Callable[[int], object], count: int) -> QueuedBatch:
         """Queue a batch that calls a function with numbers from 0."""
@@ -159,15 +164,51 @@ def test_results_with_classes_and_frames_outlive_the_engine(stage: Stage) -> Non
 
 
 def test_a_series_in_the_crash_log_keeps_each_result_and_its_times(stage: Stage) -> None:
-    count = 300  # their results fill more than one chunk
-    batch = stage.begin(lambda x: bytes([x % 256]) * (x * 50), count)
+    count = 250  # their results fill more than one chunk
+    batch = stage.begin(lambda x: bytes([x % 256]) * (x * 70), count)
     while batch.left_count:
         assert stage.batch_runner.run(batch, 60.0) is None
     stage.started.settle(7)  # the first results of the series
-    assert stage.plain() == [bytes([x % 256]) * (x * 50) for x in range(7, count)]
+    assert stage.plain() == [bytes([x % 256]) * (x * 70) for x in range(7, count)]
     finished = [each for each, _ in stage.started.finished(pytest.fail)]
     assert [each.task_id for each in finished] == [f"me-{x}" for x in range(7, count)]
     assert [each.started_s for each in finished[1:]] == [x.completed_s for x in finished[:-1]]
+
+
+KINDS = [7, -(2**63), 2**63, 0.5, float("inf"), True, None, "a", b"b" * 3000, [b"c" * 400_000]]
+
+
+@pytest.mark.parametrize("memory", ["shared", "none", "full"])
+@pytest.mark.parametrize("seed", range(6))
+def test_messages_and_the_crash_log_have_the_same_results(tmp_path, monkeypatch, memory, seed):
+    monkeypatch.setattr("parallelz.transport.pool.USED_MAX", 1.0)
+    if memory == "full":
+        monkeypatch.setattr("parallelz.transport.pool.write_parts", lambda *args: 1)
+    draw, before = random.Random(seed), sys.modules["__main__"]
+    values = [each for _ in range(15) for each in [draw.choice(KINDS)] * draw.choice([1, 1, 5])]
+    pool, leases, sent = Pool(tmp_path, ME), Leases(tmp_path), []
+    stage = Stage() if memory == "none" else Stage(pool.room_for)
+    link = SimpleNamespace(link="bulk", put_count=1, put=lambda *item: sent.append(item))
+
+    def report_sometimes():  # as the I/O thread does while a task runs
+        if draw.random() < 0.2:
+            stage.results.put_on(link)
+
+    stage.runner.after_task.append(report_sometimes)
+    try:
+        batch = stage.begin(lambda x: values[x], len(values))
+        while batch.left_count:
+            assert stage.batch_runner.run(batch, draw.choice([0.0, 60.0])) is None
+        stage.results.put_on(link)
+        told = [m.single(at, frames) for m, frames in sent for at in range(len(m.data))]
+        assert told == stage.started.finished(leases.take)
+        assert [each.task_id for each, _ in told] == [f"me-{x}" for x in range(len(values))]
+        loaded = [payload.load(each.data, frames) for each, frames in told]
+        assert [(type(x), x) for x in loaded] == [(type(x), x) for x in values]
+    finally:
+        sys.modules["__main__"] = before
+        for each in (stage.started, leases, pool):
+            each.close()
 
 
 class Watched:

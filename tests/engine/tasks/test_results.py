@@ -53,7 +53,7 @@ def test_a_batch_stands_for_the_messages_of_its_tasks(order: list[int]) -> None:
     results.put_on(link)
     ((batch, _),) = link.items
     assert isinstance(batch, BatchFinished)
-    assert batch.singles() == [
+    assert [batch.single(place)[0] for place in range(len(order))] == [
         TaskFinished(TaskId(f"me-{n}"), "ok", n, n + 0.5, b"%d" % n, run=1) for n in order
     ]
 

@@ -26,6 +26,7 @@ from parallelz.protocol.messages import (
     StoreTrouble,
     SubmitMap,
 )
+from parallelz.protocol.slices import Pickles
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.folding import AGE_S, ENTRY_BYTES_MAX, QUIET_S
 from parallelz.store.interface import Journaled, RecordError, Run
@@ -121,13 +122,12 @@ LARGE = [bytes([number]) * 20_000 for number in range(1, 5)]
 
 
 def tell_large(recorder: Recorder, now_s: float, first: int = 0) -> None:
-    """Record a map whose arguments and results are frames of two items each."""
-    frames, sizes = [LARGE[0] + LARGE[1], LARGE[2] + LARGE[3]], [[20_000] * 2] * 2
-    empty, times_s = [b""] * 4, [1.0] * 4
-    sent = SubmitMap(first, F, 1.0, empty, frame_count=2, sizes=sizes)
-    ended = BatchEnded(first, 0, times_s, times_s, empty, frame_count=2, sizes=sizes)
+    """Record a map whose arguments and results are frames."""
+    frames, items, times_s = [b"".join(LARGE)], Pickles.of(map(len, LARGE), b""), [1.0] * 4
+    sent = SubmitMap(first, F, 1.0, items, frame_count=1)
+    ended = BatchEnded(first, 0, times_s, times_s, items, frame_count=1)
     records = [SubmissionRecord("me", sent, "f", 1.0), BatchEndRecord("me", ended, "e", 2.0)]
-    assert recorder.handle([StoreRecords([*map(encode, records)], 4)], now_s, frames * 2) == []
+    assert recorder.handle([StoreRecords([*map(encode, records)], 2)], now_s, frames * 2) == []
 
 
 def payloads(path: Path) -> list[tuple[bytes, bytes]]:

@@ -252,7 +252,6 @@ class CrashLog:
 
     def append(self, parts: Sequence[Frame]) -> int:
         """Add a pickle to the series; return the position after it, or 0 without room."""
-        self._end_series()
         if self._position + sum(map(len, parts)) > self._end:
             return 0
         self._position = write_parts(self.fd, parts, self._position)

@@ -8,6 +8,7 @@ fail, print something, or return what `ItemPickler` leaves to it.
 
 from __future__ import annotations
 
+import pickle
 import time
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice, repeat
@@ -233,7 +234,7 @@ class BatchRunner:
                 or runner.is_disturbed
                 or (is_kept and data and _is_large(data))
             ):
-                return number, self._concluded(task, data or dump(value), started_s)
+                return number, self._concluded(task, data or pickle.dumps(value), started_s)
             if data is None:
                 cells[slot] = value
             elif (
@@ -285,21 +286,18 @@ class BatchRunner:
         if series.is_large:
             self._results.hold_buffers = True
             series.placed = self._room_for(nbytes)
-        limit = log.begin(series, len(numbers), nbytes)
+        limit = log.begin(series, len(numbers), nbytes + 2 * PACKED_BYTES_MIN)
         if series.code:
             return _no_room, 0, 0
+        if limit:
+            return _no_room, series.start + log.write(parts[0]), limit - PACKED_BYTES_MIN
         if series.placed is not None:
             if end := series.placed.append(parts):
                 return series.placed.append, end, 0
             series.placed = None  # the shared memory is full after all
             log.begin(series, len(numbers), nbytes)
-        if limit:
-            return _no_room, series.start + log.write(parts[0]), limit - PACKED_BYTES_MIN
-        return log.append if series.is_large else self._append_small, log.append(parts), 0
-
-    def _append_small(self, parts: Sequence[Frame]) -> int:
-        is_small = len(parts) == 1 and len(parts[0]) < PACKED_BYTES_MIN
-        return self._started.append(parts) if is_small else 0
+        series.is_large = True
+        return log.append, log.append(parts), 0
 
     def _quick_calls(
         self, batch: QueuedBatch, place: int, period_s: float
