@@ -112,7 +112,7 @@ class Part:
         if isinstance(fate, _Success):
             record, places = fate.record, slice(start + fate.shift, end + fate.shift)
             ended = record.message
-            self.results, self.head = ended.data[places], ended.head
+            self.results, self.head = cast("list[bytes]", ended.data[places]), ended.head
             self._times_s = [ended.started_s[places], ended.completed_s[places]]
             nbytes = sum(map(len, self.results)) + len(self.head)
             where = (ended.engine_id, record.engine_uuid or None, record.ended_s)
@@ -236,7 +236,7 @@ class _SliceWriter:
         made = Slice(client, first, count, rowid)
         made.fates = [None] * count
         made.shared = (self._tables.run, *map_values(record))
-        made.arguments = None if record.sizes else message.items
+        made.arguments = None if record.sizes else cast("Arguments", message.items)
         if not isinstance(message.items, RangeCalls) or record.sizes:
             made.sizes = record.sizes or [*map(len, message.items)]
         insort(self._slices.setdefault(client, []), made, key=_first_of)

@@ -160,6 +160,7 @@ class BatchRunner:
         output.is_touched = output.is_used
         began_s = time.monotonic()
         number, outcome = self._run_each(batch, task, period_s)
+        self._results.begin(None)  # so that the series holds no shared memory
         end_streams()
         self._pickler.release()
         self._ended = (id(batch.function), number)

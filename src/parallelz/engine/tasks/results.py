@@ -213,8 +213,10 @@ class Results:
         if buffers:
             self.hold_buffers = True
 
-    def begin(self, latest: ResultList | LoggedResults, now_s: float | None = None) -> None:
-        """Add results to those in hand that are still to come."""
+    def begin(
+        self, latest: ResultList | LoggedResults | None, now_s: float | None = None
+    ) -> None:
+        """Add results to those in hand that are still to come; None: no more will."""
         with self._lock:
             self._close_latest(now_s)
             self._latest = latest
