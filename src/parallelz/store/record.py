@@ -45,8 +45,8 @@ from parallelz.settings import PAYLOAD_BYTES_MAX, UNCLAIMED_BYTES_MAX
 VERSION = 3
 """The version of records in a journal, including the messages in them.
 
-When the first change after a release breaks that release's records, increase this, and describe
-those records in `sqlite.old_journal`. The stored files in tests/releases notice such a change.
+When the first change after a release breaks that release's records, increase this, and convert
+those records in `sqlite.store`. The stored files in tests/releases notice such a change.
 """
 
 RECORD_BYTES_MAX = 16 * 1024 * 1024
