@@ -341,9 +341,9 @@ def test_the_size_limit_takes_the_data_of_old_slices_and_spares_pending_ones(new
         while store.cull(HistoryOptions(max_bytes=4_000_000), 10.0):
             pass
         tasks = store.query({}, ["status", "data", "payload"], order=[], limit=None)
-        assert pending_in(store) == [*enumerate(items_of("small", range(length)))]
+        assert pending_in(store) == [*enumerate(items_of("small", range(length))[0])]
     assert [task["status"] for task in tasks[length:]] == ["ok"] * (count - 1) * length
     kept = [task["data"] for task in tasks if task["data"] is not None]
     assert 1_000_000 < sum(map(len, kept)) <= 4_000_000
-    assert kept == items_of("wide", range(len(tasks) - len(kept), len(tasks)))
+    assert kept == items_of("wide", range(len(tasks) - len(kept), len(tasks)))[0]
     assert all(task["payload"] is None for task in tasks[length : -len(kept)])

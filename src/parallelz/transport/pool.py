@@ -102,8 +102,9 @@ class Placed:
     def __del__(self) -> None:
         self._released.append(self.segment)
 
-    def append(self, parts: Sequence[Frame]) -> int:
+    def append(self, data: bytes | Sequence[Frame]) -> int:
         """Write at the `end`, and return the new one; 0 if there is no room."""
+        parts = (data,) if isinstance(data, bytes) else data
         segment, end = self.segment, self.end + sum(map(len, parts))
         try:
             if end > segment.nbytes or write_parts(segment.fd, parts, self.end) < end:

@@ -250,8 +250,9 @@ class CrashLog:
         self._is_in_series = True
         return self._mapped_end
 
-    def append(self, parts: Sequence[Frame]) -> int:
+    def append(self, data: bytes | Sequence[Frame]) -> int:
         """Add a pickle to the series; return the position after it, or 0 without room."""
+        parts = (data,) if isinstance(data, bytes) else data
         if self._position + sum(map(len, parts)) > self._end:
             return 0
         self._position = write_parts(self.fd, parts, self._position)

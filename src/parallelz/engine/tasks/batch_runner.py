@@ -23,7 +23,7 @@ from parallelz.engine.tasks.kept_results import KeptResults
 from parallelz.engine.tasks.results import LoggedResults, Results
 from parallelz.engine.tasks.runner import Outcome, Runner
 from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
-from parallelz.protocol.buffers import INLINE_BYTES_MAX, Frame
+from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.protocol.slices import CODES, PACKED_BYTES_MIN, Pickles, payload_of
 from parallelz.serialize.item_loader import GROUP_COUNT, Loaded, load_calls
 from parallelz.serialize.item_pickler import ItemPickler, Pickled
@@ -35,9 +35,6 @@ TURN_COUNT_MIN = 256  # a turn prepares for so many tasks, or for more after a l
 CELL_MIN, CELL_MAX = -(2**63), 2**63 - 1
 PICKLER_AGE_S = 0.25  # then it forgets classes that later results may not need
 
-Append = Callable[[Sequence[Frame]], int]
-"""Adds a pickle to a series; returns the position after it, or 0 without room."""
-
 
 class LastTask(NamedTuple):
     """A task whose outcome is not a plain result."""
@@ -47,9 +44,9 @@ class LastTask(NamedTuple):
     outcome: Outcome
 
 
-def _is_large(pickled: Pickled) -> bool:
+def _is_large(pickled: Pickled | None) -> bool:
     """Return whether a result is worth keeping on its host."""
-    return not isinstance(pickled, bytes) and sum(map(len, pickled)) >= INLINE_BYTES_MAX
+    return isinstance(pickled, list) and sum(map(len, pickled)) >= INLINE_BYTES_MAX
 
 
 def _is_number(value: Any) -> bool:  # noqa: ANN401 - any result
@@ -57,8 +54,24 @@ def _is_number(value: Any) -> bool:  # noqa: ANN401 - any result
     return type(value) is float or (type(value) is int and CELL_MIN <= value <= CELL_MAX)
 
 
-def _no_room(parts: Sequence[Frame]) -> int:
+def _no_room(pickled: Pickled) -> int:
     return 0
+
+
+class _Writing(NamedTuple):
+    """How the next results get into a series."""
+
+    series: Any = None
+    head: bytes | None = None
+    kind: Any = None  # of its numbers
+    cells: Any = None
+    append: Callable[[Pickled], int] = _no_room  # see `CrashLog.append`
+    position: int = 0  # and `limit`: for `CrashLog.write`
+    limit: int = 0
+
+
+_NO_SERIES = _Writing()
+_NOT_LOADED: tuple[Any, Iterator[Loaded]] = (None, repeat(None))
 
 
 class BatchRunner:
@@ -187,24 +200,19 @@ class BatchRunner:
             self._pickler.reset()
             self._reset_s = now_s
 
-    def _run_each(  # noqa: C901, PLR0912, PLR0915 - each further call would slow down all tasks
+    def _run_each(  # noqa: C901, PLR0912 - each further call would slow down all tasks
         self, batch: QueuedBatch, task: QueuedTask, period_s: float
     ) -> tuple[int, Outcome | None]:
         """Return the number of the last start, and its outcome unless that is in a series."""
         runner, pickler, log, clock = self._runner, self._pickler, self._started, time.time
         counters, write, times_s, dump = log.counters, log.write, log.completed_s, pickler.dump
         numbers, after_task, is_kept = batch.numbers, runner.after_task, self._is_kept
-        calls: Iterator[Loaded] = repeat(None)
-        function: Any = None
-        series: Any = None
-        kind: Any = None  # of the numbers in `series`
-        cells: Any = None
-        data: Any
-        append: Append = _no_room
-        number, slot, head = log.count, slot_of(log.count + 1), b""
-        position = limit = 0  # for `write`
+        function, calls = _NOT_LOADED
+        series, head, kind, cells, append, position, limit = _NO_SERIES
+        number, slot = log.count, slot_of(log.count + 1)
         began_s = started_s = clock()
         end_s = began_s + period_s
+        data: Any
         for place in islice(batch.places, len(self._expected)):
             counters[0] = number = number + 1
             task.number = numbers[place]
@@ -223,6 +231,8 @@ class BatchRunner:
                         data = None
                     elif (data := dump(value)) is None:
                         return number, runner.succeed(task, value, started_s)
+                    elif pickler.head is not head:
+                        append, limit = _no_room, 0
                     for each in after_task:
                         each()
                     runner.running = None
@@ -230,37 +240,19 @@ class BatchRunner:
                     return number, runner.fail(task, error, started_s)
             except BaseException as error:  # noqa: BLE001 - an interrupt hit our own code
                 return number, runner.give_up(task, error, started_s)
-            if (
-                output.is_touched
-                or runner.is_disturbed
-                or (is_kept and data and _is_large(data))
-            ):
+            if output.is_touched or runner.is_disturbed or (is_kept and _is_large(data)):
                 return number, self._concluded(task, data or pickle.dumps(value), started_s)
             if data is None:
                 cells[slot] = value
-            elif (
-                type(data) is bytes
-                and position < limit
-                and len(data) < PACKED_BYTES_MIN
-                and pickler.head is head
-            ):
+            elif position < limit and type(data) is bytes and len(data) < PACKED_BYTES_MIN:
                 cells[slot] = position = position + write(data)
-            elif pickler.head is head and (
-                end := append((data,) if type(data) is bytes else data)
-            ):
+            elif end := append(data):
                 cells[slot] = end
             else:
                 if series is None:
                     function, calls = self._quick_calls(batch, place + 1, period_s)
-                    kind = type(value) if _is_number(value) else None
-                else:
-                    kind = None
-                series = Series(
-                    number, number - 1, batch.run, started_s, pickler.head, CODES.get(kind)
-                )
-                append, position, limit = self._begin(series, batch, data)
-                cells, head = log.cells[series.code or "q"], series.head
-                cells[slot] = value if kind else position
+                writing = self._begin(batch, number, started_s, value, data)
+                series, head, kind, cells, append, position, limit = writing
             times_s[slot] = started_s = clock()
             series.last = number
             if not began_s <= started_s < end_s:
@@ -269,36 +261,36 @@ class BatchRunner:
         return number, None
 
     def _begin(
-        self, series: Series, batch: QueuedBatch, data: Pickled
-    ) -> tuple[Append, int, int]:
-        """Begin a series with a pickle, unless it has numbers.
-
-        Returns
-        -------
-        tuple
-            How to append further pickles; the position after this one; and up to which
-            position small ones may be written into the log directly.
-        """
+        self, batch: QueuedBatch, number: int, started_s: float, value: object, data: Pickled
+    ) -> _Writing:
+        """Begin a series with a result. Only the first of a turn may be one of numbers."""
         log, parts = self._started, [data] if isinstance(data, bytes) else data
-        nbytes = 0 if series.code else sum(map(len, parts))
-        numbers = self._expected[series.first - self._first_start :]
-        series.is_large = nbytes >= PACKED_BYTES_MIN or not isinstance(data, bytes)
+        kind: Any = type(value) if number == self._first_start and _is_number(value) else None
+        head, nbytes = self._pickler.head, sum(map(len, parts))
+        series = Series(number, number - 1, batch.run, started_s, head, kind and CODES[kind])
+        numbers = self._expected[number - self._first_start :]
         self._results.begin(LoggedResults(log, series, batch.session_id, numbers))
-        if series.is_large:
-            self._results.hold_buffers = True
+        if nbytes >= PACKED_BYTES_MIN or parts is data:
+            series.is_large = self._results.hold_buffers = True
             series.placed = self._room_for(nbytes)
         limit = log.begin(series, len(numbers), nbytes + 2 * PACKED_BYTES_MIN)
-        if series.code:
-            return _no_room, 0, 0
+        cells, slot = log.cells[series.code or "q"], slot_of(number)
+        if kind:
+            cells[slot] = value
+            return _Writing(series, head, kind, cells)
         if limit:
-            return _no_room, series.start + log.write(parts[0]), limit - PACKED_BYTES_MIN
-        if series.placed is not None:
-            if end := series.placed.append(parts):
-                return series.placed.append, end, 0
-            series.placed = None  # the shared memory is full after all
+            cells[slot] = series.start + log.write(parts[0])
+            return _Writing(
+                series, head, None, cells, _no_room, cells[slot], limit - PACKED_BYTES_MIN
+            )
+        if series.placed is not None and (end := series.placed.append(parts)):
+            cells[slot] = end
+            return _Writing(series, head, None, cells, series.placed.append)
+        if series.placed is not None:  # the shared memory is full after all
+            series.placed = None
             log.begin(series, len(numbers), nbytes)
-        series.is_large = True
-        return log.append, log.append(parts), 0
+        series.is_large, cells[slot] = True, log.append(parts)
+        return _Writing(series, head, None, cells, log.append)
 
     def _quick_calls(
         self, batch: QueuedBatch, place: int, period_s: float
@@ -307,7 +299,7 @@ class BatchRunner:
         defined = batch.function
         function = None if defined is None or defined.has_parts else defined.reusable
         if function is None:
-            return None, repeat(None)
+            return _NOT_LOADED
         expected_count = int(period_s / max(self._task_s, 1e-6)) + 1  # in this turn
         group_count = min(max(expected_count, 4), GROUP_COUNT)
         return function, load_calls(batch.items, place, group_count)
