@@ -51,6 +51,8 @@ def check_iterable(sequences: Sequence[object]) -> None:
         If one is not iterable. The message says which.
     """
     for number, each in enumerate(sequences, 1):
+        if type(each) in (list, tuple, range):  # the checks below take a microsecond
+            continue
         can_be_read = isinstance(each, Iterable) or hasattr(type(each), "__getitem__")
         if _is_scalar(each) or not can_be_read:
             raise TypeError(

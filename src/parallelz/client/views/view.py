@@ -246,9 +246,11 @@ class View(ABC):
 
     def marked(self, label: str | None, tags: object, **others: object) -> Self:
         """Return this view, or a copy with those of these flags that are not None."""
-        given = {"label": label, "tags": tags, **others}
-        flags = {name: value for name, value in given.items() if value is not None}
-        return self.with_flags(**flags) if flags else self
+        others["label"], others["tags"] = label, tags
+        for value in others.values():  # each map asks, and a comprehension takes longer
+            if value is not None:
+                return self.with_flags(**{k: v for k, v in others.items() if v is not None})
+        return self
 
     def _options(self) -> TaskOptions | None:
         """Return the options for a task, or None if it has none."""
