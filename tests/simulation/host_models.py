@@ -213,11 +213,16 @@ class Engine(Peer):
         if not self.is_alive or (task.task_id, task.run) in self.revoked:
             return
         self.started.append((task.task_id, task.run))
+        direct = [
+            number_of(each) for each, _ in self.started if each in self.world.client.direct
+        ]
+        assert direct == sorted(direct), "direct tasks must start in order"
         if absent := [each.key for each in inputs if isinstance(each, Marker)]:
             assert self.host.removed.issuperset(absent), f"{task.task_id} lacks its inputs"
             for key in absent:
                 self.say(t.CopyLost(key, "removed"))
-            self.say(m.TaskFinished(task.task_id, "unmet", 0, 0, retry_after_s=1, run=task.run))
+            how = {"error": m.ErrorInfo("OSError", "removed"), "retry_after_s": 1}
+            self.say(m.TaskFinished(task.task_id, "unmet", 0, 0, run=task.run, **how))
             return
         self.world.runs[task.data] += 1
         self.finish(task, [compute(task.data, inputs)])
@@ -287,6 +292,7 @@ class Client(Reader):
         super().__init__(world, "client", "head", "client", files={})
         self.expected, self.retries, self.ends = {}, {}, {}
         self.inputs = {}  # of the unfinished tasks
+        self.direct = set()
         self.held = {}  # what the program holds, by task: whether it waits for a copy
         self.results, self.losses, self.asked = {}, [], Counter()
         self.say(m.DefineFunction(DIGEST, "f"))
@@ -301,6 +307,22 @@ class Client(Reader):
         task_id = self.expect(options)
         self.say(m.SubmitTask(task_id, DIGEST, 0.0, task_id.encode(), 0, options))
         return task_id
+
+    def submit_direct(self):
+        """Send tasks to one engine, with results that are ready among their arguments."""
+        random = self.world.random
+        engine = random.choice(random.choice(self.world.living()).engines)
+        ready = [each for each in self.held if self.ends.get(each) == "ok"]
+        for _ in range(random.randint(1, 3)):
+            inputs = random.sample(ready, min(random.randint(0, 2), len(ready)))
+            options = m.TaskOptions(inputs=inputs, keep=random.random() < 0.6)
+            task_id, ids = self.expect(options), [engine.session.engine.engine_id]
+            self.direct.add(task_id)
+            self.say(
+                m.SubmitDirect(
+                    number_of(task_id), ids, DIGEST, 0.0, task_id.encode(), 0, options
+                )
+            )
 
     def expect(self, options):
         task_id = f"client-{len(self.expected)}"
@@ -380,6 +402,8 @@ class Client(Reader):
         del self.inputs[ended.task_id]
         if ended.status == "ok":
             self.take(ended.task_id, buffers)
+        elif ended.task_id in self.direct and ended.status == "engine-lost":
+            self.world.has_lost_host = True  # its engine may only have been drained
         else:
             self.losses.append(ended.error.evalue)
         for _ in range(self.asked.pop(ended.task_id, 0)):

@@ -108,7 +108,7 @@ class World:
         match message:
             case m.DefineFunction():
                 tasks.define(session, message, buffers)
-            case m.SubmitTask() | m.SubmitMap():
+            case m.SubmitTask() | m.SubmitMap() | m.SubmitDirect():
                 tasks.submit(session, message, buffers, self.now_s)
             case m.TaskFinished() | m.TasksDropped():
                 tasks.handle(message, session.id, self.now_s, buffers, places=False)
@@ -176,6 +176,8 @@ class World:
         dice = random.random()
         if dice < 0.04:
             client.submit_maps()
+        elif dice < 0.1:
+            client.submit_direct()
         elif dice < 0.45 or held is None:
             client.submit()
         elif dice < 0.6:

@@ -307,7 +307,7 @@ class Tasks:
                 options = each_options[index]
             if options is not None:
                 work.options, work.trace = options, _trace_of(message, options, index)
-                if options.inputs and not isinstance(message, SubmitDirect):
+                if options.inputs:
                     self._want(work, options.inputs, task_id_of(client, number))
 
     def _want(self, work: Work, inputs: Sequence[TaskId], task_id: TaskId) -> None:

@@ -222,13 +222,48 @@ small = lv.map_async(abs, range(1000))
 tell([small.is_worth_splitting(), sum(lv.map_sync(abs, small))])
 import warnings
 with warnings.catch_warnings(record=True) as warned:
-    rc[:].scatter("parts", on("a").map_async(np.ones, [10_000], keep=True), block=True)
+    chunks = on("a").map_async(np.ones, [1000] * 9 + [3000], chunksize=10, keep=True)
+    lv.map_sync(len, chunks)
 tell([str(each.message) for each in warned])
 """)
     assert script.hear() == 12_000
     assert script.hear() == script.hear() == [2, 2, 2]
     assert script.hear() == [False, sum(range(1000))]
     assert "copied to this process and back" in script.hear()[0]
+
+
+def test_direct_views_and_chunks_take_parts_from_their_hosts(cluster: Cluster) -> None:
+    cluster.start()
+    script = cluster.script("""
+import warnings
+warnings.simplefilter("error")
+dv, kept = rc[:], rc.load_balanced_view(keep=True)
+tell(0); input()
+parts = kept.map_async(make, range(4))
+one = parts.split()[3]
+dv.push({"x": one}, block=False), dv.scatter("mine", parts, block=False)
+tell(dv.apply_sync_bound(lambda ns: [total(ns["x"]), total(*ns["mine"])]))
+tell(dv.map_sync(total, dv.map_async(np.negative, parts, keep=True)))
+tell(lv.map_sync(total, kept.map_async(make, range(5), chunksize=2)))
+some = kept.map_async(lambda n: np.full(N, 1 / n), [1, 0, 2])
+tell([repr(each) for each in lv.map_sync(total, some, chunksize=3, return_exceptions=True)])
+try:
+    dv.apply_async(len, some.split()[1])
+except ZeroDivisionError:
+    del parts, one, some
+tell(0); input()
+""")
+    script.hear()
+    head = moved(cluster.head)
+    script.go_on()
+    assert script.hear() == [[3.0, 1.0], [3.0, 2.0], [3.0, 3.0]]
+    assert script.hear() == [0.0, -1.0, -2.0, -3.0]
+    assert script.hear() == [0.0, 1.0, 2.0, 3.0, 4.0]
+    first, failed, last = script.hear()
+    assert (first, "ZeroDivisionError" in failed, last) == ("1.0", True, "0.5")
+    script.hear()
+    assert moved(cluster.head) - head < MB
+    nothing_is_held(cluster.workers)
 
 
 def test_stopping_the_cluster_first_copies_the_results_that_are_held(cluster: Cluster) -> None:
@@ -364,15 +399,17 @@ busy = [on(host).apply_async(gated) for host in "bc"]
 again = rc.load_balanced_view()
 again.set_flags(retries=1, keep=True)
 second = again.apply_async(np.add, again.apply_async(make, 1), 1)
+direct = again.apply_async(np.ones, N)
 once = on("a", keep=True).apply_async(make, 7)
 copied = on("a", keep=True).apply_async(make, 9)
 stuck = on("a", keep=True, retries=1).apply_async(np.ones, N)
-rc.wait([second, once, stuck], 60), copied.get(60)
+rc.wait([second, direct, once, stuck], 60), copied.get(60)
 tell(once.msg_ids[0]); input()
 import warnings
 with warnings.catch_warnings(record=True) as warned:
     warnings.simplefilter("always")
     tell([on("b").apply_async(total, each).get(60) for each in (second, copied)])
+tell([rc[rc.ids[0]].apply_sync(total, direct), failure(rc[rc.ids[0]].apply_async(len, once))])
 tell([total(second.get(60)), failure(lv.apply_async(total, once)), failure(once)])
 lv.apply_async(total, stuck)
 while "no engine" not in (why := rc.why(stuck)):
@@ -384,6 +421,8 @@ tell([why, [str(each.message) for each in warned]])
     cluster.open_gate()
     script.go_on()
     assert script.hear() == [2.0, 9.0]
+    again, of_direct = script.hear()
+    assert (again, "was lost with the host a" in of_direct) == (1.0, True)
     again, of_dependent, of_get = script.hear()
     assert (again, cluster.runs()) == (2.0, [1, 1, 7, 9])
     assert f"depends on {task_id}, which was lost with the host a" in of_dependent

@@ -22,6 +22,7 @@ from parallelz.client.results.detached import DetachedResult, Shape
 from parallelz.client.results.held import (
     JOINED_HERE,
     NO_INPUTS,
+    held_among,
     is_as_sent,
     is_better_as_input,
     wait_for_copies,
@@ -908,7 +909,10 @@ class AsyncResult(Future[Any]):
             self.wait()
         if not self.ready() or self._count_failures():
             return call.is_direct  # otherwise the new task ends with the error, not the call
-        is_away = is_better_as_input(self._connection, self._notable_places())
+        tasks = self._notable_places()
+        is_away = (
+            held_among(tasks) if call.is_direct else is_better_as_input(self._connection, tasks)
+        )
         return not (is_away and is_as_sent(self._values, self._slices))
 
     # -- joining and splitting -------------------------------------------------------------

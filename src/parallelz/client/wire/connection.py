@@ -23,7 +23,7 @@ from parallelz.client.wire.closing import close_all, exit_handler
 from parallelz.client.wire.debugger import Debuggers
 from parallelz.client.wire.inbox import Inbox
 from parallelz.client.wire.open_map import OpenMap, Part, PreparedTask, slices_of
-from parallelz.client.wire.outgoing.arguments import pickling, without_partial
+from parallelz.client.wire.outgoing.arguments import OpenCall, pickling, without_partial
 from parallelz.client.wire.outgoing.call_pickler import CallPickler, Seen
 from parallelz.client.wire.outgoing.copies import Copies
 from parallelz.client.wire.outgoing.definitions import (
@@ -386,15 +386,17 @@ class Connection:
         function: Function,
         definition: Definition,
         calls: Sequence[Call],
-        ledger: Ledger | None,
         first_index: int = 0,
+        *,
+        is_direct: bool = False,
     ) -> list[PreparedTask]:
-        """Pickle calls; see `pickling` for `ledger`. Errors have the index of the call."""
+        """Pickle calls. Errors have the index of the call."""
         made: list[PreparedTask] = []
         pickler = CallPickler(self.definitions, function, calls)
         try:
             for call in calls:
-                (called, payload), found = pickling(ledger, pickler.dump, definition, call)
+                opened = OpenCall(self.ledger, is_direct=True) if is_direct else self.ledger
+                (called, payload), found = pickling(opened, pickler.dump, definition, call)
                 made.append(PreparedTask(called, self._placed(payload), found))
         except SerializationError as error:
             error.call_index = first_index + len(made)
@@ -457,9 +459,7 @@ class Connection:
             if items is None or found or joint.is_separated_by(slicer.classes):
                 with collection_paused():
                     rest = [*slicer.calls, *calls]
-                    parts = slices_of(
-                        self._dumped(function, definition, rest, self.ledger, count)
-                    )
+                    parts = slices_of(self._dumped(function, definition, rest, count))
                 yield parts
                 return
             if copied_generators:
@@ -512,23 +512,36 @@ class Connection:
         options = with_trace(options)
         definition = self.definitions.of(function)
         if (simple := dump_simple_call(call)) is not None:
-            payload = Payload(simple, ())
+            payload, found = Payload(simple, ()), None
         else:
             pickler = CallPickler(self.definitions, function, [call])
             pickler.classes = None
-            (definition, payload), _ = pickling(None, pickler.dump, definition, call)
+            opened = OpenCall(self.ledger, is_direct=True)
+            (definition, payload), found = pickling(opened, pickler.dump, definition, call)
             payload = self._placed(payload)
         self.generators.check(definition.name, [call], len(engine_ids), function)
         now_s = unix_now_s()
         with self._registration:
             count = len(engine_ids)
             submission = self._start(count, now_s, engine_ids, options, definition)
-            submission.track_buffers(payload.buffers, self.pump.nudge)
-            first = submission.first_number
-            message = direct_message(first, engine_ids, definition, now_s, payload, options)
-            self.pump.waiting.append(message)
+            task = PreparedTask(definition, payload, found)
+            self._send_direct(submission, range(count), task)
         self.pump.wake()
         return submission
+
+    def _send_direct(self, submission: Submission, indices: range, task: PreparedTask) -> None:
+        """Queue the message for those tasks of a direct submission that share a call."""
+        (definition, payload, found), options = task, submission.options
+        if found is not None:
+            options = with_inputs(options, found)
+            submission.inputs = submission.inputs or {}
+            submission.inputs.update(dict.fromkeys(indices, found.holds))
+        submission.track_buffers(payload.buffers, self.pump.nudge)
+        number, now_s = submission.first_number + indices.start, submission.submitted_s
+        ids = (submission.engine_ids or ())[indices.start : indices.stop]
+        self.pump.waiting.append(
+            direct_message(number, ids, definition, now_s, payload, options)
+        )
 
     def submit_parts(
         self,
@@ -540,20 +553,16 @@ class Connection:
         """Submit a different call to each of these engines, all or none."""
         self._check_room()
         options = with_trace(options)
-        made = self._dumped(function, self.definitions.of(function), calls, None)
+        made = self._dumped(function, self.definitions.of(function), calls, is_direct=True)
         now_s = unix_now_s()
         with self._registration:
             definition = made[0][0]
             submission = self._start(len(made), now_s, engine_ids, options, definition)
-            for index, (called, payload, _) in enumerate(made):
-                if called.digest != definition.digest:
-                    definition = called
+            for index, task in enumerate(made):
+                if task.definition.digest != definition.digest:
+                    definition = task.definition
                     self._define(definition, submission)
-                number, engine_id = submission.first_number + index, engine_ids[index]
-                submission.track_buffers(payload.buffers, self.pump.nudge)
-                self.pump.waiting.append(
-                    direct_message(number, [engine_id], definition, now_s, payload, options)
-                )
+                self._send_direct(submission, range(index, index + 1), task)
         self.pump.wake()
         return submission
 
