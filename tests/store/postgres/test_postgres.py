@@ -355,6 +355,12 @@ def test_a_map_does_not_wait_long_for_a_reader_of_the_table(
     assert len(store.history()) == len(ITEMS)
 
 
+def test_many_rows_before_and_after_a_slice_keep_their_order(store: PostgresStore) -> None:
+    before, after = (map(submission, range(n, n + writer.COPY_ROWS_MIN)) for n in (0, 105))
+    store.apply([*before, map_submission(100, ITEMS), *after, end(0)])
+    assert numbers(store.query({}, [], order=[])) == [*range(205)]
+
+
 def test_pages_count_the_tasks_of_slices(store: PostgresStore) -> None:
     store.apply([map_submission(first, [b"x"] * 1000) for first in range(0, 12_000, 1000)])
     records, rest = store.page({}, ["msg_id"], None, None)

@@ -65,10 +65,9 @@ MAKE_BATCH = (
 ).encode()
 _COPY_BATCH = f"COPY batch (place, {_NAMES}) FROM STDIN (FORMAT BINARY)".encode()
 _PUT_BATCH = (
-    "WITH taken AS (DELETE FROM batch RETURNING *) "
     f"INSERT INTO task_rows AS tasks (run, {_NAMES})"
     f" SELECT %b, {_written(_COLUMNS)}"
-    f" FROM taken ORDER BY place {_ON_CONFLICT}"
+    f" FROM batch ORDER BY place {_ON_CONFLICT}"
 ).encode()
 _PUT_ENGINE = b"""
 INSERT INTO engines (engine_uuid, engine_id, host, pid, changed, cause, info, run)
@@ -127,6 +126,7 @@ class PostgresTables:
         self.put_count = 0
         self._cursor = cursor
         self._signer = signer
+        self._has_copied = False  # the table `batch` is emptied only by the commit
 
     def slices_between(self, client: SessionId, first: int, last: int) -> Iterable[Row]:
         """See `Tables.slices_between`."""
@@ -166,6 +166,9 @@ class PostgresTables:
         tasks = [row + (None,) * (len(COLUMNS) - len(row)) for row in _task_rows(batch)]
         rows = [*map(self._signer.signed, self._mended(tasks))]
         if len(rows) >= COPY_ROWS_MIN:
+            if self._has_copied:
+                cursor.execute(b"TRUNCATE batch")
+            self._has_copied = True
             placed = ((place, *row) for place, row in enumerate(rows))
             self._copy(_COPY_BATCH, ["int4", *_COLUMN_TYPES], placed)
             cursor.execute(_PUT_BATCH, [run])
