@@ -78,13 +78,13 @@ MOVED = {
     "protocol.last_resort": "serialize.reducers.dill_fallback",
     "protocol.left_behind": "serialize.reducers.unsendable",
     "protocol.loans": "serialize.functions.loans",
-    "protocol.mapped_files": "serialize.reducers.memmap",
+    "protocol.mapped_files": "serialize.reducers.files",
     "protocol.members": "serialize.mutable_members",
     "protocol.parts": "serialize.functions.large_values",
     "protocol.payload": "serialize.payload",
     "protocol.pickled_classes": "serialize.by_value.class_cache",
     "protocol.pickling": "serialize.by_value.pickler",
-    "protocol.prefixes": "serialize.memo_prefix",
+    "protocol.prefixes": "serialize.by_value.class_cache",
     "protocol.program_settings": "serialize.modules.program_settings",
     "protocol.reducers": "serialize.reducers.table",
     "protocol.references": "serialize.references",
@@ -99,6 +99,8 @@ MOVED = {
     "client.results.failed_argument": "client.results.outcomes",
     "client.interop.node_runs": "client.views.graphs",
     "serialize.functions.task_copies": "serialize.functions.definitions",
+    "serialize.reducers.memmap": "serialize.reducers.files",
+    "serialize.reducers.open_files": "serialize.reducers.files",
 }
 """Old ``module`` or ``module:name``, and its successor, both below `parallelz`.
 

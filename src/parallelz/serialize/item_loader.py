@@ -13,8 +13,8 @@ from typing import Any, cast
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer
 from parallelz.protocol.slices import Items, Numbers, Pickles, RangeCalls, payload_of
 from parallelz.serialize import payload
+from parallelz.serialize.by_value.class_cache import prefix_in
 from parallelz.serialize.item_pickler import PLAIN_START, SMALL_BYTES_MAX, start_of_arrays
-from parallelz.serialize.memo_prefix import prefix_in
 from parallelz.serialize.payload import NUMPY_MARK, PLAIN
 from parallelz.serialize.reducers.arrays import with_fixed_arrays
 from parallelz.serialize.references import may_mention_reference

@@ -28,9 +28,8 @@ from typing import Any, ClassVar, NamedTuple, NoReturn
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Frame
 from parallelz.protocol.slices import ITEM_BYTES_MAX, PLAIN_PROTOCOL
 from parallelz.serialize import payload
-from parallelz.serialize.by_value.class_cache import Classes, head_of
+from parallelz.serialize.by_value.class_cache import Classes, head_of, prefix_of
 from parallelz.serialize.inspection import is_importable
-from parallelz.serialize.memo_prefix import prefix_of
 from parallelz.serialize.payload import SIMPLE_TYPES, Call
 from parallelz.serialize.reducers.arrays import (
     ARRAY_MAKER,
@@ -41,7 +40,7 @@ from parallelz.serialize.reducers.arrays import (
     reduce_inner_array,
     reducers_of_scalars,
 )
-from parallelz.serialize.reducers.memmap import reducers_of_mapped_files
+from parallelz.serialize.reducers.files import reducers_of_mapped_files
 from parallelz.serialize.reducers.table import reducers, serializers
 from parallelz.system.signal_errors import pass_on_signal_error
 

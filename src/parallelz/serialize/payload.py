@@ -44,9 +44,13 @@ from parallelz.protocol.buffers import (
 from parallelz.protocol.held import check_present
 from parallelz.protocol.safe_strings import brief_repr, text_of
 from parallelz.protocol.slices import PLAIN_PROTOCOL
-from parallelz.serialize.by_value.class_cache import ClassCache, Classes, arrived_class
+from parallelz.serialize.by_value.class_cache import (
+    ClassCache,
+    Classes,
+    arrived_class,
+    without_unused,
+)
 from parallelz.serialize.by_value.pickler import ByValuePickler, Link, Raw, Share, dump_linked
-from parallelz.serialize.memo_prefix import without_unused
 from parallelz.serialize.mutable_members import Memo
 from parallelz.serialize.reducers.arrays import array_type, with_fixed_arrays
 from parallelz.serialize.reducers.dill_fallback import dump_with_dill

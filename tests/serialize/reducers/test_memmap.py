@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 from parallelz.serialize.payload import dump, load
-from parallelz.serialize.reducers.memmap import copied
+from parallelz.serialize.reducers.files import copied
 
 HEADER_BYTES = 24
 COUNT = 5000  # items, which take several pages of memory

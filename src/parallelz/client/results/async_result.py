@@ -79,8 +79,7 @@ from parallelz.client.results.task_group import (
 )
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing import arguments
-from parallelz.client.wire.pending.answer import Answer
-from parallelz.client.wire.pending.submission import Hold, Submission
+from parallelz.client.wire.pending.submission import Answer, Hold, Submission
 from parallelz.errors import (
     ClientClosed,
     ClusterError,

@@ -18,9 +18,8 @@ from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.task_group import Place, submissions_of
 from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.pending.answer import Answer, SliceAnswer
 from parallelz.client.wire.pending.held_result import HeldResult
-from parallelz.client.wire.pending.submission import Submission
+from parallelz.client.wire.pending.submission import Answer, SliceAnswer, Submission
 from parallelz.errors import CannotCache
 from parallelz.ids import NOWHERE, SessionId, TaskId, parse_task_id
 from parallelz.protocol.buffers import view_of

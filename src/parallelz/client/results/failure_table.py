@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from parallelz.client.wire.pending.answer import Answer
+from parallelz.client.wire.pending.submission import Answer
 from parallelz.protocol.safe_strings import clip
 from parallelz.protocol.states import Cause, cause_of, group_failures
 

@@ -9,8 +9,8 @@ from parallelz.client.results.outcomes import engine_of
 from parallelz.client.results.slice_values import SliceValues
 from parallelz.client.results.task_group import Place
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.pending.answer import Answer
 from parallelz.client.wire.pending.held_result import HeldResult
+from parallelz.client.wire.pending.submission import Answer
 from parallelz.options.values import size_text
 from parallelz.protocol.buffers import size_of
 from parallelz.serialize.reducers.arrays import array_type

@@ -14,11 +14,10 @@ from typing import Any, NoReturn, cast
 import msgspec
 
 from parallelz import errors
-from parallelz.client.wire.pending.answer import Answer, SliceAnswer
 from parallelz.client.wire.pending.held_result import HeldResult
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.live_output import published
-from parallelz.client.wire.pending.submission import Submission
+from parallelz.client.wire.pending.submission import Answer, SliceAnswer, Submission
 from parallelz.errors import ImpossibleDependency, SerializationError
 from parallelz.former_names import advice_on
 from parallelz.ids import EngineId, TaskId

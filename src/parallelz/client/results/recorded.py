@@ -22,8 +22,7 @@ from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.outcomes import Metadata
 from parallelz.client.results.task_group import Place, deadline_of
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.pending.answer import Answer
-from parallelz.client.wire.pending.submission import Submission
+from parallelz.client.wire.pending.submission import Answer, Submission
 from parallelz.client.wire.queries import IDS_COUNT_MAX, ask_recorder_for, chunks, records_of
 from parallelz.errors import ClientClosed, ClusterError, RemoteError
 from parallelz.ids import EngineId, SessionId, TaskId

@@ -16,8 +16,8 @@ from parallelz.client.results.outcomes import Failed, is_parallelz_error, outcom
 from parallelz.client.results.recorded import STORE_ERROR, AsyncHubResult, RecordedTask, look_up
 from parallelz.client.results.task_group import Place
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.pending.answer import Answer
 from parallelz.client.wire.pending.ledger import Ledger
+from parallelz.client.wire.pending.submission import Answer
 from parallelz.client.wire.queries import IDS_COUNT_MAX, ask_recorder, chunks
 from parallelz.errors import CompositeError, RemoteError, SerializationError
 from parallelz.ids import NOWHERE, SessionId, TaskId

@@ -6,8 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from parallelz.client.results.outcomes import Failed, values_of
-from parallelz.client.wire.pending.answer import SliceAnswer
-from parallelz.client.wire.pending.submission import Submission
+from parallelz.client.wire.pending.submission import SliceAnswer, Submission
 from parallelz.system.gc_pause import collection_paused
 
 

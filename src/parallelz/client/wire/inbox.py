@@ -14,9 +14,9 @@ from parallelz.client.wire.held_results import HeldMessage, HeldResults
 from parallelz.client.wire.outgoing.definitions import Definitions
 from parallelz.client.wire.outgoing.name_conflicts import NameConflicts
 from parallelz.client.wire.outgoing.outbox import FOLLOWING, Unsent, numbers_in, pop_definitions
-from parallelz.client.wire.pending.answer import Answer
 from parallelz.client.wire.pending.held_result import HeldResult
 from parallelz.client.wire.pending.ledger import Ledger
+from parallelz.client.wire.pending.submission import Answer
 from parallelz.client.wire.pump import Pump
 from parallelz.client.wire.receipts import Receipts
 from parallelz.client.wire.widgets import WidgetViews

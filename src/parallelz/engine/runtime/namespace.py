@@ -16,7 +16,7 @@ from parallelz.engine.isolation import inheriting
 from parallelz.engine.isolation.spawning import MainName
 from parallelz.serialize.functions.initializers import forget_steps
 from parallelz.serialize.namespace.injected import current_injected_globals
-from parallelz.serialize.reducers.open_files import close_files_in
+from parallelz.serialize.reducers.files import close_files_in
 from parallelz.system.forks import flush_streams
 
 Names = dict[str, object]

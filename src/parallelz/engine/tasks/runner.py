@@ -42,7 +42,7 @@ from parallelz.serialize.modules.bundles import NO_MODULES
 from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.payload import BOUND_CHUNK, CHUNK, JOINT, PLAIN, SEEDED, Call
-from parallelz.serialize.reducers import memmap
+from parallelz.serialize.reducers import files
 from parallelz.serialize.references import (
     column_may_refer,
     may_mention_reference,
@@ -149,7 +149,7 @@ class Runner:
             data = payload.dump_small(value)
             buffers: Sequence[Buffer] = ()
             if data is None:
-                with memmap.copied():
+                with files.copied():
                     data, buffers = payload.dump(value)  # may run the user's code
             for call in self.after_task:
                 call()

@@ -24,8 +24,7 @@ from parallelz.serialize.reducers.arrays import (
     reducers_of_subclasses,
 )
 from parallelz.serialize.reducers.decorated import reducers_of_compiled
-from parallelz.serialize.reducers.memmap import reducers_of_mapped_files
-from parallelz.serialize.reducers.open_files import reducers_of_open_files
+from parallelz.serialize.reducers.files import reducers_of_mapped_files, reducers_of_open_files
 from parallelz.serialize.reducers.sentinels import reduce_sentinel
 from parallelz.serialize.reducers.shared import reducers_of_pipes
 from parallelz.serialize.reducers.tensors import reducers_of_tensors

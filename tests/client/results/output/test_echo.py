@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from parallelz.client.results.output.echo import LINES_MAX, echo_outputs
-from parallelz.client.wire.pending.answer import Answer
-from parallelz.client.wire.pending.submission import Submission
+from parallelz.client.wire.pending.submission import Answer, Submission
 from parallelz.ids import EngineId, SessionId
 from parallelz.protocol.messages import TaskEnded
 from parallelz.protocol.outputs import Outputs

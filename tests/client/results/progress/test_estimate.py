@@ -16,8 +16,7 @@ from parallelz import Client
 from parallelz.client.results.progress.bars import Bar
 from parallelz.client.results.progress.estimate import Estimate
 from parallelz.client.results.task_group import places_of
-from parallelz.client.wire.pending.answer import Answer
-from parallelz.client.wire.pending.submission import Submission
+from parallelz.client.wire.pending.submission import Answer, Submission
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import AskState, Message, Reply, TaskEnded
 from parallelz.serialize.payload import PLAIN

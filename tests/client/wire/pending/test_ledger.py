@@ -7,7 +7,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from parallelz.client.wire.open_map import OpenMap
-from parallelz.client.wire.pending import awaited
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import EngineId, SessionId, TaskId
@@ -140,6 +139,6 @@ def test_answers_find_their_map_while_another_thread_closes_an_earlier_one(monke
             unclosed.pop().close()
         return place
 
-    monkeypatch.setattr(awaited, "bisect_right", search_then_close)
+    monkeypatch.setattr("parallelz.client.wire.pending.ledger.bisect_right", search_then_close)
     ledger.end_batch(succeeded(4, 5, 6, 7))
     assert None not in later.submissions[0].answers

@@ -9,7 +9,7 @@ import pytest
 from helpers_client import TIMEOUT_S
 
 from parallelz import Client, DirectView, LoadBalancedView
-from parallelz.client.wire.pending.unretrieved import LINES_MAX
+from parallelz.client.wire.pending.submission import LINES_MAX
 
 
 def fail(what: str) -> None:

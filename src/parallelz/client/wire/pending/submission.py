@@ -4,20 +4,129 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import logging
 import operator
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import msgspec
 
-from parallelz.client.wire.pending.answer import FREED, Answer, Answers, SliceAnswer
 from parallelz.client.wire.pending.live_output import LiveTask
-from parallelz.client.wire.pending.unretrieved import UnretrievedFailures
 from parallelz.ids import EngineId, SessionId, TaskId, task_id_of
 from parallelz.protocol.buffers import Buffer, size_of
-from parallelz.protocol.messages import LiveOutput, TaskOptions
-from parallelz.protocol.slices import PACKED_BYTES_MIN
+from parallelz.protocol.messages import ErrorInfo, LiveOutput, Status, TaskEnded, TaskOptions
+from parallelz.protocol.outputs import Outputs
+from parallelz.protocol.slices import PACKED_BYTES_MIN, Items, Times, payload_of
 from parallelz.serialize.functions.definitions import Definition
+
+FREED = memoryview(b"")
+"""The only buffer of a result that nobody holds any more; see `Hold`."""
+KINDS_COUNT_MAX = 1000
+LINES_MAX = 10  # per kind of failure; then only the 100th, the 1000th and so on
+
+logger = logging.getLogger(__name__)
+
+_counts: dict[tuple[str, ...], int] = {}  # dropped results by kind of failure
+
+
+class Answer(msgspec.Struct, frozen=True, gc=False):
+    """The end of one task. Its result stays pickled until a thread needs it.
+
+    Attributes
+    ----------
+    engine_id
+        -1: the task never ran.
+    started_s, completed_s, received_s
+        Unix times: of the engine's clock, and of the clock here.
+    retries
+        Number of runs before the last one.
+    engine_uuid
+        The session of the engine. None: look it up by its id.
+    """
+
+    status: Status
+    engine_id: EngineId
+    started_s: float
+    completed_s: float
+    data: bytes
+    received_s: float
+    retries: int = 0
+    buffers: Sequence[Buffer] = ()
+    error: ErrorInfo | None = None
+    outputs: Outputs | None = None
+    engine_uuid: str | None = None
+
+    @classmethod
+    def of(
+        cls,
+        ended: TaskEnded,
+        buffers: Sequence[Buffer],
+        received_s: float,
+        engine_uuid: str | None = None,
+    ) -> Answer:
+        """Return the answer in a message."""
+        return cls(
+            ended.status,
+            ended.engine_id,
+            ended.started_s,
+            ended.completed_s,
+            ended.data,
+            received_s,
+            ended.retries,
+            buffers,
+            ended.error,
+            ended.outputs,
+            engine_uuid,
+        )
+
+
+class SliceAnswer(msgspec.Struct, frozen=True, gc=False):
+    """The ends of consecutive tasks of a map that succeeded without output.
+
+    Attributes
+    ----------
+    first, end
+        The indices of these tasks in their submission.
+    items
+        Their results: a list if they are large, so that each can be freed.
+    """
+
+    first: int
+    end: int
+    engine_id: EngineId
+    received_s: float
+    retries: int
+    head: bytes  # as in `BatchFinished`
+    started_s: list[float] | Times
+    completed_s: list[float] | Times
+    items: Items
+
+    def answer(self, index: int) -> Answer:
+        """Return the end of one of the tasks, given its index in the submission."""
+        place = index - self.first
+        data, buffers = payload_of(self.items[place], self.head)
+        times_s = (self.started_s[place], self.completed_s[place])
+        return Answer(
+            "ok", self.engine_id, *times_s, data, self.received_s, self.retries, buffers
+        )
+
+
+class Answers(Sequence[Answer | None]):
+    """The answers of several tasks. Those in slices become objects only when they are read."""
+
+    __slots__ = ("_kept",)
+
+    def __init__(self, kept: list[Answer | SliceAnswer | None]) -> None:
+        self._kept = kept
+
+    def __len__(self) -> int:
+        return len(self._kept)
+
+    def __getitem__(self, index: int) -> Answer | None:  # type: ignore[override]
+        found = self._kept[index]
+        if isinstance(found, SliceAnswer):
+            return found.answer(index % len(self._kept))
+        return found
 
 
 class BufferTracker:
@@ -340,3 +449,70 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         """Forget a watcher. Programs may wait for a moment, again and again, for days."""
         with contextlib.suppress(ValueError):
             (self.watchers or []).remove(watcher)
+
+
+# -- failures that were never retrieved ------------------------------------------------
+
+
+class UnretrievedFailures:
+    """Logs the failures of a call when it is deleted, unless they were retrieved.
+
+    The rest is logged when the program exits. Only calls with a failure have such an object, so
+    all others cost nothing.
+    """
+
+    __slots__ = ("__weakref__", "_report")
+
+    def __init__(self, name: str) -> None:
+        self._report = _Report(name)
+
+    def add(self, error: ErrorInfo | None) -> None:
+        """Record another failed task."""
+        report = self._report
+        if report.count == 0 and not report.is_seen:
+            weakref.finalize(self, report.log)
+        report.count += 1
+        report.first = report.first or error
+
+    def see(self) -> None:
+        """Record that the user has seen the failures or will be told in another way."""
+        self._report.is_seen = True
+
+
+class _Report:
+    """The failures of one call, for the log."""
+
+    __slots__ = ("count", "first", "is_seen", "name")
+
+    def __init__(self, name: str) -> None:
+        self.name = name or "a task"
+        self.count = 0
+        self.first: ErrorInfo | None = None
+        self.is_seen = False
+
+    def log(self) -> None:
+        """Log the first failure. Of many results with equal failures, log only a few."""
+        if self.is_seen or self.first is None:
+            return
+        error = self.first
+        lines = (line for line in error.traceback.splitlines() if line.startswith("  "))
+        kind = (self.name, error.ename, *lines)
+        if len(_counts) >= KINDS_COUNT_MAX:
+            _counts.clear()
+        dropped = _counts[kind] = _counts.get(kind, 0) + 1
+        text = f"{error.ename}: {error.evalue}"
+        if dropped == 1:
+            more = f" (the first of {self.count} failures)" if self.count > 1 else ""
+            logger.error(
+                "%s failed, and the program dropped its result without looking at it%s:\n%s",
+                self.name,
+                more,
+                error.traceback.rstrip() or text,
+            )
+        elif dropped <= LINES_MAX or dropped == 10 ** (len(str(dropped)) - 1):
+            logger.error(
+                "%s failed again, and its result was dropped as well (%d times so far): %s",
+                self.name,
+                dropped,
+                text,
+            )

@@ -1,9 +1,14 @@
-"""Pickles arrays that map a file (`numpy.memmap`).
+"""Pickles what stands for an open file: a `numpy.memmap`, and a dataset of xarray.
 
-If the program may write to the file through the array, tasks must, too: their writes to a copy
+If the program may write to a file through a memmap, tasks must, too: their writes to a copy
 would be lost silently. So such an argument is sent as the name of its file. All other mapped
 arrays are copied, because the receiver may be on another host, or a task may delete the file
 before the client has its result.
+
+A dataset that arrives opens its file when a task reads from it. The engine keeps the dataset
+for later tasks, and cannot know when the program closes its own. An open netCDF file is locked,
+so the program could not write it again. So engines close such files after each task; the
+dataset reopens its file when it needs it.
 """
 
 from __future__ import annotations
@@ -12,12 +17,16 @@ import contextlib
 import mmap
 import os
 import sys
+import weakref
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
+from typing import Any
 
 from parallelz.serialize.reducers.arrays import Array, array_type, reduce_inner_array
 
 _are_copied = ContextVar("are_copied", default=False)
+_managers: weakref.WeakSet[Any] = weakref.WeakSet()
+_after_task: list[Callable[[], object]] | None = None  # None: this is no engine
 
 
 @contextlib.contextmanager
@@ -87,3 +96,33 @@ def _map_again(
     array = numpy.ndarray(shape, dtype, mapped, before, strides).view(numpy.memmap)
     vars(array).update(vars(mapped))
     return array
+
+
+# -- datasets of xarray ----------------------------------------------------------------
+
+
+def close_files_in(after_task: list[Callable[[], object]]) -> None:
+    """Set the list of functions to call after each task; one is added when a file arrives."""
+    global _after_task
+    _after_task = after_task
+
+
+def reducers_of_open_files() -> dict[type, Callable[[Any], object]]:
+    """Return how to pickle the files of xarray, if it is imported."""
+    kind = getattr(sys.modules.get("xarray.backends.file_manager"), "CachingFileManager", None)
+    return {} if kind is None else {kind: lambda file: (_make, (kind, file.__getstate__()))}
+
+
+def _make(kind: Any, state: object) -> object:  # noqa: ANN401 - a class of xarray
+    manager = kind.__new__(kind)
+    manager.__setstate__(state)
+    if _after_task is not None:
+        _managers.add(manager)
+        if _close_all not in _after_task:
+            _after_task.append(_close_all)
+    return manager
+
+
+def _close_all() -> None:
+    for manager in list(_managers):
+        manager.close()
