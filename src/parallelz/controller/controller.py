@@ -17,11 +17,11 @@ import msgspec
 
 from parallelz.controller.history.recording import Recording
 from parallelz.controller.host_data.transfers import TransferMessage
-from parallelz.controller.limits import USUAL_LIMITS, ControllerLimits
 from parallelz.controller.links.sessions import Link, Session, Sessions
 from parallelz.controller.links.throttled_log import ThrottledLog
 from parallelz.controller.membership import Membership, Verdict, judge
 from parallelz.controller.memory import MemoryReturn
+from parallelz.controller.options import USUAL_LIMITS, ControllerLimits
 from parallelz.controller.outbox import Outbox
 from parallelz.controller.requests import Requests
 from parallelz.controller.restart.rejoining import Rejoining

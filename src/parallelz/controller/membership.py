@@ -18,9 +18,9 @@ import msgspec
 import psutil
 
 from parallelz.controller.history.recording import Recording
-from parallelz.controller.limits import USUAL_LIMITS, ControllerLimits
 from parallelz.controller.links.sessions import Link, Session, Sessions
 from parallelz.controller.links.throttled_log import ThrottledLog
+from parallelz.controller.options import USUAL_LIMITS, ControllerLimits
 from parallelz.controller.requests import Requests
 from parallelz.controller.tasks import Tasks
 from parallelz.core.events import ClientForgotten, EngineArrived, EngineLost, EngineReachability

@@ -15,9 +15,9 @@ from parallelz.controller.history.recording import Recording
 from parallelz.controller.history.saving import Saving
 from parallelz.controller.host_data.coordinator import HostData
 from parallelz.controller.host_data.staging import Stage
-from parallelz.controller.limits import USUAL_LIMITS, ControllerLimits
 from parallelz.controller.links.sessions import Definition, Session, Sessions
 from parallelz.controller.links.throttled_log import ThrottledLog
+from parallelz.controller.options import USUAL_LIMITS, ControllerLimits
 from parallelz.controller.run_messages import Runs
 from parallelz.controller.work import KeptResult, Work
 from parallelz.core.batch import Batch

@@ -15,7 +15,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate, islice, pairwise
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -23,10 +23,11 @@ from msgspec.structs import replace
 from parallelz.errors import SerializationError
 from parallelz.ids import Digest, SessionId
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer, Frame, size_of, view_of
-from parallelz.protocol.envelope import DECODE_ERRORS
+from parallelz.protocol.envelope import DECODE_ERRORS, Item
 from parallelz.protocol.messages import (
     BatchEnded,
     EngineInfo,
+    StoreRecords,
     SubmitDirect,
     SubmitMap,
     SubmitMessage,
@@ -186,6 +187,28 @@ def _listed(items: Items, frames: Sequence[Buffer], *, as_views: bool) -> list[A
 
 def _lacks_head(item: Frame) -> bool:
     return len(item) < INLINE_BYTES_MAX and type(item_of(bytes(item))) is bytes
+
+
+class Unencoded(NamedTuple):
+    """A record that is encoded only when it is sent, so that no task has to wait for that."""
+
+    function: Callable[..., msgspec.Raw]
+    args: tuple[object, ...]
+    frames: Sequence[Buffer] = ()  # of a slice; they travel beside the record
+
+    def encode(self) -> msgspec.Raw:
+        """Return the record."""
+        return self.function(*self.args)
+
+
+RecordItem = msgspec.Raw | Unencoded
+
+
+def message_for(records: Sequence[RecordItem]) -> Item:
+    """Return the message that sends records, and its frames."""
+    raws = [each.encode() if isinstance(each, Unencoded) else each for each in records]
+    frames = [frame for each in records if isinstance(each, Unencoded) for frame in each.frames]
+    return StoreRecords(raws, len(frames)), frames
 
 
 def with_their_frames(

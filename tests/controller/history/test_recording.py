@@ -11,8 +11,8 @@ from parallelz.controller.history.recording import (
     STUCK_S,
     Recording,
 )
-from parallelz.controller.limits import ControllerLimits
 from parallelz.controller.links.sessions import UNKNOWN_PEER, Session
+from parallelz.controller.options import ControllerLimits
 from parallelz.ids import Digest, EngineId, SessionId, TaskId, TaskIds
 from parallelz.protocol.messages import (
     AskHistory,

@@ -34,10 +34,9 @@ from parallelz.controller.history.unclaimed import (
     is_wanted_later,
     must_stay_on_engine,
 )
-from parallelz.controller.limits import USUAL_LIMITS, ControllerLimits
 from parallelz.controller.links.pending_acks import Hold, PendingAcks
-from parallelz.controller.links.record_items import RecordItem, Unencoded, message_for
 from parallelz.controller.links.sessions import Link, Session
+from parallelz.controller.options import USUAL_LIMITS, ControllerLimits
 from parallelz.ids import Digest, SessionId, TaskId, TaskIds, session_of
 from parallelz.lru import LRU
 from parallelz.options.values import size_text
@@ -63,6 +62,7 @@ from parallelz.settings import PAYLOAD_BYTES_MAX, UNCLAIMED_BYTES_MAX
 from parallelz.store import record
 from parallelz.store.argument_files import ArgumentFiles
 from parallelz.store.interface import DEFINITIONS_BYTES_MAX
+from parallelz.store.record import RecordItem, Unencoded, message_for
 from parallelz.store.rows import TASK_BYTES
 
 logger = logging.getLogger(__name__)

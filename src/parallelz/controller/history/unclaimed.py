@@ -13,7 +13,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from parallelz.controller.links.pending_acks import Hold, PendingAcks
-from parallelz.controller.links.record_items import RecordItem
 from parallelz.controller.links.sessions import Session
 from parallelz.ids import TaskId
 from parallelz.options.values import size_text
@@ -21,6 +20,7 @@ from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import SEED_TAG, TRACE_TAG, TaskEnded, TaskOptions
 from parallelz.settings import UNCLAIMED_BYTES_MAX
 from parallelz.store import record
+from parallelz.store.record import RecordItem
 
 BACKLOG_BYTES_MAX = 256 * 1024 * 1024  # for one client; engines keep the rest
 OMITTED = (

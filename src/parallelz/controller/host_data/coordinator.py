@@ -17,8 +17,8 @@ from parallelz.controller.host_data.lineage import Lineage
 from parallelz.controller.host_data.room import Room
 from parallelz.controller.host_data.staging import Stage, Staging
 from parallelz.controller.host_data.transfers import TransferMessage, Transfers
-from parallelz.controller.limits import ControllerLimits
 from parallelz.controller.links.sessions import Session, Sessions
+from parallelz.controller.options import ControllerLimits
 from parallelz.controller.work import Work
 from parallelz.core.events import Event, InputLost, InputsAwaited, PlaceBatch
 from parallelz.core.scheduler import Scheduler

@@ -15,8 +15,8 @@ import msgspec
 
 from parallelz.controller.history.spill import SpilledArguments
 from parallelz.controller.host_data.owners import Owners
-from parallelz.controller.limits import ControllerLimits
 from parallelz.controller.links.sessions import Session, Sessions
+from parallelz.controller.options import ControllerLimits
 from parallelz.core.locations import CONTROLLER, Changed, Drop, Fetch, Locations, Site, Value
 from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.buffers import Buffer, is_gone, new_block, size_of

@@ -22,9 +22,9 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import NamedTuple
 
-from parallelz.controller.links.record_items import RecordItem
 from parallelz.controller.links.sessions import Link, Session
 from parallelz.ids import SessionId, TaskId, TaskIds, parse_task_id, ranges
+from parallelz.store.record import RecordItem
 
 
 class Hold:
