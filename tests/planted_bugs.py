@@ -203,8 +203,8 @@ BUGS = [
     Bug(
         "a result that leaves its slice keeps the head",
         "protocol/messages",
-        "data and self.head + data,",
-        "data,",
+        "frames)[place], self.head)",
+        "frames)[place])",
     ),
     Bug(
         "large arguments outlive their client and the controller",
