@@ -205,3 +205,21 @@ def test_auto_runs_further_ahead_only_for_small_results_of_a_sequence(
         for _ in range(300):
             next(results)
         assert len(lv.history) - 300 in ahead
+
+
+def test_an_error_in_a_later_chunk_names_its_items(lv: LoadBalancedView) -> None:
+    results = lv.imap(inverse, [1, 1, 1, 1, 0, 1, 2], chunksize=3)
+    assert [*itertools.islice(results, 3)] == [1, 1, 1]
+    with pytest.raises(ZeroDivisionError) as raised:
+        next(results)
+    assert "It was items 3 to 5 of the map" in "".join(raised.value.__notes__)
+    assert list(results) == [0.5]
+
+
+def test_a_pool_goes_on_after_an_item_that_cannot_be_pickled(lv: LoadBalancedView) -> None:
+    with lv.client.pool() as pool:
+        results = pool.imap(bool, [0, threading.Lock(), 1, 0])
+        assert next(results) is False
+        with pytest.raises(SerializationError, match="item 1"):
+            next(results)
+        assert list(results) == [True, False]
