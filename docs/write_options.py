@@ -66,8 +66,9 @@ def _rows(section: str) -> Iterator[str]:
     for name, field in options_of(sections[section]).items():
         if shared.get(name) != field:
             keyword = "" if field.argument == name else f" (`{field.argument}=`)"
-            default = f"`{field.written_default!r}`"
-            yield f"| `{section}.{name}`{keyword} | {default} | {field.sentence} |\n"
+            default = field.option.default_means or f"`{field.written_default!r}`"
+            text = f"{field.option.text[0].upper()}{field.option.text[1:]}."
+            yield f"| `{section}.{name}`{keyword} | {default} | {text} |\n"
 
 
 def _arguments_of(struct: type[msgspec.Struct]) -> Iterable[OptionField]:

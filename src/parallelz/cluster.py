@@ -123,12 +123,11 @@ class Cluster:
         How many engines to start (default: one per core, or what the launcher suggests; 1 with
         `n_max`).
     n_max
-        Start more engines while tasks wait, up to this many, and end them when they have been
-        idle for `idle_timeout` (default: the number of engines stays the same).
+        Start more engines while tasks wait, up to this many, and end idle ones (default: the
+        number of engines stays the same).
     idle_timeout
-        Seconds without a task after which an engine ends, if there may be more than `n`. An
-        engine that has run a direct task stays, because it may hold your variables. So does one
-        that has run a task for certain engines, such as `become_dask` (default: 60).
+        Seconds without a task after which an engine beyond the first `n` ends, unless it has
+        run a task for certain engines, and so may hold your variables (default: 60).
     engines
         Launcher that starts the engines: local, mpi, ssh, slurm, pbs, sge, lsf, htcondor, srun,
         kubernetes (default: processes on this host).
@@ -170,17 +169,15 @@ class Cluster:
         How many tasks an engine may hold at a time; 0 means any number (default: enough to keep
         it busy while more tasks are on their way).
     labels
-        Words for what the engines are good for; a task can ask for engines with certain labels
-        (default: none).
+        Words by which tasks can choose these engines (default: none).
     resources
-        How much each engine has of what, such as gpu=1,mem=16; a task can ask for engines that
-        have enough (default: none).
+        Amounts that each engine has and tasks can require, such as gpu=1,mem=16 (default:
+        none).
     memory_limit
         Kill and replace an engine that uses more memory than this, such as 500MB or 2GiB
         (default: no limit).
     restart
-        Replace engines that die, after longer and longer pauses if their successors die, too
-        (default: yes).
+        Replace engines that die, with a backoff (default: yes).
     startup_file
         Python file that each engine runs first, in its namespace; an engine ends if that fails.
         The path is one on the engine's host (default: none).

@@ -4,6 +4,9 @@ The controller's tasks, transfers and core are the real ones. Engines, depots an
 models that keep to the protocol. Each connection delivers in order, and a seed decides which
 one delivers next, what the program submits, and what breaks. The controller restarts only
 while the program has no unfinished task, but amid transfers and hand-overs.
+
+Transfers break, hosts are full, drained or lost, and files vanish. Every task must end once,
+with the right value or a cause, and nothing may be held at the end.
 """
 
 from __future__ import annotations

@@ -23,25 +23,23 @@ class ControllerLimits(msgspec.Struct, frozen=True, omit_defaults=True):
     away_grace_s: Annotated[
         float,
         Option(
-            "seconds after which the controller gives up an engine on another host that it no"
-            " longer hears from. The engine's tasks end with EngineError or run again",
+            "seconds after which a silent engine on another host is given up. Its tasks end"
+            " with EngineError or run again",
             to_grace,
         ),
     ] = 15.0
     client_grace_s: Annotated[
         float,
         Option(
-            "seconds after which the controller gives up a client that it no longer hears from."
-            " The client's tasks continue, and the history keeps their results",
+            "seconds after which a silent client is given up. Its tasks continue",
             to_grace,
         ),
     ] = 60.0
     held_grace_s: Annotated[
         float,
         Option(
-            "seconds for which other hosts go on holding the large results of a client that the"
-            " controller has given up, in case it returns. Those of a client that has certainly"
-            " ended are freed at once",
+            "seconds for which hosts keep the large results of a client that was given up but"
+            " may return",
             to_grace,
         ),
     ] = 3600.0
@@ -56,8 +54,7 @@ class ControllerLimits(msgspec.Struct, frozen=True, omit_defaults=True):
     unrecorded_bytes_max: Annotated[
         int,
         Option(
-            "bytes that may wait to be written to the history; the controller does not record"
-            " what exceeds this",
+            "bytes that may wait for the history; more are not recorded",
             to_count,
         ),
     ] = 512 * 1024 * 1024
@@ -74,8 +71,7 @@ class ControllerLimits(msgspec.Struct, frozen=True, omit_defaults=True):
         int,
         Option(
             "bytes on disk for arguments over 1 MiB of programs that have ended before their"
-            " tasks, so that these tasks outlive the controller. Each file is removed when its"
-            " tasks have ended",
+            " tasks, so that these tasks outlive the controller",
             to_count,
         ),
     ] = 4 * 1024 * 1024 * 1024

@@ -66,8 +66,7 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
     labels: Annotated[
         tuple[str, ...],
         Option(
-            "words for what the engines are good for; a task can ask for engines with certain"
-            " labels",
+            "words by which tasks can choose these engines",
             to_labels,
             accepts=Sequence[str] | str,
             keyword="labels",
@@ -77,8 +76,7 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
     resources: Annotated[
         dict[str, float],
         Option(
-            "how much each engine has of what, such as gpu=1,mem=16; a task can ask for engines"
-            " that have enough",
+            "amounts that each engine has and tasks can require, such as gpu=1,mem=16",
             to_resources,
             accepts=Mapping[str, float] | str,
             keyword="resources",
@@ -99,8 +97,7 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
     restart: Annotated[
         bool,
         Option(
-            "replace engines that die, after longer and longer pauses if their successors die,"
-            " too",
+            "replace engines that die, with a backoff",
             keyword="restart",
         ),
     ] = True

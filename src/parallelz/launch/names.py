@@ -82,8 +82,7 @@ class ClusterOptions(msgspec.Struct, frozen=True):
     n_max: Annotated[
         int | None,
         Option(
-            "start more engines while tasks wait, up to this many, and end them when they have"
-            " been idle for `idle_timeout`",
+            "start more engines while tasks wait, up to this many, and end idle ones",
             to_count,
             default_means="the number of engines stays the same",
             keyword="n_max",
@@ -93,9 +92,8 @@ class ClusterOptions(msgspec.Struct, frozen=True):
     idle_timeout: Annotated[
         float,
         Option(
-            "seconds without a task after which an engine ends, if there may be more than `n`."
-            " An engine that has run a direct task stays, because it may hold your variables."
-            " So does one that has run a task for certain engines, such as `become_dask`",
+            "seconds without a task after which an engine beyond the first `n` ends, unless it"
+            " has run a task for certain engines, and so may hold your variables",
             to_seconds,
             keyword="idle_timeout",
         ),
@@ -132,9 +130,8 @@ class ClusterOptions(msgspec.Struct, frozen=True):
     stop_grace_s: Annotated[
         float,
         Option(
-            "seconds that a controller or a set of engines gets to stop before it is killed. An"
-            " engine that does not stop, because its task handles SIGTERM or holds the GIL, is"
-            " killed 3 s earlier. Batch jobs get what their system allows",
+            "seconds that a controller or a set of engines gets to stop before it is killed; a"
+            " single engine gets 3 s less. Batch jobs get what their system allows",
             to_seconds,
         ),
     ] = settings.STOP_GRACE_S
