@@ -118,7 +118,7 @@ def test_short_tasks_are_placed_ahead_in_numbers() -> None:
     play = Play(1)
     play(submit(0))
     play.finish(0, 0, duration_s=0.0)
-    assert len(placed(play(submit_map(1, 3000)))) == 2501  # 5 ms at 2 µs each
+    assert len(placed(play(submit_map(1, 12_000)))) == 10_001  # 5 ms at 0.5 µs each
 
 
 @pytest.mark.parametrize(("waiting_count", "count"), [(6, 5), (80, 54), (5000, 200)])

@@ -454,7 +454,9 @@ class Tasks:
         session.bulk.mark_dirty()
         if session.depot or self._locations.values or self.data.staging.stages:
             sender = self.data.staging.stage_of(session)
-        runs = Runs(sender)
+        runs = Runs(
+            sender, is_last=len(self._scheduler.tasks) == self._scheduler.roster.load_count
+        )
         for action in placed:
             client, number, count = action.session_id, action.number, action.count
             work = self._work[client, action.origin]

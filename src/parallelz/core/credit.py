@@ -23,9 +23,11 @@ SHORT_S = CREDIT_MAX_S / 4  # longer tasks gain nothing from more credit
 CREDIT_PER_ENGINE_S = 0.002  # so that the controller has time for the refills of all engines
 LOW_WATER = 0.6  # of the credit; engines report when half of their work is done
 BACKLOG_ROUNDS = 1.5  # the credit is so small a part of an engine's share of the waiting tasks
-PLACED_COUNT_MAX = 8000
+PLACED_COUNT_MAX = 16_384
 PARTS_MAX = 4  # in which an engine gets its credit
 PART_MIN_S = PREFETCH_S / 16  # less work is not worth waking a second engine
+MESSAGE_S = 0.0002  # what a part costs the controller
+FOLLOWING_S = 0.1  # for how long a client is believed that has announced more of a map
 SURPLUS_S = 0.02  # an engine with more work than this shares it with an idle one
 
 
@@ -47,6 +49,19 @@ def credit_s(
     return max(min(wanted_s, PLACED_COUNT_MAX * task_s), PREFETCH_S)
 
 
+def idle_part_s(following_s: float, engine_count: int) -> float:
+    """Return the least work for an idle engine, given how much of a map is still to arrive.
+
+    Spreading each slice over all engines would cost a message for every few tasks.
+    """
+    least_s = min(
+        engine_count * CREDIT_PER_ENGINE_S / 2, following_s / engine_count / PARTS_MAX
+    )
+    return max(least_s, PART_MIN_S)
+
+
 def part_count(task_s: float, waiting_count: int, taker_count: int, least_s: float) -> int:
-    """Return an engine's share of the waiting tasks, which takes at least `least_s`."""
-    return math.ceil(max(waiting_count / taker_count, least_s / task_s))
+    """Return an engine's share of the waiting tasks, which takes about `least_s` or more."""
+    # Fewer parts take longer to run, and more take longer to send.
+    least_s = max(least_s, math.sqrt(waiting_count * task_s * MESSAGE_S))
+    return max(math.ceil(waiting_count / taker_count), round(least_s / task_s), 1)

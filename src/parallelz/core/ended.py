@@ -23,6 +23,7 @@ GONE = EngineId(-2)  # it ran on an engine that is gone
 BLOCK_BITS = 1024
 FULL_BLOCK = (1 << BLOCK_BITS) - 1
 DETAILS_COUNT_MAX = 10_000
+DETAIL_BLOCKS_MAX = 1000  # if tasks end far from each other
 
 
 class End(NamedTuple):
@@ -49,9 +50,10 @@ class EndedTasks:
         self._arrived_end = 0  # no task from this number on has arrived
         self._full: set[int] = set()
         self._partial: dict[int, int] = {}
-        # Twice the engine, plus ok: of the latest tasks, and of those before them.
-        self._details: dict[int, int] = {}
-        self._earlier_details: dict[int, int] = {}
+        # By block: twice the engine, plus ok, of the latest tasks and of those before them.
+        self._details: dict[int, list[int | None]] = {}
+        self._earlier_details: dict[int, list[int | None]] = {}
+        self._details_count = 0
         self.blames: LRU[int, Blame] = LRU(DETAILS_COUNT_MAX)  # of the latest failures
 
     def arrive(self, end: int) -> None:
@@ -65,21 +67,13 @@ class EndedTasks:
 
     def add(self, number: int, engine_id: EngineId, *, ok: bool, count: int = 1) -> None:
         """Record how tasks ended; remember the details of the latest `DETAILS_COUNT_MAX`."""
-        code = 2 * engine_id + ok
-        if count == 1:
-            if number >= self._end:
-                self._end = number + 1
-            block, place = divmod(number, BLOCK_BITS)
-            self._fill(block, 1 << place)
-            self._details[number] = code
-        else:
-            self.mark(number, count)
-            self._details.update(dict.fromkeys(range(number, number + count), code))
-        if len(self._details) >= DETAILS_COUNT_MAX:
-            self._details, self._earlier_details = {}, self._details
+        self.mark(number, count, 2 * engine_id + ok)
+        self._details_count += count
+        if self._details_count >= DETAILS_COUNT_MAX or len(self._details) > DETAIL_BLOCKS_MAX:
+            self._details, self._earlier_details, self._details_count = {}, self._details, 0
 
-    def mark(self, number: int, count: int = 1) -> None:
-        """Record that consecutive tasks have ended, without details."""
+    def mark(self, number: int, count: int = 1, code: int | None = None) -> None:
+        """Record that consecutive tasks have ended; without details, unless there is a code."""
         end = number + count
         if end > self._end:
             self._end = end
@@ -87,6 +81,10 @@ class EndedTasks:
             block, place = divmod(number, BLOCK_BITS)
             length = min(end - number, BLOCK_BITS - place)
             self._fill(block, ((1 << length) - 1) << place)
+            if code is not None:
+                if (codes := self._details.get(block)) is None:
+                    codes = self._details[block] = [None] * BLOCK_BITS
+                codes[place : place + length] = [code] * length
             number += length
 
     def _fill(self, block: int, bits: int) -> None:
@@ -114,8 +112,11 @@ class EndedTasks:
 
     def details(self, number: int) -> End | None:
         """Return how a task ended, if that is still known."""
-        code = self._details.get(number, self._earlier_details.get(number))
-        return None if code is None else End(EngineId(code // 2), bool(code % 2))
+        block, place = divmod(number, BLOCK_BITS)
+        for details in (self._details, self._earlier_details):
+            if block in details and (code := details[block][place]) is not None:
+                return End(EngineId(code // 2), bool(code % 2))
+        return None
 
 
 class EndedTasksByClient:

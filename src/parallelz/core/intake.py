@@ -88,6 +88,7 @@ class Intake:
             self._warn_without_engines(source)
             return
         self._board.ended.of(source).arrive(end)
+        self._roster.expect(event.following_count, self._board.now_s)
         for number in range(first, end, BATCH_COUNT_MAX):
             count = min(BATCH_COUNT_MAX, end - number)
             batch = Batch(source, number, event.digest, event.options, None, count, first)

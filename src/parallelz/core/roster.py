@@ -34,7 +34,7 @@ LOAD_STEPS = 16  # ranks of busy engines: their load in parts of their credit
 RANK_MAX = 1_000_000
 DURATIONS_COUNT_MAX = 1024
 GONE_COUNT_MAX = 10_000
-DURATION_MIN_S = 2e-6  # a task costs its engine at least this, however short its function
+DURATION_MIN_S = 5e-7  # a task costs its engine at least this, however short its function
 DURATION_MAX_S = 1e9
 DURATION_WEIGHT = 0.2  # weight of the newest measurement in the moving average
 CAUSE_LENGTH_MAX = 1000  # of the error of an initializer
@@ -220,6 +220,7 @@ class Roster:
         self._load_count = 0  # of the tasks on all engines
         self._stocked_by: tuple[SessionId, int] | None = None  # the client and priority
         self._contested_until_s = -math.inf
+        self._following = (0, 0.0)  # tasks that a client has announced, and until when
         self._durations: LRU[Digest, float] = LRU(DURATIONS_COUNT_MAX)
         self._gone: LRU[EngineId, str] = LRU(GONE_COUNT_MAX)
         self.last_loss = ""  # which engine was lost last, and why
@@ -402,6 +403,14 @@ class Roster:
         chosen = lane.room.choose(rank_max, avoid)
         return None if chosen is None else self.engines[chosen.id]
 
+    def expect(self, count: int, now_s: float) -> None:
+        """Record that so many more tasks of a map are about to arrive."""
+        self._following = (count, now_s + credit.FOLLOWING_S)
+
+    def _following_count(self, now_s: float) -> int:
+        count, until_s = self._following
+        return count if now_s < until_s else 0
+
     def grant(
         self, engine: Engine, lane: Lane, batch: Batch, now_s: float, *, is_piped: bool
     ) -> int:
@@ -417,12 +426,16 @@ class Roster:
             engine.credit_s = engine.load_s
             return 0
         waiting_count, engine_count = lane.queue.count, len(lane.engines)
-        credit_s = PREFETCH_S
+        credit_s, following_count = PREFETCH_S, self._following_count(now_s)
         is_short = task_s <= credit.SHORT_S and not is_piped
         if is_short and (batch.count > 1 or engine.credit_s > PREFETCH_S):
             is_contested = now_s < self._contested_until_s
             credit_s = credit.credit_s(
-                task_s, waiting_count, self._load_count, engine_count, is_contested=is_contested
+                task_s,
+                waiting_count + following_count,
+                self._load_count,
+                engine_count,
+                is_contested=is_contested,
             )
             if credit_s > credit.CONTESTED_CREDIT_S:
                 self._stocked_by = (batch.session_id, batch.priority)
@@ -432,7 +445,8 @@ class Roster:
         )
         count = max(min(batch.count, room_count), 0)
         if count > 1:
-            takers, least_s = min(self._idle_count, engine_count), credit.PART_MIN_S
+            takers = min(self._idle_count, engine_count)
+            least_s = credit.idle_part_s(following_count * task_s, engine_count)
             if engine.placed:
                 takers, least_s = engine_count, credit_s / credit.PARTS_MAX
             count = min(count, credit.part_count(task_s, waiting_count, takers, least_s))
@@ -576,7 +590,8 @@ class Roster:
     def surpluses(self, now_s: float) -> list[tuple[Engine, int]]:
         """Return the busiest engines, and how many of their last tasks idle ones should get."""
         found: list[tuple[float, Engine]] = []
-        for engine in self._prefetching.values() if self._idle_count else ():
+        is_wanted = self._idle_count and not self._following_count(now_s)
+        for engine in self._prefetching.values() if is_wanted else ():
             left_s = engine.placed.count * engine.task_s - (now_s - engine.since_s)
             last = engine.placed.last
             if (
@@ -586,7 +601,14 @@ class Roster:
             ):
                 found.append((left_s, engine))
         found.sort(key=lambda each: -each[0])
-        return [(e, int(left_s / 2 / e.task_s)) for left_s, e in found[: self._idle_count]]
+        del found[self._idle_count :]
+        share = self._idle_count / (self._idle_count + len(found) or 1)
+        return [(engine, int(left_s * share / engine.task_s)) for left_s, engine in found]
+
+    @property
+    def load_count(self) -> int:
+        """How many tasks are placed on all engines."""
+        return self._load_count
 
     @property
     def has_idle_engine(self) -> bool:

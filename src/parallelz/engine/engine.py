@@ -31,7 +31,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from parallelz.engine.crash_log.log import SLOTS_COUNT, CrashLog, Phase
+from parallelz.engine.crash_log.log import OPEN_COUNT_MAX, CrashLog, Phase
 from parallelz.engine.crash_log.plain_result import PlainResult
 from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.engine.isolation.forked import call_in_children
@@ -338,7 +338,7 @@ class Engine:
             or self._between
             or self._results
             or self._stop_reason
-            or self._queue.open_count >= SLOTS_COUNT
+            or self._queue.open_count >= OPEN_COUNT_MAX
         ):
             return False
         function = self._function(message.digest)
@@ -364,7 +364,7 @@ class Engine:
 
     def _run_queue(self) -> None:
         queue = self._queue
-        while not self._stop_reason and queue.open_count < SLOTS_COUNT:
+        while not self._stop_reason and queue.open_count < OPEN_COUNT_MAX:
             batch = queue.first()
             if batch is None:
                 return
@@ -489,6 +489,8 @@ class Engine:
                 case RunBatch():
                     function = self._function(message.digest)
                     batches.append(QueuedBatch.of_batch(message, function, buffers))
+                    if message.is_last and self._batch_runner is not None:
+                        self._batch_runner.was_idle = False
                 case DefineFunction():
                     while self.before_first_task:
                         self.before_first_task.pop()()

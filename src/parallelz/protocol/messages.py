@@ -238,6 +238,7 @@ class SubmitMap(Message, frozen=True):
     times_s: list[float] = []  # `submitted_s` of each item, if there were several calls
     each_options: list[TaskOptions | None] = []  # the options of each item, if they differ
     frame_count: int = 0
+    following_count: int = 0  # items of the same map that the client is about to send
 
     def __post_init__(self) -> None:
         """Refuse a message whose tasks have no certain options or arguments."""
@@ -298,6 +299,7 @@ class RunBatch(Message, frozen=True):
     items: Items
     numbers: list[int] = []  # of the tasks; []: they are consecutive from `first_number` on
     frame_count: int = 0
+    is_last: bool = False  # no other task waits, so an early report would bring no more
 
     @property
     def each_number(self) -> Sequence[int]:

@@ -43,6 +43,7 @@ SEGMENTS_COUNT_MAX = 512  # because the search for a free one tries them all
 UNUSED_S = 1.0
 """A segment that has been unused for this long is returned to the system."""
 
+PACKED_UNUSED_S = 5.0  # the same for packed items, because the next map often follows
 PACKED_BYTES = 4 * 1024 * 1024  # the size of a segment for packed items
 ALIGNMENT = 64
 WRITE_BYTES = 64 * 1024 * 1024  # in one call, so that other threads get a turn
@@ -57,6 +58,7 @@ class _Segment:
         self.path = path
         self.fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         self.nbytes = 0
+        self.is_packed = False
         self.idle_since_s = 0.0
 
     def begin(self, generation: int) -> None:
@@ -201,6 +203,8 @@ class Pool:
                 except OSError as error:
                     self._warn(str(error))
                     return None
+                if placed is not None:
+                    placed.segment.is_packed = True
             return placed
 
     def _write(self, views: Sequence[memoryview], nbytes: int) -> list[SharedBuffer]:
@@ -317,7 +321,8 @@ class Pool:
     def _collect(self) -> None:
         while self._released:
             segment = self._released.popleft()
-            segment.idle_since_s = time.monotonic()
+            extra_s = PACKED_UNUSED_S - UNUSED_S if segment.is_packed else 0.0
+            segment.idle_since_s = time.monotonic() + extra_s
             self._idle.append(segment)
 
     def tick(self, now_s: float) -> float:

@@ -154,7 +154,7 @@ def test_memory_is_given_back_when_the_controller_has_all(started: CrashLog) -> 
 def test_what_a_crashing_process_has_written_over_is_no_result(started: CrashLog) -> None:
     run(started, 0, b"A" * 100)
     run(started, 1)
-    data = os.pread(started.fd, 8 * MEBIBYTE, 0)
+    data = os.pread(started.fd, 16 * MEBIBYTE, 0)
     os.pwrite(started.fd, b"\xc1" * 120, data.index(b"A" * 100) - 20)
     assert kept(started) == ["a-1"]
 
@@ -172,7 +172,7 @@ def test_whatever_a_crashing_process_has_written_over_can_be_read(
     run(started, 0, b"A" * 100)
     run(started, 1, b"", b"buffer")
     started.finish_plain(started.add(SessionId("a"), 2), 1, PlainResult(1.0, 2.0, b"plain"))
-    start = os.pread(started.fd, 8 * MEBIBYTE, 0).index(b"A") - 100 if is_result else 0
+    start = os.pread(started.fd, 16 * MEBIBYTE, 0).index(b"A") - 100 if is_result else 0
     os.pwrite(started.fd, data, start + place)
     assert started.phase in Phase
     assert len(started.open()) <= SLOTS_COUNT

@@ -13,7 +13,7 @@ import math
 import sys
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
 from functools import partial
 from typing import NoReturn
 
@@ -71,6 +71,10 @@ from parallelz.transport.tunnel import Tunnel
 
 WAITING_COUNT_MAX = 200_000  # unsent submissions; beyond this, submitting waits
 NO_BUFFERS: Sequence[Buffer] = ()
+
+
+def _count_of(sequence: Iterable[object]) -> int:
+    return len(sequence) if isinstance(sequence, Sized) else 0
 
 
 class Connection:
@@ -431,7 +435,10 @@ class Connection:
             if (slices := number_slices(kind, sequences)) is not None:
                 self._add_to_map(sent, [(definition, each) for each in slices])
                 return sent.submissions
-            calls = calls_of(kind, sequences)
+            calls, sent.expected_count = (
+                calls_of(kind, sequences),
+                min(map(_count_of, sequences)),
+            )
             for parts in self._sliced(function, definition, calls):
                 self._add_to_map(sent, parts)
         return sent.submissions

@@ -45,6 +45,8 @@ class OpenMap:
         A new one begins where another call has taken numbers in between.
     count
         How many tasks it has so far.
+    expected_count
+        How many it will have, as far as that is known.
     """
 
     def __init__(self, ledger: Ledger, now_s: float, options: TaskOptions | None) -> None:
@@ -52,7 +54,7 @@ class OpenMap:
         self._now_s = now_s
         self._options = options
         self.submissions: list[Submission] = []
-        self.count = 0
+        self.count = self.expected_count = 0
         self._growing: Submission | None = None
 
     @contextlib.contextmanager
@@ -87,8 +89,17 @@ class OpenMap:
             task_id = task_id_of(session_id, number)
             return last, submit_message(task_id, definition, now_s, part.payload, options)
         items, frames = for_message(part)
+        following_count = max(self.expected_count - self.count, 0)
         message = SubmitMap(
-            number, definition.digest, now_s, items, options, [], [], len(frames)
+            number,
+            definition.digest,
+            now_s,
+            items,
+            options,
+            [],
+            [],
+            len(frames),
+            following_count,
         )
         return last, (message, frames)
 

@@ -42,19 +42,22 @@ from parallelz.protocol.slices import (
 from parallelz.system.calls import new_memory_file, write_parts
 from parallelz.transport.pool import Placed
 
-SLOTS_COUNT = 65_536
-"""How many of the latest starts are remembered; an engine has at most this many open tasks."""
+SLOTS_COUNT = 131_072
+"""How many of the latest starts are remembered."""
+OPEN_COUNT_MAX = SLOTS_COUNT - 16_384
+"""An engine with this many open tasks begins no further batch."""
 RESULT_BYTES_MAX = CHUNKS_COUNT * CHUNK_BYTES // 4
 """A larger result is lost with its engine, unless it is in the host's shared memory."""
 
 _STARTED, _SETTLED, _PHASE = range(3)  # the counters at the beginning of the memory
 _NAME_BYTES = 64
 _NAME = struct.Struct(f"={_NAME_BYTES}s")
-# Then there is a slot for each start in several columns.
-_NAMES_START = 64  # the session of the task
-_NUMBERS_START = _NAMES_START + SLOTS_COUNT * _NAME_BYTES  # then its number; see `CrashLog`
+# Then the sessions of tasks, one more whenever it changes.
+_NAMES_START = 64
+# Then there is a slot for each start in several columns; see `CrashLog`.
+_COLUMNS_START = _NAMES_START + SLOTS_COUNT * _NAME_BYTES
 _COLUMN_BYTES = SLOTS_COUNT * CELL_BYTES
-_SLOTS_END = _NUMBERS_START + 4 * _COLUMN_BYTES
+_SLOTS_END = _COLUMNS_START + 5 * _COLUMN_BYTES
 # An entry for one result: number of the start; sizes of message and references; frame count.
 _HEAD = struct.Struct("=qQQQ")
 # An entry for a `Series`: negative number of the first start; run; when the first task started;
@@ -155,8 +158,10 @@ class CrashLog:
         self._memory = mmap.mmap(fd, _MAPPED_BYTES)
         view = memoryview(self._memory)
         self.counters = view[:_NAMES_START].cast("q")
-        starts = range(_NUMBERS_START, _SLOTS_END, _COLUMN_BYTES)
-        numbers, times, cells, places = (view[at : at + _COLUMN_BYTES] for at in starts)
+        starts = range(_COLUMNS_START, _SLOTS_END, _COLUMN_BYTES)
+        names, numbers, times, cells, places = (view[at : at + _COLUMN_BYTES] for at in starts)
+        self._names = names.cast("q")  # the position of the session of each task
+        self._session_id, self._name_count = "", 0
         self._numbers = numbers.cast("Q")
         self._places = places.cast("q")  # of the entry of each result; 0: there is none
         self.completed_s = times.cast("d")  # 0: its series has no result for this start
@@ -193,11 +198,20 @@ class CrashLog:
         """Record a task before it starts; return the number of the start, for `finish`."""
         count = self.counters[_STARTED]
         slot = count % SLOTS_COUNT
-        _NAME.pack_into(self._memory, _NAMES_START + slot * _NAME_BYTES, session_id.encode())
+        self._names[slot] = self._place_of(session_id)
         self._numbers[slot] = number
         self._places[slot] = 0
         self.counters[_STARTED] = count + 1
         return count + 1
+
+    def _place_of(self, session_id: SessionId) -> int:
+        is_new = session_id != self._session_id
+        self._name_count += is_new
+        place = _NAMES_START + self._name_count % SLOTS_COUNT * _NAME_BYTES
+        if is_new:
+            self._session_id = session_id
+            _NAME.pack_into(self._memory, place, session_id.encode())
+        return place
 
     def expect(self, session_id: SessionId, numbers: Sequence[int]) -> int:
         """Prepare for the next starts; return for how many of them there are slots.
@@ -208,10 +222,10 @@ class CrashLog:
         slot = started_count % SLOTS_COUNT
         open_count = started_count - self.counters[_SETTLED]
         count = max(min(len(numbers), SLOTS_COUNT - slot, SLOTS_COUNT - open_count), 1)
-        names = _NAME.pack(session_id.encode()) * count
-        start = _NAMES_START + slot * _NAME_BYTES
-        self._memory[start : start + len(names)] = names
-        self._numbers[slot : slot + count] = memoryview(array("Q", numbers[:count]))
+        self._names[slot : slot + count] = array("q", [self._place_of(session_id)]) * count
+        self._numbers[slot : slot + count] = memoryview(
+            struct.pack(f"={count}Q", *numbers[:count])
+        ).cast("Q")
         zeros = memoryview(bytes(CELL_BYTES * count))
         self._places[slot : slot + count] = zeros.cast("q")
         self.completed_s[slot : slot + count] = zeros.cast("d")
@@ -375,7 +389,7 @@ class CrashLog:
     def _open_slots(self) -> Iterator[tuple[int, TaskId, int]]:
         for number in range(self._first_open(), self.count + 1):
             slot = slot_of(number)
-            (name,) = _NAME.unpack_from(self._memory, _NAMES_START + slot * _NAME_BYTES)
+            name = self._memory[self._names[slot] : self._names[slot] + _NAME_BYTES]
             session_id = SessionId(name.rstrip(b"\0").decode(errors="replace"))
             yield number, task_id_of(session_id, self._numbers[slot]), self._places[slot]
 
@@ -443,9 +457,9 @@ class CrashLog:
 
     def close(self) -> None:
         """Release the memory."""
-        for view in (self.counters, self._numbers, self._places, self.completed_s):
+        for view in (self.counters, self._names, self._numbers, self._places):
             view.release()
-        for view in self.cells.values():
-            view.release()
+        for column in (self.completed_s, *self.cells.values()):
+            column.release()
         self._memory.close()
         os.close(self.fd)
