@@ -87,7 +87,7 @@ class Engine:
 class World:
     """Runs a map whose tasks take these times; others take a millisecond."""
 
-    def __init__(self, engine_count, durations_s):
+    def __init__(self, engine_count, durations_s, pickling_s=0.0):
         self.scheduler, self.durations_s = Scheduler(), durations_s
         self.engines = [Engine(self, number) for number in range(engine_count)]
         self.now_s = self.delay_s = 0.0
@@ -95,9 +95,12 @@ class World:
         self.ended_s, self._events, self._order = {}, [], itertools.count()
         for number in range(engine_count):
             self.handle([arrive(number)], NOBODY)
-        for first in range(0, len(durations_s), SLICE_COUNT_MAX):
-            items = [b"x"] * min(SLICE_COUNT_MAX, len(durations_s) - first)
-            self.handle([SubmitMap(first, b"f", 0.0, items)], ME)
+        length = 256 if pickling_s else SLICE_COUNT_MAX
+        for first in range(0, len(durations_s), length):
+            items = [b"x"] * min(length, len(durations_s) - first)
+            following_count = len(durations_s) - first - len(items) if pickling_s else 0
+            message = SubmitMap(first, b"f", 0.0, items, following_count=following_count)
+            self.after(first * pickling_s, self.handle, [message], ME)
 
     def duration_s(self, client, number):
         is_item = client == ME and number < len(self.durations_s)
@@ -122,7 +125,9 @@ class World:
                 self.ended_s |= dict.fromkeys(action.task_ids(), self.now_s)
 
     def run(self):
-        while self._events and len(self.scheduler.tasks):
+        while self._events and (
+            len(self.scheduler.tasks) or len(self.ended_s) < len(self.durations_s)
+        ):
             due_s = self.scheduler.next_deadline_s()
             if due_s is not None and due_s < self._events[0][0]:
                 self.now_s = max(self.now_s, due_s)
@@ -153,6 +158,12 @@ def test_a_map_needs_few_messages(engine_count, task_s, count, reports_per_item)
     assert world.report_count < reports_per_item * count
     assert world.now_s < 1.1 * world.ideal_s
     assert world.delay_s < 0.13
+
+
+def test_a_map_that_arrives_slowly_is_not_spread_thinly():
+    world = World(32, [0.001] * 16_000, pickling_s=40e-6).run()
+    assert world.report_count < 0.07 * 16_000
+    assert world.now_s < 1.1 * 16_000 * 40e-6
 
 
 UNEVEN = {

@@ -14,7 +14,7 @@ import itertools
 import mmap
 import os
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Protocol
 
 import msgspec
@@ -271,11 +271,14 @@ def view_of(buffer: Buffer) -> memoryview:
     return memoryview(buffer).toreadonly()
 
 
-def copy_of(buffer: Buffer, start: int, end: int) -> bytes:
-    """Return a copy of a part of a buffer. Raises the same errors as its `view`."""
-    if type(buffer) is SharedBuffer and isinstance(buffer.holder, MappedFile):
-        return os.pread(buffer.holder.fd, end - start, buffer.ref.offset + start)
-    return bytes(view_of(buffer)[start:end])
+def copies_of(buffer: Buffer, bounds: Sequence[int]) -> Iterator[bytes]:
+    """Return the parts between positions, each copied when it is needed; raise as `view`."""
+    spans = itertools.pairwise(bounds)
+    if type(buffer) is SharedBuffer and isinstance(file := buffer.holder, MappedFile):
+        offset = buffer.ref.offset
+        return (os.pread(file.fd, end - start, offset + start) for start, end in spans)
+    view = view_of(buffer)
+    return (bytes(view[start:end]) for start, end in spans)
 
 
 def own_views_of(buffers: Sequence[Buffer], *, are_ours: bool) -> list[memoryview]:

@@ -13,7 +13,6 @@ Each of these is a sequence of pickles, and a part of it costs no work for each 
 
 from __future__ import annotations
 
-import contextlib
 import pickle
 from array import array
 from collections.abc import Iterable, Iterator, Sequence
@@ -28,7 +27,7 @@ from parallelz.protocol.buffers import (
     INLINE_BYTES_MAX,
     Buffer,
     SharedBuffer,
-    copy_of,
+    copies_of,
     size_of,
     view_of,
 )
@@ -165,13 +164,10 @@ class Pickles(msgspec.Struct, frozen=True, gc=False, tag=True):
             return map(self.data.__getitem__, map(slice, ends, ends[1:]))
         if size_of(self.data) != ends[-1]:  # a placeholder, which explains itself when loaded
             return repeat(self.data, len(self))
-        return map(self._large, ends, ends[1:])
-
-    def _large(self, start: int, end: int) -> Buffer:
-        """Return an item of the frame."""
-        with contextlib.suppress(SerializationError):  # whoever loads the item gets this error
-            return item_of(copy_of(self.data, start, end))
-        return self.data  # type: ignore[no-any-return]
+        try:
+            return map(item_of, copies_of(self.data, ends))
+        except SerializationError:  # whoever loads an item gets this error
+            return repeat(self.data, len(self))
 
     @overload
     def __getitem__(self, key: int) -> Any: ...  # noqa: ANN401 - a `Buffer`; see `item_of`

@@ -16,11 +16,12 @@ from parallelz.serialize import payload
 from parallelz.serialize.by_value.class_cache import prefix_in
 from parallelz.serialize.item_pickler import PLAIN_START, SMALL_BYTES_MAX, start_of_arrays
 from parallelz.serialize.payload import NUMPY_MARK, PLAIN
-from parallelz.serialize.reducers.arrays import with_fixed_arrays
+from parallelz.serialize.reducers.arrays import has_no_bare_array, with_fixed_arrays
 from parallelz.serialize.references import may_mention_reference
 from parallelz.system.signal_errors import pass_on_signal_error
 
-GROUP_COUNT = 64  # calls that are prepared together
+GROUP_COUNT = 256  # calls that are prepared together
+GROUP_BYTES = 256 * 1024
 _PREFIX_COST = 40  # a byte of a prefix takes as long to load as so many bytes take to copy
 _READ_BYTES = 512  # pickle copies the whole buffer of its file for each item
 
@@ -72,6 +73,8 @@ def load_calls(items: Items, first: int, group_count: int = GROUP_COUNT) -> Iter
     """
     if isinstance(items, RangeCalls | Numbers):
         return zip(items[first:].numbers)
+    if isinstance(items, Pickles):
+        group_count = min(group_count, max(GROUP_BYTES * len(items) // items.nbytes, 16))
     starts = range(first, len(items), group_count)
     return chain.from_iterable(_calls(items[start : start + group_count]) for start in starts)
 
@@ -100,7 +103,8 @@ def _call_in(item: Buffer) -> object:
     pickled, buffers = payload.pickle_in(*payload_of(item))
     if may_mention_reference(bytes(pickled)):
         return None
-    return with_fixed_arrays(pickle.loads(pickled, buffers=buffers))
+    call = pickle.loads(pickled, buffers=buffers)
+    return call if not call[2] and has_no_bare_array(call[1]) else with_fixed_arrays(call)
 
 
 def _each_alike(start: bytes, items: Sequence[bytes]) -> Iterator[Any]:

@@ -137,6 +137,7 @@ class ItemPickler:
         self._has_head = has_head
         self._watched = watched
         self.has_watched = False
+        self._array_type: type | None = None  # once an item was an array
         self._parts: list[bytes] = []  # what protocol 3 writes: one part, unless it is large
         self._file: mmap.mmap | None = None  # for protocol 5
         self._buffers: list[pickle.PickleBuffer] = []
@@ -195,25 +196,26 @@ class ItemPickler:
 
     def _layout_of(self, item: Any, array: Array) -> tuple[object, ...] | None:  # noqa: ANN401 - a call
         """Return all but the data that an array's item depends on; None if it is special."""
-        kind: Any = array_type()
-        if (
-            type(array) is not kind
-            or not array.flags.c_contiguous
-            or id(array) in self._watched
-        ):
+        kind = type(array)
+        if (kind is not self._array_type and kind is not array_type()) or id(
+            array
+        ) in self._watched:
             return None
+        self._array_type = kind
         if (base := array.base) is not None and (
             type(base) is not kind or base.base is not None
         ):
             return None  # it may be memory that processes share
-        return id(array.dtype), array.shape, None if self._has_head else item[0]
+        return id(array.dtype), array.shape, array.strides, None if self._has_head else item[0]
 
     def _learn(self, item: object, made: Pickled) -> None:
         """Make a template if this item is the second array in a row with its layout."""
         array: Array = item if self._has_head else _only_argument(item)
         before, layout = self._layout, self._layout_of(item, array)
         self._layout = layout
-        if layout is not None and layout == before and is_numeric(array.dtype) and array.size:
+        if layout is None or layout != before or not array.flags.c_contiguous:
+            return
+        if is_numeric(array.dtype) and array.size:
             self._template = _Template.of(layout, array, made)
             # Other picklers must not inherit the classes that its prefix may name.
             if self._template is not None and len(self._rules.code) == 1:

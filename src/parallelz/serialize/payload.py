@@ -269,6 +269,15 @@ def pickle_in(
     data: bytes, frames: Sequence[Buffer], *, are_ours: bool = False
 ) -> tuple[Frame, list[memoryview]]:
     """Return the pickle in a payload, and its buffers; see `load`."""
+    if (
+        not data
+        and len(frames) == 1
+        and type(item := frames[0]) is memoryview
+        and len(item) >= INLINE_BYTES_MAX
+    ):
+        return (
+            (item, []) if item[0] == _PICKLE else _take_apart(item.toreadonly(), (), are_ours)
+        )
     check_present(frames)
     block: Frame = data
     if not block:
@@ -286,10 +295,8 @@ def _take_apart(
     """Split a block into the pickle and its buffers."""
     (count,) = struct.unpack_from("<I", block, 4)
     lengths = struct.unpack_from(f"<{count}Q", block, 8)
-    large = [length for length in lengths if length & _LARGE]
-    marked = list(zip(large, frames, strict=True))
-    own = iter(own_views_of([f for n, f in marked if n & _CHANGEABLE], are_ours=are_ours))
-    views = iter([next(own) if n & _CHANGEABLE else view_of(f) for n, f in marked])
+    has_frames = frames or any(map(_LARGE.__and__, lengths))
+    views = iter(_views_of(frames, lengths, are_ours) if has_frames else ())
     buffers: list[memoryview] = []
     position = 8 + 8 * count
     for length in lengths:
@@ -302,6 +309,15 @@ def _take_apart(
         buffers.append(memoryview(bytearray(small)) if length & _CHANGEABLE else small)
         position = end
     return block[position:], buffers
+
+
+def _views_of(
+    frames: Sequence[Buffer], lengths: Sequence[int], are_ours: bool
+) -> list[memoryview]:  # noqa: FBT001
+    """Return the buffers of a block that are frames."""
+    marked = list(zip((length for length in lengths if length & _LARGE), frames, strict=True))
+    own = iter(own_views_of([f for n, f in marked if n & _CHANGEABLE], are_ours=are_ours))
+    return [next(own) if n & _CHANGEABLE else view_of(f) for n, f in marked]
 
 
 def block_of(

@@ -439,8 +439,10 @@ class Connection:
                 calls_of(kind, sequences),
                 min(map(_count_of, sequences)),
             )
-            for parts in self._sliced(function, definition, calls):
-                self._add_to_map(sent, parts)
+            # Not for a generator, which may run for long.
+            with collection_paused() if sent.expected_count else contextlib.nullcontext():
+                for parts in self._sliced(function, definition, calls):
+                    self._add_to_map(sent, parts)
         return sent.submissions
 
     def submit_map(

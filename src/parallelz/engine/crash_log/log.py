@@ -25,7 +25,7 @@ from parallelz.engine.crash_log.chunks import CHUNK_BYTES, CHUNKS_COUNT, ChunkAl
 from parallelz.engine.crash_log.plain_result import PlainResult
 from parallelz.errors import SerializationError
 from parallelz.ids import SessionId, TaskId, task_id_of
-from parallelz.protocol.buffers import Frame, SharedBuffer, SharedRef, copy_of, view_of
+from parallelz.protocol.buffers import Frame, SharedBuffer, SharedRef, copies_of, view_of
 from parallelz.protocol.envelope import DECODE_ERRORS, Buffer, encode, with_shared
 from parallelz.protocol.messages import TaskFinished
 from parallelz.protocol.slices import (
@@ -450,7 +450,7 @@ class CrashLog:
             item = item_of(os.pread(self.fd, size, start))
         else:
             shared = take_shared(msgspec.structs.replace(ref, offset=start, nbytes=size))
-            item = item_of(copy_of(shared, 0, size))
+            item = item_of(next(copies_of(shared, (0, size))))
         data, frames = payload_of(item, rest[:head_size])
         times_s = started_s, self.completed_s[slot]
         return TaskFinished(task_id, "ok", *times_s, data, len(frames), run=run), frames

@@ -17,7 +17,7 @@ import functools
 import operator
 import pickle
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Literal
 
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Frame
@@ -167,9 +167,14 @@ def _writeable(memory: Array) -> Array:
 def _make_array(
     buffer: Frame, dtype: Array, shape: tuple[int, ...], order: Literal["C", "F"]
 ) -> Array:
+    return _imported_array_type()(shape, dtype, buffer, 0, None, order)
+
+
+@functools.cache
+def _imported_array_type() -> Array:
     import numpy
 
-    return numpy.ndarray(shape, dtype, buffer, order=order)
+    return numpy.ndarray
 
 
 ARRAY_MAKER = _make_array  # pickles have its private name
@@ -208,9 +213,15 @@ def with_fixed_arrays(obj: object, holders: int = 0) -> object:
         How many references to each container do not count, such as that of pickle's memo.
     """
     array = array_type()
-    if array is None:
+    if array is None or not (type(obj) in _CONTAINERS or type(obj) is array):
         return obj
     return _fixed(obj, _CONTAINERS | {array}, _ONE_REFERENCE + holders, {})
+
+
+def has_no_bare_array(values: Iterable[object]) -> bool:
+    """Return whether none of these is an array or a container; quicker than a search."""
+    kinds = {*map(type, values)}
+    return kinds.isdisjoint(_CONTAINERS) and array_type() not in kinds
 
 
 def _fixed(obj: Any, wanted: frozenset[type], alone: int, views: dict[int, Array]) -> object:  # noqa: ANN401 - any object
