@@ -34,7 +34,8 @@ class Engine:
         self.is_running, self.task_s = False, 0.0
         self.was_idle, self.lasts = True, set()  # the last task of each batch
 
-    def take(self, placed):
+    def take(self, placed, is_last):
+        self.was_idle &= not is_last
         numbers = range(placed.number, placed.number + placed.count)
         self.waiting += [(placed.session_id, number, placed.run) for number in numbers]
         self.lasts.add(self.waiting[-1])
@@ -118,7 +119,8 @@ class World:
         actions = [a for e in events for a in handle(e, source, self.now_s, places=False)]
         for action in [*actions, *self.scheduler.place(self.now_s)]:
             if isinstance(action, PlaceBatch):
-                self.after(LATENCY_S, self.engines[action.engine_id].take, action)
+                is_last = len(self.scheduler.tasks) == self.scheduler.roster.load_count
+                self.after(LATENCY_S, self.engines[action.engine_id].take, action, is_last)
             elif isinstance(action, RecallTasks):
                 self.after(LATENCY_S, self.engines[action.engine_id].give_back, action.task_ids)
             elif isinstance(action, EndBatch):
@@ -162,7 +164,7 @@ def test_a_map_needs_few_messages(engine_count, task_s, count, reports_per_item)
 
 def test_a_map_that_arrives_slowly_is_not_spread_thinly():
     world = World(32, [0.001] * 16_000, pickling_s=40e-6).run()
-    assert world.report_count < 0.07 * 16_000
+    assert world.report_count < 0.045 * 16_000
     assert world.now_s < 1.1 * 16_000 * 40e-6
 
 

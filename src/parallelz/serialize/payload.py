@@ -296,7 +296,7 @@ def _take_apart(
     (count,) = struct.unpack_from("<I", block, 4)
     lengths = struct.unpack_from(f"<{count}Q", block, 8)
     has_frames = frames or any(map(_LARGE.__and__, lengths))
-    views = iter(_views_of(frames, lengths, are_ours) if has_frames else ())
+    views = iter(_views_of(frames, lengths, are_ours=are_ours) if has_frames else ())
     buffers: list[memoryview] = []
     position = 8 + 8 * count
     for length in lengths:
@@ -312,8 +312,8 @@ def _take_apart(
 
 
 def _views_of(
-    frames: Sequence[Buffer], lengths: Sequence[int], are_ours: bool
-) -> list[memoryview]:  # noqa: FBT001
+    frames: Sequence[Buffer], lengths: Sequence[int], *, are_ours: bool
+) -> list[memoryview]:
     """Return the buffers of a block that are frames."""
     marked = list(zip((length for length in lengths if length & _LARGE), frames, strict=True))
     own = iter(own_views_of([f for n, f in marked if n & _CHANGEABLE], are_ours=are_ours))
