@@ -224,12 +224,15 @@ import warnings
 with warnings.catch_warnings(record=True) as warned:
     chunks = on("a").map_async(np.ones, [1000] * 9 + [3000], chunksize=10, keep=True)
     lv.map_sync(len, chunks)
+    lv.map_sync(len, on("a").map_async(np.ones, [N], keep=True), save_as="lengths")
 tell([str(each.message) for each in warned])
 """)
     assert script.hear() == 12_000
     assert script.hear() == script.hear() == [2, 2, 2]
     assert script.hear() == [False, sum(range(1000))]
-    assert "copied to this process and back" in script.hear()[0]
+    of_chunks, of_saving = script.hear()
+    assert "copied to this process and back, because this process must take" in of_chunks
+    assert "without a cache or save_as" in of_saving
 
 
 def test_direct_views_and_chunks_take_parts_from_their_hosts(cluster: Cluster) -> None:

@@ -14,6 +14,7 @@ from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.detached import DetachedResult
 from parallelz.client.results.failure_table import failed_items, note_on, numbers_text
 from parallelz.client.results.held import (
+    NO_INPUTS,
     buffer_bytes,
     held_among,
     is_as_sent,
@@ -402,6 +403,16 @@ def _as_arguments(result: AsyncResult) -> Iterable[object]:
     is_away = result.ready() and held_among(result._notable_places())
     is_unread = is_as_sent(result._values, result._slices)
     return _released(result.split()) if is_away and is_unread else result
+
+
+def warn_of_downloads(sequences: Iterable[Iterable[object]]) -> None:
+    """Warn if a map that needs the values of its items is about to read kept results."""
+    for each in sequences:
+        if isinstance(each, AsyncResult) and each._task_count:
+            submission, index = first = each._places[0]
+            if submission.options is not None and submission.options.keep:
+                each._wait_until(partial(submission.has_ended, index))
+                warn_of_download([(0, first)], NO_INPUTS)
 
 
 def _released(items: Iterable[object]) -> Iterator[object]:

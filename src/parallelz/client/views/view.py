@@ -18,7 +18,12 @@ from parallelz.client import engines, history, tasks
 from parallelz.client.engines import Targets, is_all
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.joined_results import AsyncJoinedResult
-from parallelz.client.results.map_results import AsyncMapResult, MapOptions, as_arguments
+from parallelz.client.results.map_results import (
+    AsyncMapResult,
+    MapOptions,
+    as_arguments,
+    warn_of_downloads,
+)
 from parallelz.client.results.outcomes import ResultRegistry, is_parallelz_error
 from parallelz.client.results.task_group import CANCEL_GRACE_S
 from parallelz.client.showing import view_html
@@ -450,6 +455,8 @@ class View(ABC):
         how = MapOptions(
             ordered=ordered, return_exceptions=return_exceptions, fail_fast=fail_fast
         )
+        if save_as is not None or view._cache is not None:
+            warn_of_downloads(sequences)
         if save_as is not None:
             return view._map_saved(save_as, f, kind, sequences, how)
         if view._cache is not None:
@@ -662,6 +669,7 @@ class View(ABC):
         limit = limit_of(max_outstanding, self.__len__)
         if view._cache is not None:
             how = {"ordered": ordered, "return_exceptions": return_exceptions}
+            warn_of_downloads(sequences)
             return CachedCalls(view, f, bound=bound).imap(sequences, limit, **how)
         feed = Feed(
             self._connection.ledger,
