@@ -69,7 +69,11 @@ def test_all_forms_are_cut_like_lists(start, end):
     pickles = [pickle.dumps(call, 3) for call in calls]
     bounds = array("q", accumulate(map(len, pickles), initial=9)).tobytes()
     column = array("q", range(3, 13, 2)).tobytes()
-    forms = RangeCalls(3, 2, 5), Numbers("q", column, True), Pickles(bounds, b"".join(pickles))
+    forms = (
+        RangeCalls(3, 2, 5),
+        Numbers("q", column, "arguments"),
+        Pickles(bounds, b"".join(pickles)),
+    )
     for form in forms:
         part = msgspec.msgpack.decode(msgspec.msgpack.encode(form[start:end]), type=Items)
         assert [*map(pickle.loads, part)] == calls[start:end]

@@ -54,9 +54,7 @@ def idle_part_s(following_s: float, engine_count: int) -> float:
 
     Spreading each slice over all engines would cost a message for every few tasks.
     """
-    least_s = min(
-        engine_count * CREDIT_PER_ENGINE_S / 2, following_s / engine_count / PARTS_MAX
-    )
+    least_s = min(engine_count * CREDIT_PER_ENGINE_S, following_s / engine_count / PARTS_MAX)
     return max(least_s, PART_MIN_S)
 
 

@@ -14,10 +14,11 @@ Each of these is a sequence of pickles, and a part of it costs no work for each 
 from __future__ import annotations
 
 import pickle
+import struct
 from array import array
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, repeat
-from typing import Any, Literal, overload
+from typing import Annotated, Any, Literal, overload
 
 import msgspec
 from msgspec.structs import replace
@@ -41,6 +42,7 @@ CELL_BYTES = 8  # of a number, a time or a position in a column
 PLAIN_PROTOCOL = 3
 """A pickle with this protocol has only built-in types, so it need not be searched."""
 
+Shape = Literal["result", "arguments", "tuple"]
 Code = Literal["q", "d"]
 CODES: dict[type, Code] = {int: "q", float: "d"}
 """For `array.array` and `memoryview`."""
@@ -93,35 +95,46 @@ def fits(numbers: range) -> bool:
 
 
 class Numbers(msgspec.Struct, frozen=True, gc=False, tag=True):
-    """Results that are numbers of one type, or calls with only such a number."""
+    """Results that are numbers of one type, or calls with only numbers: a row for each.
 
-    code: Code
-    column: bytes
-    are_calls: bool = False
+    Attributes
+    ----------
+    codes
+        The `Code` of each number in a row.
+    shape
+        Whether a row is a result, the arguments of a call, or a tuple that is its argument.
+    """
+
+    codes: Annotated[str, msgspec.Meta(pattern="^[qd]+$")]
+    rows: bytes
+    shape: Shape = "result"
 
     def __post_init__(self) -> None:
-        """Refuse a part of a number."""
-        _check_column(self.column)
+        """Refuse a part of a row."""
+        _check_column(self.rows, len(self.codes))
 
     @property
-    def numbers(self) -> list[Any]:
-        """The values themselves."""
-        return memoryview(self.column).cast(self.code).tolist()
+    def values(self) -> list[Any]:
+        """The results, or the arguments of each call."""
+        if self.shape == "result":
+            return memoryview(self.rows).cast(self.codes).tolist()  # type: ignore[call-overload,no-any-return]
+        rows = struct.iter_unpack(f"={self.codes}", self.rows)
+        return [*(zip(rows) if self.shape == "tuple" else rows)]
 
     def __len__(self) -> int:
-        return len(self.column) // CELL_BYTES
+        return len(self.rows) // (CELL_BYTES * len(self.codes))
 
     def __iter__(self) -> Iterator[bytes]:
-        numbers = self.numbers
-        values = zip(repeat(0), zip(numbers), repeat({})) if self.are_calls else numbers
-        return map(pickle.dumps, values, repeat(PLAIN_PROTOCOL))
+        values = self.values
+        each = values if self.shape == "result" else zip(repeat(0), values, repeat({}))
+        return map(pickle.dumps, each, repeat(PLAIN_PROTOCOL))
 
     @overload
     def __getitem__(self, key: int) -> bytes: ...
     @overload
     def __getitem__(self, key: slice) -> Numbers: ...
     def __getitem__(self, key: int | slice) -> bytes | Numbers:
-        part = Numbers(self.code, _cells(self.column, key, len(self)), self.are_calls)
+        part = replace(self, rows=_cells(self.rows, key, len(self), width=len(self.codes)))
         return part if isinstance(key, slice) else next(iter(part))
 
 
@@ -212,16 +225,16 @@ class Times(msgspec.Struct, frozen=True, gc=False):
         return memoryview(self.column).cast("d")[key]
 
 
-def _check_column(column: bytes) -> None:
-    if len(column) % CELL_BYTES:
+def _check_column(column: bytes, width: int = 1) -> None:
+    if len(column) % (CELL_BYTES * width):
         raise ValueError("a slice has an invalid column")
 
 
-def _cells(column: bytes, key: int | slice, count: int, more_count: int = 0) -> bytes:
-    """Return the part of a column for some of `count` items, and `more_count` further cells."""
-    found = range(count)[key]
+def _cells(column: bytes, key: int | slice, count: int, more: int = 0, width: int = 1) -> bytes:
+    """Return the cells for some of `count` items, which have `width` each, and `more` cells."""
+    found, size = range(count)[key], CELL_BYTES * width
     start, end = (found, found + 1) if isinstance(found, int) else (found.start, found.stop)
-    return column[CELL_BYTES * start : CELL_BYTES * (max(start, end) + more_count)]
+    return column[size * start : size * (max(start, end) + more)]
 
 
 Items = list[bytes] | RangeCalls | Numbers | Pickles
@@ -236,7 +249,7 @@ def inline_bytes(items: Items) -> int:
         case Pickles():
             return len(items.data)
         case Numbers():
-            return len(items.column)
+            return len(items.rows)
         case _:
             return 0
 

@@ -71,8 +71,8 @@ def load_calls(items: Items, first: int, group_count: int = GROUP_COUNT) -> Iter
     for the right task, so only calls of built-in types and bare arrays are unpickled ahead of
     their turn, `group_count` at a time.
     """
-    if isinstance(items, RangeCalls | Numbers):
-        return zip(items[first:].numbers)
+    if isinstance(items, RangeCalls):
+        return zip(items.numbers[first:])
     if isinstance(items, Pickles):
         group_count = min(group_count, max(GROUP_BYTES * len(items) // items.nbytes, 16))
     starts = range(first, len(items), group_count)
@@ -80,6 +80,8 @@ def load_calls(items: Items, first: int, group_count: int = GROUP_COUNT) -> Iter
 
 
 def _calls(group: Items) -> Iterable[Loaded]:
+    if isinstance(group, Numbers):
+        return group.values
     if (items := all_bytes(group)) is None:
         return _until_failure(map(_call_in, group), len(group))
     if (is_plain := are_plain(items)) or _all_begin_with(start_of_arrays(), items):

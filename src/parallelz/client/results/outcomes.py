@@ -193,7 +193,7 @@ def values_of(answer: SliceAnswer) -> list[object]:
     """Return the values of all tasks in a slice, or [] if one of them needs `outcome_of`."""
     items = answer.items
     if isinstance(items, Numbers):
-        return items.numbers
+        return items.values
     inline = all_bytes(items)
     try:
         with collection_paused():

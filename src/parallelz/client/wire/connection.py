@@ -13,8 +13,9 @@ import math
 import sys
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence, Sized
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import islice
 from typing import NoReturn
 
 from parallelz.client.wire.backpressure import OUTSTANDING_MAX, WhenFull
@@ -43,7 +44,7 @@ from parallelz.client.wire.outgoing.messages import (
 from parallelz.client.wire.outgoing.name_conflicts import NameConflicts
 from parallelz.client.wire.outgoing.outbox import FOLLOWING, Unsent, unsent_of
 from parallelz.client.wire.outgoing.rng_warning import SentGenerators
-from parallelz.client.wire.outgoing.slicing import Slicer, calls_of, number_slices
+from parallelz.client.wire.outgoing.slicing import Slicer, calls_of, known_count, number_slices
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.pump import Pump, wait_in_task
@@ -71,10 +72,6 @@ from parallelz.transport.tunnel import Tunnel
 
 WAITING_COUNT_MAX = 200_000  # unsent submissions; beyond this, submitting waits
 NO_BUFFERS: Sequence[Buffer] = ()
-
-
-def _count_of(sequence: Iterable[object]) -> int:
-    return len(sequence) if isinstance(sequence, Sized) else 0
 
 
 class Connection:
@@ -432,16 +429,14 @@ class Connection:
         self._check_room()
         definition = self.definitions.of(function)
         with self._open_map(function, options) as sent:
-            if (slices := number_slices(kind, sequences)) is not None:
-                self._add_to_map(sent, [(definition, each) for each in slices])
-                return sent.submissions
-            calls, sent.expected_count = (
-                calls_of(kind, sequences),
-                min(map(_count_of, sequences)),
-            )
-            # Not for a generator, which may run for long.
-            with collection_paused() if sent.expected_count else contextlib.nullcontext():
-                for parts in self._sliced(function, definition, calls):
+            sent.expected_count = known_count(sequences)
+            for numbers in number_slices(kind, sequences):
+                if sent.count:
+                    self.spin()  # the engines can begin
+                self._add_to_map(sent, [(definition, numbers)])
+            if not 0 < sent.count == sent.expected_count:
+                calls = islice(calls_of(kind, sequences), sent.count, None)
+                for parts in self._sliced(function, definition, calls, sent.count):
                     self._add_to_map(sent, parts)
         return sent.submissions
 
@@ -456,11 +451,14 @@ class Connection:
         return sent.submissions[0]
 
     def _sliced(
-        self, function: Function, definition: Definition, calls: Iterator[Call]
+        self, function: Function, definition: Definition, calls: Iterator[Call], count: int = 0
     ) -> Iterator[list[tuple[Definition, Part]]]:
-        """Pickle calls; yield each slice, or all that are left once one fits into no slice."""
+        """Pickle calls; yield each slice, or all that are left once one fits into no slice.
+
+        `count` items of the map come before these.
+        """
         joint = CallPickler(self.definitions, function, ())
-        slicer, count = Slicer(calls, self._sharing.pack, joint), 0
+        slicer = Slicer(calls, self._sharing.pack, joint)
         while slicer.read():
             if count:
                 self.spin()  # the engines can begin

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import islice, repeat
+from itertools import chain, islice, repeat
+from typing import Any, cast
 
 from parallelz.client.wire.outgoing.call_pickler import CallPickler
 from parallelz.client.wire.outgoing.copies import BYTES_MAX
 from parallelz.protocol.buffers import Frame, SharedBuffer
 from parallelz.protocol.slices import (
+    CELL_BYTES,
     CODES,
     FLAT_COUNT_MAX,
     PACKED_BYTES_MIN,
@@ -18,6 +20,7 @@ from parallelz.protocol.slices import (
     Numbers,
     Pickles,
     RangeCalls,
+    Shape,
     fits,
 )
 from parallelz.serialize.by_value import inherited
@@ -30,6 +33,7 @@ from parallelz.serialize.payload import (
     members_of_classes,
 )
 
+ROW_LENGTH_MAX = 64  # of a tuple of numbers that is not pickled
 SLICE_BYTES = 2 * 1024 * 1024  # a slice of this size gets no more items
 
 
@@ -39,27 +43,50 @@ def calls_of(kind: int, sequences: Sequence[Iterable[object]]) -> Iterator[Call]
     return zip(repeat(kind), zip(*sequences, strict=False), repeat(kwargs))
 
 
-def number_slices(kind: int, sequences: Sequence[Iterable[object]]) -> list[Items] | None:
-    """Return the slices of a map over a range, or a list of one type of numbers; else None."""
-    numbers = sequences[0]
-    if kind != PLAIN or len(sequences) > 1:
-        return None
-    if type(numbers) is range and fits(
-        numbers[:]
-    ):  # a slice stops a step after its last number
-        starts = range(0, len(numbers), FLAT_COUNT_MAX)
-        return [RangeCalls.of(numbers[start : start + FLAT_COUNT_MAX]) for start in starts]
-    if type(numbers) is not list or not numbers or not (code := CODES.get(type(numbers[0]))):
-        return None
-    if len(set(map(type, numbers))) > 1:
-        return None
+def known_count(sequences: Sequence[Any]) -> int:
+    """Return how many items a map has; 0 if that is unknown, as for a generator."""
     try:
-        whole = Numbers(code, array(code, numbers).tobytes(), are_calls=True)
-    except OverflowError:
+        return min(map(len, sequences))
+    except (TypeError, OverflowError):
+        return 0
+
+
+def number_slices(kind: int, sequences: Sequence[Any]) -> Iterator[RangeCalls | Numbers]:
+    """Yield the first slices of a map, as long as its calls have the same types of numbers."""
+    if kind != PLAIN or not {list, tuple, range}.issuperset(map(type, sequences)):
+        return
+    count = known_count(sequences)
+    for start in range(0, count, FLAT_COUNT_MAX):
+        columns = [each[start : min(start + FLAT_COUNT_MAX, count)] for each in sequences]
+        if len(columns) == 1 and type(columns[0]) is range and fits(columns[0]):
+            yield RangeCalls.of(columns[0])
+        elif (numbers := _numbers_of(columns)) is not None:
+            yield numbers
+        else:
+            return
+
+
+def _numbers_of(columns: list[Sequence[Any]]) -> Numbers | None:
+    """Return calls whose arguments are numbers, or one tuple of numbers; otherwise None."""
+    shape: Shape = "arguments"
+    if len(columns) == 1 and type(first := (rows := columns[0])[0]) is tuple:
+        width, shape = len(first), "tuple"
+        if not (0 < width <= ROW_LENGTH_MAX and all(type(each) in CODES for each in first)):
+            return None
+        if set(map(type, rows)) != {tuple} or set(map(len, rows)) != {width}:
+            return None
+        flat = [*chain.from_iterable(rows)]
+        columns = [flat[place::width] for place in range(width)]
+    codes = [CODES.get(type(column[0])) for column in columns]
+    if None in codes or any(len(set(map(type, column))) > 1 for column in columns):
         return None
-    return [
-        whole[start : start + FLAT_COUNT_MAX] for start in range(0, len(whole), FLAT_COUNT_MAX)
-    ]
+    cells = memoryview(bytearray(CELL_BYTES * len(columns) * len(columns[0])))
+    for place, (code, column) in enumerate(zip(cast("list[Any]", codes), columns, strict=True)):
+        try:
+            cells.cast(code)[place :: len(columns)] = array(code, column)
+        except OverflowError:
+            return None
+    return Numbers("".join(map(str, codes)), bytes(cells), shape)
 
 
 class Slicer:
