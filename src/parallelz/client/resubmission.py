@@ -17,7 +17,7 @@ from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.recorded import look_up, options_from, recorded_tasks
 from parallelz.client.tasks import Jobs, ids_of, is_one
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.outgoing.messages import Resubmitted
+from parallelz.client.wire.outgoing.outbox import Resubmitted
 from parallelz.client.wire.pending.submission import Hold
 from parallelz.client.wire.queries import (
     IDS_COUNT_MAX,

@@ -528,7 +528,7 @@ def test_postgresql_records_each_item(postgres_server: PostgresServer, tmp_path:
 def test_a_map_of_several_messages_is_whole_without_the_gil(
     lv: LoadBalancedView, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("parallelz.client.wire.open_map.HAS_GIL", False)
+    monkeypatch.setattr("parallelz.client.wire.outgoing.slicing.HAS_GIL", False)
     items = [bytes(100_000 * (number % 2)) for number in range(20)]
     assert lv.map_sync(len, items, chunksize=2) == [*map(len, items)]
     assert lv.map_sync(abs, list(range(20_000))) == list(range(20_000))

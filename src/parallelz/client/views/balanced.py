@@ -38,14 +38,13 @@ from parallelz.client.views.partition import (
 )
 from parallelz.client.views.saving import submit_saved
 from parallelz.client.views.view import View
-from parallelz.client.wire.open_map import PreparedTask
 from parallelz.client.wire.outgoing.definitions import (
     Fixed,
     Function,
     UserFunction,
     distinct_name,
 )
-from parallelz.client.wire.outgoing.slicing import calls_of
+from parallelz.client.wire.outgoing.slicing import PreparedTask, calls_of
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import SerializationError
 from parallelz.ids import TaskId

@@ -19,8 +19,8 @@ from parallelz.client.results.saved import SavedHubResult, SavedMapResult, statu
 from parallelz.client.results.task_group import Place
 from parallelz.client.views.partition import items_named
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.open_map import PreparedTask
 from parallelz.client.wire.outgoing.definitions import UserFunction
+from parallelz.client.wire.outgoing.slicing import PreparedTask
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.queries import IDS_COUNT_MAX, ask_state, chunks
 from parallelz.errors import ClusterError, NotRecorded, SerializationError

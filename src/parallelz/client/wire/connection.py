@@ -23,7 +23,6 @@ from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.closing import close_all, exit_handler
 from parallelz.client.wire.debugger import Debuggers
 from parallelz.client.wire.inbox import Inbox
-from parallelz.client.wire.open_map import OpenMap, Part, PreparedTask, slices_of
 from parallelz.client.wire.outgoing.arguments import OpenCall, pickling, without_partial
 from parallelz.client.wire.outgoing.call_pickler import CallPickler, Seen
 from parallelz.client.wire.outgoing.copies import Copies
@@ -33,18 +32,29 @@ from parallelz.client.wire.outgoing.definitions import (
     Function,
     with_function,
 )
-from parallelz.client.wire.outgoing.messages import (
+from parallelz.client.wire.outgoing.name_conflicts import NameConflicts
+from parallelz.client.wire.outgoing.outbox import (
     API,
+    FOLLOWING,
     Resubmitted,
+    Unsent,
     direct_message,
     unix_now_s,
+    unsent_of,
     with_inputs,
     with_trace,
 )
-from parallelz.client.wire.outgoing.name_conflicts import NameConflicts
-from parallelz.client.wire.outgoing.outbox import FOLLOWING, Unsent, unsent_of
 from parallelz.client.wire.outgoing.rng_warning import SentGenerators
-from parallelz.client.wire.outgoing.slicing import Slicer, calls_of, known_count, number_slices
+from parallelz.client.wire.outgoing.slicing import (
+    OpenMap,
+    Part,
+    PreparedTask,
+    Slicer,
+    calls_of,
+    known_count,
+    number_slices,
+    slices_of,
+)
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.pump import Pump, wait_in_task

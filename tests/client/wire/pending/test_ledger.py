@@ -6,7 +6,7 @@ from bisect import bisect_right
 from hypothesis import given
 from hypothesis import strategies as st
 
-from parallelz.client.wire.open_map import OpenMap
+from parallelz.client.wire.outgoing.slicing import OpenMap
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import EngineId, SessionId, TaskId
