@@ -13,14 +13,13 @@ from types import TracebackType
 from parallelz.client.wire.outgoing.definitions import Definitions
 from parallelz.client.wire.outgoing.outbox import SmallTask, Unsent
 from parallelz.client.wire.pending.ledger import Ledger
-from parallelz.client.wire.pending.submission import Submission
+from parallelz.client.wire.pending.submission import HAS_GIL, Submission
 from parallelz.ids import Digest
 from parallelz.system.gc_pause import pauses
 from parallelz.system.signal_delay import signal_delay
 
 CANCELLED_NOTE = "The tasks of this call were cancelled."
 
-HAS_GIL = bool(getattr(sys, "_is_gil_enabled", lambda: True)())
 # Returns the events that a tool monitors: tool 0 is the debugger, 1 measures coverage.
 _events_of: Callable[[int], object]
 if sys.version_info >= (3, 12):

@@ -14,8 +14,7 @@ from parallelz.client.wire.outgoing.call_pickler import CallPickler
 from parallelz.client.wire.outgoing.copies import BYTES_MAX
 from parallelz.client.wire.outgoing.outbox import Unsent, submit_message, with_inputs
 from parallelz.client.wire.pending.ledger import Ledger
-from parallelz.client.wire.pending.submission import Submission
-from parallelz.client.wire.registration import HAS_GIL
+from parallelz.client.wire.pending.submission import HAS_GIL, Submission
 from parallelz.ids import task_id_of
 from parallelz.protocol.buffers import Frame, SharedBuffer
 from parallelz.protocol.envelope import Item

@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import logging
 import operator
+import sys
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
@@ -21,6 +22,8 @@ from parallelz.serialize.functions.definitions import Definition
 
 FREED = memoryview(b"")
 """The only buffer of a result that nobody holds any more; see `Hold`."""
+
+HAS_GIL = bool(getattr(sys, "_is_gil_enabled", lambda: True)())
 KINDS_COUNT_MAX = 1000
 LINES_MAX = 10  # per kind of failure; then only the 100th, the 1000th and so on
 
