@@ -13,9 +13,9 @@ ROWS = {
     "submit": "tasks submitted one by one, per s",
     "submit_own": "the same with a function and objects of the script, per s",
     "map_single": "map with one task for each item, per s",
-    "dag": "graph of 2,000 tasks, each after up to 3 others, per s",
-    "push": "send 100 MiB to both workers, MB/s",
-    "pull": "get 100 MiB from each worker, MB/s",
+    "dag": "graph of 1,000 tasks, each after up to 3 others, per s",
+    "push": "send 32 MiB to both workers, MB/s",
+    "pull": "get 32 MiB from each worker, MB/s",
 }
 """The title of each row, by the name of its function in `benchmarks.peers.measure`."""
 

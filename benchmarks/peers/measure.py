@@ -25,7 +25,7 @@ class Effort(NamedTuple):
     dag_length: int
 
 
-FULL = Effort(1.0, 100 << 20, 3, 2_000)
+FULL = Effort(1.0, 32 << 20, 3, 1_000)
 QUICK = Effort(0.2, 16 << 20, 2, 300)
 
 
