@@ -811,11 +811,8 @@ class View(ABC):
     @property
     def outstanding(self) -> set[TaskId]:
         """The ids of unfinished tasks of this view."""
-        session_id = self._connection.session_id
-        awaited = self._connection.ledger.awaited
-        return {
-            task_id_of(session_id, number) for number in self._numbers() if number in awaited
-        }
+        session_id, awaited = self._connection.session_id, self._connection.ledger.awaited
+        return {task_id_of(session_id, each) for each in self._numbers() if each in awaited}
 
     @property
     def results(self) -> Mapping[str, object]:
@@ -897,9 +894,8 @@ class View(ABC):
     ) -> None:
         """End the engines of the view; see `Client.shutdown`."""
         waits = bool(self._client.block if block is None else block)
-        engines.shutdown(
-            self._connection, self._own(targets), restart=restart, hub=hub, waits=waits
-        )
+        targets = self._own(targets)
+        engines.shutdown(self._connection, targets, restart=restart, hub=hub, waits=waits)
 
     def _own(self, targets: Targets) -> Targets:
         if targets is not None:

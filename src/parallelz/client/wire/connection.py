@@ -526,7 +526,6 @@ class Connection:
     ) -> Submission:
         """Submit the same call to each of these engines; it is pickled once."""
         self._check_room()
-        options = with_trace(options)
         definition = self.definitions.of(function)
         if (simple := dump_simple_call(call)) is not None:
             payload, found = Payload(simple, ()), None
@@ -537,28 +536,8 @@ class Connection:
             (definition, payload), found = pickling(opened, pickler.dump, definition, call)
             payload = self._placed(payload)
         self.generators.check(definition.name, [call], len(engine_ids), function)
-        now_s = unix_now_s()
-        with self._registration:
-            count = len(engine_ids)
-            submission = self._start(count, now_s, engine_ids, options, definition)
-            task = PreparedTask(definition, payload, found)
-            self._send_direct(submission, range(count), task)
-        self.pump.wake()
-        return submission
-
-    def _send_direct(self, submission: Submission, indices: range, task: PreparedTask) -> None:
-        """Queue the message for those tasks of a direct submission that share a call."""
-        (definition, payload, found), options = task, submission.options
-        if found is not None:
-            options = with_inputs(options, found)
-            submission.inputs = submission.inputs or {}
-            submission.inputs.update(dict.fromkeys(indices, found.holds))
-        submission.track_buffers(payload.buffers, self.pump.nudge)
-        number, now_s = submission.first_number + indices.start, submission.submitted_s
-        ids = (submission.engine_ids or ())[indices.start : indices.stop]
-        self.pump.waiting.append(
-            direct_message(number, ids, definition, now_s, payload, options)
-        )
+        task = PreparedTask(definition, payload, found)
+        return self._send_direct([task], len(engine_ids), engine_ids, options)
 
     def submit_parts(
         self,
@@ -569,17 +548,32 @@ class Connection:
     ) -> Submission:
         """Submit a different call to each of these engines, all or none."""
         self._check_room()
-        options = with_trace(options)
         made = self._dumped(function, self.definitions.of(function), calls, is_direct=True)
-        now_s = unix_now_s()
+        return self._send_direct(made, 1, engine_ids, options)
+
+    def _send_direct(
+        self,
+        calls: Sequence[PreparedTask],
+        count: int,
+        engine_ids: Sequence[EngineId],
+        options: TaskOptions | None,
+    ) -> Submission:
+        """Number and queue direct tasks; each call goes to the next `count` engines."""
+        now_s, options, last = unix_now_s(), with_trace(options), calls[0].definition
         with self._registration:
-            definition = made[0][0]
-            submission = self._start(len(made), now_s, engine_ids, options, definition)
-            for index, task in enumerate(made):
-                if task.definition.digest != definition.digest:
-                    definition = task.definition
-                    self._define(definition, submission)
-                self._send_direct(submission, range(index, index + 1), task)
+            submission = self._start(len(calls) * count, now_s, engine_ids, options, last)
+            for index, (definition, payload, found) in enumerate(calls):
+                if definition.digest != last.digest:
+                    self._define(last := definition, submission)
+                start, end, own = index * count, (index + 1) * count, options
+                if found is not None:
+                    own = with_inputs(options, found)
+                    submission.inputs = submission.inputs or {}
+                    submission.inputs.update(dict.fromkeys(range(start, end), found.holds))
+                submission.track_buffers(payload.buffers, self.pump.nudge)
+                number, ids = submission.first_number + start, engine_ids[start:end]
+                message = direct_message(number, ids, definition, now_s, payload, own)
+                self.pump.waiting.append(message)
         self.pump.wake()
         return submission
 
