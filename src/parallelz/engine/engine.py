@@ -112,6 +112,7 @@ EXIT_BROKEN = 76
 EXIT_REFUSED = 77  # a status that tasks are unlikely to exit with
 
 Handler = Callable[[int, FrameType | None], object]
+BUSY_TRIM_DELAY_S = 1.0  # the next tasks would only ask for the same memory again
 
 
 class Engine:
@@ -431,7 +432,7 @@ class Engine:
                 self._take_in(self._bulk.receive())  # more tasks may put the report off
                 if self._batch_runner is None or self._batch_runner.is_due(self._queue):
                     self._flush_results()
-                self._freed.tick(time.monotonic())
+                self._freed.tick(time.monotonic() - BUSY_TRIM_DELAY_S)
             else:
                 self._arm()
 

@@ -42,6 +42,7 @@ from parallelz.serialize.reducers.arrays import (
 )
 from parallelz.serialize.reducers.files import reducers_of_mapped_files
 from parallelz.serialize.reducers.table import reducers, serializers
+from parallelz.serialize.writable_arrays import WRITABLE
 from parallelz.system.signal_errors import pass_on_signal_error
 
 _CODE_COUNT_MAX = 64  # in a prefix
@@ -206,7 +207,12 @@ class ItemPickler:
             type(base) is not kind or base.base is not None
         ):
             return None  # it may be memory that processes share
-        return id(array.dtype), array.shape, array.strides, None if self._has_head else item[0]
+        return (
+            id(array.dtype),
+            array.shape,
+            array.strides,
+            self._has_head or (item[0], len(item[2])),
+        )
 
     def _learn(self, item: object, made: Pickled) -> None:
         """Make a template if this item is the second array in a row with its layout."""
@@ -280,7 +286,8 @@ class ItemPickler:
 
 
 def _only_argument(call: Any) -> Array:  # noqa: ANN401 - a call
-    return call[1][0] if len(call[1]) == 1 and not call[2] else None
+    is_alone = len(call[1]) == 1 and (not call[2] or [*call[2]] == [WRITABLE])
+    return call[1][0] if is_alone else None
 
 
 @functools.cache

@@ -262,7 +262,8 @@ def load(data: bytes, frames: Sequence[Buffer] = (), *, are_ours: bool = False) 
         has_arrays = data[1] != PLAIN_PROTOCOL and data.find(NUMPY_MARK) >= 0
         return with_fixed_arrays(loaded) if has_arrays else loaded
     pickled, buffers = pickle_in(data, frames, are_ours=are_ours)
-    return with_fixed_arrays(pickle.loads(pickled, buffers=buffers))
+    loaded = pickle.loads(pickled, buffers=buffers)
+    return loaded if pickled[1] == PLAIN_PROTOCOL else with_fixed_arrays(loaded)
 
 
 def pickle_in(

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, cast
 
 from parallelz.serialize.payload import SIMPLE_TYPES, Call
-from parallelz.serialize.reducers.arrays import array_type
+from parallelz.serialize.reducers.arrays import array_type, has_bare_array
 from parallelz.serialize.reducers.shared import Detached
 
 WRITABLE = "<writable>"
@@ -31,7 +31,16 @@ def wanting_writable(call: Call) -> Call:
 def with_writable_arrays(obj: object) -> object:
     """Return an unpickled object with writable bare arrays. Lists and dicts change in place."""
     array = array_type()
-    return obj if array is None else _writable(obj, _CONTAINERS | {array}, {})
+    if array is None or not has_bare_array([obj]):
+        return obj
+    return _writable(obj, _CONTAINERS | {array}, {})
+
+
+def writable_arguments(args: tuple[object, ...]) -> tuple[Any, ...]:
+    """The same for the arguments of a call, and quickly if they are one array."""
+    if len(args) == 1 and type(args[0]) is array_type():
+        return (_writable_array(args[0]),)
+    return cast("tuple[Any, ...]", with_writable_arrays(args))
 
 
 def writable_call(function: object, *arguments: object, is_joint: bool) -> tuple[Any, ...]:

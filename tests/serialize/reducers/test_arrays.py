@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
 import pytest
 
 from parallelz.serialize.payload import Payload, dump, load
-from parallelz.serialize.reducers.arrays import is_left_alone
+from parallelz.serialize.reducers.arrays import has_bare_array, is_left_alone
 
 SIZES = [3, 100_000]  # inside the envelope; as a frame
 
@@ -136,3 +137,11 @@ def test_memory_that_somebody_else_may_change_is_told_from_the_rest() -> None:
         (view,) = dump([make()]).buffers
         assert isinstance(view, memoryview)
         assert is_left_alone(view)
+
+
+def test_a_bare_array_is_found_at_any_depth_and_a_cycle_ends_the_search():
+    cycle = [{"values": [0.5] * 20}] * 1000
+    cycle += [cycle] * 1000
+    assert not has_bare_array([cycle])
+    assert not has_bare_array([[SimpleNamespace(inner=np.zeros(2))]])
+    assert has_bare_array([(cycle, {1: [((np.zeros(2),),)]})])

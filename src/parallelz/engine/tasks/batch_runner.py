@@ -28,12 +28,12 @@ from parallelz.protocol.slices import CODES, PACKED_BYTES_MIN, Pickles, payload_
 from parallelz.serialize.item_loader import GROUP_COUNT, Loaded, load_calls
 from parallelz.serialize.item_pickler import ItemPickler, Pickled
 from parallelz.serialize.payload import PLAIN, SEEDED
-from parallelz.serialize.writable_arrays import WRITABLE
+from parallelz.serialize.writable_arrays import WRITABLE, writable_arguments
 from parallelz.transport.pool import Placed
 
 TURN_COUNT_MIN = 256  # a turn prepares for so many tasks, or for more after a long one
 CELL_MIN, CELL_MAX = -(2**63), 2**63 - 1
-PICKLER_AGE_S = 0.25  # then it forgets classes that later results may not need
+PICKLER_AGE_S = 1.0  # then it forgets classes that later results may not need
 
 
 class LastTask(NamedTuple):
@@ -162,7 +162,7 @@ class BatchRunner:
         left = batch.numbers[first : first + max(TURN_COUNT_MIN, 32 * self._count)]
         if not left:  # the I/O thread has taken the last ones
             return None
-        task = batch.task(first)  # is changed into each task in turn
+        task = batch.task(first, is_loaded=False)  # is changed into each task in turn
         self._expected = left[: self._started.expect(batch.session_id, left)]
         self._is_kept = self._kept is not None and self._kept.is_required(task)
         self._prepare_pickler(batch)
@@ -318,8 +318,11 @@ class BatchRunner:
             kind, args, kwargs = call = (
                 (PLAIN, loaded, {}) if type(loaded) is tuple else (*loaded,)
             )
-            if kind == PLAIN and WRITABLE not in kwargs and not borrowed:
-                return function(*args, **kwargs)
+            if kind == PLAIN and not borrowed:
+                if WRITABLE not in kwargs:
+                    return function(*args, **kwargs)
+                if len(kwargs) == 1:
+                    return function(*writable_arguments(args))
             if kind == PLAIN | SEEDED and not kwargs:
                 start_stream(args[-2], args[-1])
                 return function(*args[:-2])

@@ -164,9 +164,9 @@ class TaskMonitor:
                 self._short_count = min(self._short_count, 0)
                 return
             self._short_count += 1
-            # Not beside others, because the caller's loop would then skip one of them.
-            if self._short_count >= SHORT_COUNT_MAX and len(self._after_task) == 1:
-                self._after_task.clear()
+            # Not before others, because the caller's loop would then skip one of them.
+            if self._short_count >= SHORT_COUNT_MAX and self._after_task[-1:] == [self._end]:
+                self._after_task.pop()
 
     def _end_long_task(self, ran_s: float) -> None:
         self._earlier_pid = processes.latest_pid()

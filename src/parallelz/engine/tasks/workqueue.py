@@ -114,9 +114,9 @@ class QueuedBatch(msgspec.Struct, gc=False):
         """How many tasks have not started."""
         return length_hint(self.places)
 
-    def task(self, place: int) -> QueuedTask:
-        """Return a task that was taken out."""
-        data, frames = payload_of(self.items[place])
+    def task(self, place: int, *, is_loaded: bool = True) -> QueuedTask:
+        """Return a task that was taken out; without its arguments unless `is_loaded`."""
+        data, frames = payload_of(self.items[place] if is_loaded else b"")
         return QueuedTask(
             self.session_id,
             self.numbers[place],

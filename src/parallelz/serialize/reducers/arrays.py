@@ -14,10 +14,11 @@ numpy is never imported before there is an array.
 from __future__ import annotations
 
 import functools
+import gc
 import operator
 import pickle
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from typing import Any, Literal
 
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Frame
@@ -213,15 +214,28 @@ def with_fixed_arrays(obj: object, holders: int = 0) -> object:
         How many references to each container do not count, such as that of pickle's memo.
     """
     array = array_type()
-    if array is None or not (type(obj) in _CONTAINERS or type(obj) is array):
+    if array is None or not has_bare_array([obj]):
         return obj
     return _fixed(obj, _CONTAINERS | {array}, _ONE_REFERENCE + holders, {})
 
 
-def has_no_bare_array(values: Iterable[object]) -> bool:
-    """Return whether none of these is an array or a container; quicker than a search."""
-    kinds = {*map(type, values)}
-    return kinds.isdisjoint(_CONTAINERS) and array_type() not in kinds
+def has_bare_array(level: Sequence[object]) -> bool:
+    """Return whether there is an array among objects, or in their lists, tuples and dicts.
+
+    It looks at one level at a time, which is ten times as fast as visiting each container.
+    """
+    array, seen = array_type(), set[int]()
+    while array not in (kinds := {*map(type, level)}):
+        if kinds.isdisjoint(_CONTAINERS):
+            return False
+        new = {
+            id(each): each
+            for each in level
+            if type(each) in _CONTAINERS and id(each) not in seen
+        }
+        seen.update(new)
+        level = gc.get_referents(*new.values())
+    return True
 
 
 def _fixed(obj: Any, wanted: frozenset[type], alone: int, views: dict[int, Array]) -> object:  # noqa: ANN401 - any object
