@@ -347,7 +347,7 @@ class View(ABC):
             calls = [*map(streams.seeded, calls, indices)]
         options = self._options_with(streams)
         if engine_ids := engine_ids or self._turns(len(calls)):
-            return self._note(connection.submit_parts(function, calls, engine_ids, options))
+            return self._note(connection.submit_direct(function, [*calls], engine_ids, options))
         return self._note(connection.submit_map(function, calls, options))
 
     def _turns(self, count: int) -> list[EngineId] | None:

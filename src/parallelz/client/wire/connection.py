@@ -520,45 +520,21 @@ class Connection:
     def submit_direct(
         self,
         function: Function,
-        call: Call,
+        call: Call | list[Call],
         engine_ids: Sequence[EngineId],
         options: TaskOptions | None = None,
     ) -> Submission:
-        """Submit the same call to each of these engines; it is pickled once."""
+        """Submit a task to each of these engines, all or none.
+
+        They get the same call, which is pickled once, or each gets its own from a list.
+        """
         self._check_room()
-        definition = self.definitions.of(function)
-        if (simple := dump_simple_call(call)) is not None:
-            payload, found = Payload(simple, ()), None
+        definition, count = self.definitions.of(function), len(engine_ids)
+        if isinstance(call, list):
+            calls, count = self._dumped(function, definition, call, is_direct=True), 1
         else:
-            pickler = CallPickler(self.definitions, function, [call])
-            pickler.classes = None
-            opened = OpenCall(self.ledger, is_direct=True)
-            (definition, payload), found = pickling(opened, pickler.dump, definition, call)
-            payload = self._placed(payload)
-        self.generators.check(definition.name, [call], len(engine_ids), function)
-        task = PreparedTask(definition, payload, found)
-        return self._send_direct([task], len(engine_ids), engine_ids, options)
-
-    def submit_parts(
-        self,
-        function: Function,
-        calls: Sequence[Call],
-        engine_ids: Sequence[EngineId],
-        options: TaskOptions | None = None,
-    ) -> Submission:
-        """Submit a different call to each of these engines, all or none."""
-        self._check_room()
-        made = self._dumped(function, self.definitions.of(function), calls, is_direct=True)
-        return self._send_direct(made, 1, engine_ids, options)
-
-    def _send_direct(
-        self,
-        calls: Sequence[PreparedTask],
-        count: int,
-        engine_ids: Sequence[EngineId],
-        options: TaskOptions | None,
-    ) -> Submission:
-        """Number and queue direct tasks; each call goes to the next `count` engines."""
+            calls = [self._prepared_for_all(function, definition, call)]
+            self.generators.check(calls[0].definition.name, [call], count, function)
         now_s, options, last = unix_now_s(), with_trace(options), calls[0].definition
         with self._registration:
             submission = self._start(len(calls) * count, now_s, engine_ids, options, last)
@@ -576,6 +552,17 @@ class Connection:
                 self.pump.waiting.append(message)
         self.pump.wake()
         return submission
+
+    def _prepared_for_all(
+        self, function: Function, definition: Definition, call: Call
+    ) -> PreparedTask:
+        if (simple := dump_simple_call(call)) is not None:
+            return PreparedTask(definition, Payload(simple, ()), None)
+        pickler = CallPickler(self.definitions, function, [call])
+        pickler.classes = None
+        opened = OpenCall(self.ledger, is_direct=True)
+        (definition, payload), found = pickling(opened, pickler.dump, definition, call)
+        return PreparedTask(definition, self._placed(payload), found)
 
     def submit_again(self, tasks: Sequence[Resubmitted]) -> list[Submission]:
         """Submit recorded tasks again, each with a new id, all or none."""
