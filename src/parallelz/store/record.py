@@ -134,7 +134,7 @@ class WithFrames:
 def unpacked(
     record: Record, frames: Sequence[Buffer] = (), *, as_views: bool = False
 ) -> list[Record]:
-    """Return a record as stores take it: slices have lists or a range, and a limited length.
+    """Return a record as stores take it: with lists or a range, and maps in short slices.
 
     Parameters
     ----------

@@ -175,6 +175,33 @@ def test_a_series_in_the_crash_log_keeps_each_result_and_its_times(stage: Stage)
     assert [each.started_s for each in finished[1:]] == [x.completed_s for x in finished[:-1]]
 
 
+@pytest.mark.parametrize("values", [[7, 8, 9, 10], ["a", "b", "c", "d"]])
+def test_a_kill_at_any_line_leaves_no_wrong_result(stage: Stage, values: list) -> None:
+    left = []
+
+    def note(frame, event, arg):
+        left.append(stage.plain())
+        return note
+
+    def trace(frame, event, arg):
+        return note if frame.f_code.co_filename.endswith(("log.py", "runner.py")) else None
+
+    def disturb():  # as when a task lends its engine; its result then leaves the series
+        stage.runner.is_disturbed = stage.started.count == 3
+
+    stage.runner.after_task.append(disturb)
+    batch, before = stage.begin(lambda x: values[x], len(values)), sys.gettrace()
+    sys.settrace(trace)
+    try:
+        while batch.left_count:
+            if last := stage.batch_runner.run(batch, 60.0):
+                stage.started.finish_plain(last.number, 1, last.outcome[0])
+    finally:
+        sys.settrace(before)
+    assert [each for each in left if each != values[: len(each)]] == []
+    assert left[-1] == values
+
+
 KINDS = [7, -(2**63), 2**63, 0.5, float("inf"), True, None, "a", b"b" * 3000, [b"c" * 400_000]]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -52,6 +53,22 @@ def test_repeated_records_count_once_and_an_end_needs_no_submission(tmp_path: Pa
         found = [(r["name"], r["data"]) for r in store.result(["old-1", "old-2"])]
         assert found == [("f", b"first"), (None, b"alone")]
         assert store.journaled(10) is None
+
+
+def test_a_map_over_a_range_in_version_2_is_folded(tmp_path: Path) -> None:
+    calls = {"start": 10, "step": -3, "length": 5}
+    submit = ["SubmitMap", 0, b"digest", 1.0, calls, None, [], [], 0]
+    end = ["BatchEnded", 1, 0, [2.0, 3.0], [3.0, 4.0], [b"a", b"b"], 0, [], b"head ", 0]
+    records = [
+        ["SubmissionRecord", "old", submit, "f", 1.1, b"", []],
+        ["BatchEndRecord", "old", end, "engine", 4.1],
+    ]
+    append(tmp_path / "db", encode(records), version=2)
+    with closing(SqliteStore(tmp_path / "db")) as store:
+        fold_journal(store)
+        found = store.result([f"old-{number}" for number in range(5)])
+    assert [pickle.loads(each["payload"])[1] for each in found] == [*zip([10, 7, 4, 1, -2])]
+    assert [each["data"] for each in found] == [None, b"head a", b"head b", None, None]
 
 
 @pytest.mark.parametrize("entry", [b"\xc1", encode([["Unknown"]]), encode([submitted(1)[:2]])])

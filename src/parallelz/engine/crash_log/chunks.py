@@ -28,7 +28,7 @@ class ChunkAllocator:
         self._latest = [0] * CHUNKS_COUNT  # the number of the last result in each
 
     def advance(self, size: int, number: int, settled: int) -> list[int]:
-        """Start to fill other chunks; return the numbers of results that are overwritten.
+        """Start to fill other chunks; return the last number in each that is still needed.
 
         Parameters
         ----------

@@ -236,6 +236,7 @@ class CrashLog:
         self._end_series()
         entry = _SERIES.pack(-number, run, result.started_s, 0, 0, _NO_CODE) + result.data
         slot, place = slot_of(number), self._add_entry(entry)
+        self._places[slot] = 0  # or a kill now would make these cells a result of its series
         self.completed_s[slot], self.cells["q"][slot] = result.completed_s, self._position
         self._places[slot] = place
 
