@@ -55,6 +55,14 @@ class Dispatcher:
     def _fill_lanes(self) -> None:
         if self._board.homeless or self._attracting or self._locality.due_s is not None:
             self._steal()  # first, or other tasks would always take the idle engines
+        self._fill_awake()
+        while self._locality.due_s is not None:
+            self._steal()  # the homes may have become busy
+            if not self._roster.awake:
+                break
+            self._fill_awake()  # the thief's site may have further idle engines
+
+    def _fill_awake(self) -> None:
         awake = self._roster.awake
         while awake:
             if len(awake) > 1:
@@ -68,8 +76,6 @@ class Dispatcher:
                     break
                 self._place_some(batch, found, lane)
             awake.pop(lane.number, None)
-        if self._locality.due_s is not None:
-            self._steal()  # the homes may have become busy
 
     def _steal(self) -> None:
         homeless, self._board.homeless = self._board.homeless, []
