@@ -7,6 +7,7 @@ from simulation.history import each_end_of
 
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import BatchEnded, SubmitMap, SubmitTask, TaskOptions
+from parallelz.protocol.slices import SLICE_COUNT_MAX, Numbers, Pickles, RangeCalls, for_message
 from parallelz.store import record
 from parallelz.store.record import (
     PAYLOAD_BYTES_MAX,
@@ -23,6 +24,29 @@ PRIVATE = TaskOptions(is_private=True)
 def test_a_map_is_one_record() -> None:
     made = map_submission(5, [b"a", b"b"])
     assert made == SubmissionRecord(ME, SubmitMap(5, F, 1.0, [b"a", b"b"]), "f", 1.1)
+
+
+LONG = 2 * SLICE_COUNT_MAX + 1
+NAMES = [b"%d" % number for number in range(LONG)]
+
+
+@pytest.mark.parametrize(
+    "items",
+    [
+        NAMES,
+        RangeCalls(9, -2, LONG),
+        Numbers("qd", b"".join(name.ljust(16) for name in NAMES), "tuple"),
+        Pickles.of(map(len, NAMES), memoryview(b"".join(NAMES))),
+    ],
+    ids=lambda items: type(items).__name__,
+)
+def test_stores_get_a_long_slice_in_parts(items) -> None:
+    sent, frames = for_message(items)
+    message = SubmitMap(5, F, 1.0, sent, frame_count=len(frames))
+    raw = record.submitted(ME, message, "f", frames, 1.1)
+    parts = [each.message for each in record.unpacked(record.decode(raw), frames)]
+    assert [each.first_number for each in parts] == [*range(5, 5 + LONG, SLICE_COUNT_MAX)]
+    assert [item for each in parts for item in each.items] == [*items]
 
 
 def test_small_payloads_and_their_frames_are_part_of_the_record() -> None:
