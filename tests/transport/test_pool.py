@@ -316,6 +316,13 @@ def test_a_file_that_somebody_removed_is_not_used_again(directory: Path, pool: P
     assert bytes(view_of(Leases(directory).take(placed.ref))[:1]) == b"x"
 
 
+def test_a_file_that_somebody_removed_gets_no_more_items(directory: Path, pool: Pool) -> None:
+    pool.pack([b"lost"])
+    (directory / ALICE / "0").unlink()
+    packed = only([pool.pack([b"later"])])
+    assert view_of(Leases(directory).take(packed.ref)) == b"later"
+
+
 def test_memory_goes_back_to_the_system_after_a_while(directory: Path, pool: Pool) -> None:
     buffer = only(pool.place([bytes(2 * MIB)]))
     now_s = 1e9

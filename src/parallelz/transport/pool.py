@@ -67,6 +67,10 @@ class _Segment:
         os.ftruncate(self.fd, self.nbytes)  # readers may map it before it is full
         unlock(self.fd)
 
+    def holds(self, nbytes: int) -> bool:
+        """Return whether it is large enough, and no other process has removed its file."""
+        return nbytes <= self.nbytes and os.fstat(self.fd).st_nlink > 0
+
     def write(self, position: int, views: Iterable[memoryview]) -> list[int]:
         """Write buffers from this position on; return their offsets."""
         offsets = []
@@ -197,7 +201,7 @@ class Pool:
         """Return a segment to append to, for the only thread that does; None without room."""
         with self._lock:
             placed = self._packing
-            if placed is None or placed.end + nbytes > placed.segment.nbytes:
+            if placed is None or not placed.segment.holds(placed.end + nbytes):
                 try:
                     placed = self._packing = self._begin(max(DATA_START + nbytes, PACKED_BYTES))
                 except OSError as error:
@@ -256,9 +260,9 @@ class Pool:
         for segment in sorted(fitting, key=lambda each: each.nbytes):
             if lock(segment.fd):
                 self._idle.remove(segment)
-                if os.fstat(segment.fd).st_nlink:
+                if segment.holds(nbytes):
                     return segment
-                self._drop(segment)  # another process has removed the file
+                self._drop(segment)
         if not self._has_room(nbytes):
             return None
         if not self._fds:
