@@ -146,7 +146,8 @@ def _payloads_of(
                 size = cast("int", records[task_id]["payload_bytes"] or 0)
                 raise NotRecorded(
                     f"{task_id} cannot be submitted again: its arguments, of {size:,} bytes,"
-                    " were too large to be recorded; call its function again instead"
+                    " were too large to be recorded, alone or with the other items of its map;"
+                    " call its function again instead"
                 )
             buffers: list[bytes] = msgspec.msgpack.decode(frames) if frames else []
             payloads[task_id] = Payload(data, tuple(buffers))
