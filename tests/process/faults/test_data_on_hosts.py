@@ -292,8 +292,16 @@ table = np.full(N, 3.0)
 tell(lv.map_sync(lambda _: time.sleep(0.05) or total(table), range(12))); input()
 tell(lv.map_sync(lambda array: time.sleep(0.05) or total(array), [np.full(N, 4.0)] * 12));
 input()
+slow = lambda array: time.sleep(0.05) or total(array)
+for _ in range(2):  # the second time, the same array has changed
+    table += 2
+    tell([each.get(60) for each in [lv.apply_async(slow, table) for _ in range(12)]]); input()
+import joblib
+table = np.full(N, 8.0)
+with joblib.parallel_config(backend="parallelz"):
+    tell(joblib.Parallel()(joblib.delayed(slow)(table) for _ in range(12))); input()
 """)
-    for step, expected in enumerate([[2.0] * 6, [3.0] * 12, [4.0] * 12], 1):
+    for step, expected in enumerate([[2.0] * 6, *([n] * 12 for n in (3, 4, 5, 7, 8))], 1):
         assert script.hear() == expected
         assert moved(cluster.head) < step * 10 * MB
         script.go_on()

@@ -156,7 +156,7 @@ class Connection:
         self.definitions = Definitions(self._sharing.place, self.session_id)
         self.initializers = self.definitions.initializers
         self.engine_names = NameConflicts(self.ledger)
-        self._seen = Seen()
+        self._seen = Seen(self.ledger)
         self.generators = SentGenerators()
         endpoint = endpoint_for(info)
         self._start_pump(self._link(endpoint, "bulk"), self._link(endpoint, "control"))

@@ -14,6 +14,7 @@ import pytest
 from helpers_script import TIMEOUT_S, ScriptedController, scripted
 
 from parallelz import AsyncResult, LoadBalancedView, SerializationError
+from parallelz.client.wire.outgoing.call_pickler import Seen
 from parallelz.ids import EngineId
 from parallelz.protocol.buffers import size_of
 from parallelz.protocol.messages import DefineFunction, SubmitMap, SubmitTask, TaskEnded
@@ -141,6 +142,23 @@ def test_an_array_that_is_passed_once_is_not_kept(
     assert [array[0] for (array,) in told.arguments(*results)] == list(range(5))
     defined = [m.name for m, _ in told._controller.told if isinstance(m, DefineFunction)]
     assert defined == ["sum"]
+
+
+def test_for_other_hosts_even_the_first_call_shares_its_array(
+    controller: tuple[LoadBalancedView, Told], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Seen, "has_other_hosts", lambda _: True)
+    lv, told = controller
+    array, results = floats(), []
+    for _ in range(3):
+        results += [lv.apply_async(max, array) for _ in range(3)]
+        array += 1
+    assert [value[0] for (value,) in told.arguments(*results)] == sorted([0, 1, 2] * 3)
+    assert told.nbytes < 3.1 * array.nbytes
+    results = [lv.apply_async(sum, array, floats() - number) for number in range(1, 6)]
+    assert [new[0] for _, new in told.arguments(*results)[9:]] == [-1, -2, -3, -4, -5]
+    defined = [m.name for m, _ in told._controller.told if isinstance(m, DefineFunction)]
+    assert defined.count("argument") == 4 + 1  # of those that vary, only the first is kept
 
 
 class Pickled:

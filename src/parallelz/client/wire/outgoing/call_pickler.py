@@ -3,6 +3,7 @@
 A large argument that several tasks have is sent once per engine, as a part of the function
 (`serialize.functions.large_values`). In a map, these are arguments of more than one task. In
 separate calls, they are objects that an earlier call had as well, if they have not changed.
+For other hosts, new ones count as well, unless the function's last call had new ones, too.
 
 A call whose arguments overlap what its function refers to is *joint*: it is pickled together
 with a copy of the function. `serialize.functions.object_graph` keeps objects shared in both
@@ -11,14 +12,21 @@ cases, and `serialize.functions.loans` saves most of the copies in a long map.
 
 from __future__ import annotations
 
-import contextlib
 import weakref
 from collections import Counter
 from collections.abc import Sequence
 from functools import cached_property
 from types import FunctionType
+from typing import cast
 
-from parallelz.client.wire.outgoing.definitions import Definitions, Fixed, Function
+from parallelz.client.wire.outgoing.definitions import (
+    Definitions,
+    Fixed,
+    Function,
+    distinct_name,
+)
+from parallelz.client.wire.pending.ledger import Ledger
+from parallelz.protocol.known_definitions import DEFINITIONS_BYTES_MAX
 from parallelz.serialize import payload
 from parallelz.serialize.by_value import inherited
 from parallelz.serialize.by_value.captured import (
@@ -48,6 +56,7 @@ from parallelz.serialize.payload import JOINT, Call, Payload, members_of_classes
 from parallelz.serialize.writable_arrays import WRITABLE
 from parallelz.system.signal_errors import pass_on_signal_error
 from parallelz.system.warn_user import warn_user
+from parallelz.transport.sockets import host_id
 
 COPIED_BYTES_MAX = 1024**3
 """Users are warned if the tasks of a map unpickle more than this, apart from arrays."""
@@ -55,8 +64,27 @@ COPIED_BYTES_MAX = 1024**3
 _SMALL_TYPES = frozenset([type(None), bool, int, float])
 
 Dumped = tuple[Definition, Payload]
-Seen = weakref.WeakValueDictionary[int, object]
-"""Arguments of earlier calls by id, except those without weak references."""
+
+
+class Seen:
+    """What the earlier single calls of a client say about the arguments of its next one.
+
+    Attributes
+    ----------
+    arguments
+        Those of large calls by id, except those without weak references.
+    varying
+        The names of the functions whose last large call had large new data.
+    """
+
+    def __init__(self, ledger: Ledger) -> None:
+        self._ledger, self._host_id = ledger, host_id()
+        self.arguments = weakref.WeakValueDictionary[int, object]()
+        self.varying: set[str] = set()
+
+    def has_other_hosts(self) -> bool:
+        """Return whether arguments may have to cross a network."""
+        return any(each.peer.host_id != self._host_id for each in self._ledger.engines.values())
 
 
 class CallPickler:
@@ -147,7 +175,7 @@ class CallPickler:
                 and self.ids.isdisjoint(members_of_classes(memo))
             )
             if pickled.buffers and self._repeated is None and pickled.nbytes > VALUE_BYTES_MAX:
-                self._repeated = self._find_repeated()
+                self._repeated = self._find_repeated(pickled.nbytes)
                 if self._apart(call):
                     return self.dump(definition, call)
         if may_share and self.shares(call):
@@ -240,25 +268,35 @@ class CallPickler:
         replaced_in(call, look)
         return found
 
-    def _find_repeated(self) -> set[int]:
-        """Return the ids of the arguments that other calls have, too."""
+    def _find_repeated(self, nbytes: int) -> set[int]:
+        """Return the ids of the arguments that other calls have, too, or probably will."""
         if len(self._calls) > 1:
             counts = Counter(key for call in self._calls for key in _arguments_of(call))
             return {key for key, count in counts.items() if count > 1}
-        if self._seen is None:
+        if (seen := self._seen) is None:
             return set()
         values, repeated = self._definitions.values, set()
+        # Expecting a repeat in vain costs a digest and room in caches: little beside a network.
+        may_expect = nbytes <= DEFINITIONS_BYTES_MAX and seen.has_other_hosts()
+        name = distinct_name(cast("Function", self._function)) if may_expect else ""
+        is_expected = may_expect and name not in seen.varying
         for key, argument in _arguments_of(self._calls[0]).items():
-            if self._seen.get(key) is not argument:
-                with contextlib.suppress(TypeError):
-                    self._seen[key] = argument
-                    values.forget_argument(argument)
-            elif self._is_worth_part(argument):
+            if is_new := seen.arguments.get(key) is not argument:
+                try:
+                    seen.arguments[key] = argument
+                except TypeError:
+                    continue
+                values.forget_argument(argument)
+            if (is_expected or not is_new) and self._is_worth_part(argument):
                 graph = self._splitter.graph_of(argument, is_copy=True)
                 part = values.of_unchanged_argument(argument, graph.pickled)
+                if part is None and is_expected:  # changed in place, for another round
+                    part, is_new = values.of_argument(argument, graph.pickled), True
                 if part is not None:
                     graph.part = GraphPart(part, is_copy=True)
                     repeated.add(key)
+                    nbytes -= 0 if is_new else graph.pickled.nbytes
+        (seen.varying.add if nbytes > VALUE_BYTES_MAX else seen.varying.discard)(name)
         return repeated
 
 
