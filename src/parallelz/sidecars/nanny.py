@@ -22,11 +22,10 @@ from collections.abc import Iterator
 from hmac import compare_digest
 from types import FrameType
 
-import psutil
-
 from parallelz.sidecars.program import Given
 from parallelz.sidecars.start import Answer, Order
 from parallelz.system.descriptors import allow_open_files
+from parallelz.system.processes import ProcessTree, wait_or_kill
 
 CHECK_PERIOD_S = 0.5  # whether the sidecar has exited
 OWNER_WAIT_S = 60.0  # how long the head waits for its client
@@ -173,10 +172,12 @@ def running(order: Order, ip: str) -> Iterator[subprocess.Popen[bytes]]:
             sidecar.stdin.close()
         with contextlib.suppress(subprocess.TimeoutExpired):
             sidecar.wait(END_GRACE_S)
-        for pid in psutil.pids():
+        left = []
+        for pid, process in ProcessTree().processes.items():
             with contextlib.suppress(OSError):
                 if os.getsid(pid) == os.getpid() != pid:
-                    os.kill(pid, signal.SIGKILL)
+                    left.append(process)
+        wait_or_kill(left, 0.0)  # waits for their end, too, which takes a while on a busy host
         sidecar.wait()
         for each in {directory, socket_directory}:
             shutil.rmtree(each, ignore_errors=True)
