@@ -115,7 +115,8 @@ def _definitions_of(
         if digest not in found:
             name = records[task_id]["name"]
             raise NotRecorded(
-                f"{task_id} cannot be submitted again: its function {name!r} is not recorded"
+                f"{task_id} cannot be submitted again: its function {name!r} or a large"
+                " argument is not recorded; call the function again instead"
             )
     return found
 

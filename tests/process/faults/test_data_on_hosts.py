@@ -244,6 +244,7 @@ dv, kept = rc[:], rc.load_balanced_view(keep=True)
 tell(0); input()
 parts = kept.map_async(make, range(4))
 one = parts.split()[3]
+parts.wait(60), rc.purge_local_results("all")  # which must not affect these
 dv.push({"x": one}, block=False), dv.scatter("mine", parts, block=False)
 tell(dv.apply_sync_bound(lambda ns: [total(ns["x"]), total(*ns["mine"])]))
 tell(dv.map_sync(total, dv.map_async(np.negative, parts, keep=True)))

@@ -73,6 +73,8 @@ class OpenCall:
         if number == len(self.inputs):
             self.inputs.append(task_id)
             self.holds.append(Hold(submission, index))
+            assert self._ledger is not None  # see `accepts`
+            self._ledger.borrow(submission, index)
         return number
 
 

@@ -16,7 +16,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from operator import attrgetter
 
 from parallelz.client.wire.pending.submission import Answer, SliceAnswer, Submission
-from parallelz.ids import EngineId, SessionId, TaskId, parse_task_id, task_id_of
+from parallelz.ids import EngineId, SessionId, TaskId, number_of, parse_task_id, task_id_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import (
     BatchEnded,
@@ -154,9 +154,9 @@ class Ledger:
             self.remembered.pop(number, None)
         self.sweep_count = 2 * len(self.remembered) + REMEMBERED_SLACK
 
-    def borrow(self, submission: Submission) -> None:
-        """Provide the result of another client's task for as long as it is referenced."""
-        self._borrowed[submission.task_id(0)] = submission
+    def borrow(self, submission: Submission, index: int = 0) -> None:
+        """Provide a result while it is referenced, even if it is purged or another client's."""
+        self._borrowed[submission.task_id(index)] = submission
 
     def forget(self, submission: Submission) -> None:
         """Forget a finished submission. Results that users hold are not affected."""
@@ -182,8 +182,10 @@ class Ledger:
 
     def find_input(self, task_id: TaskId) -> tuple[Submission, int] | None:
         """Find a task whose result another task needs."""
-        borrowed = self._borrowed.get(task_id)
-        return self.find(task_id) if borrowed is None else (borrowed, 0)
+        if (borrowed := self._borrowed.get(task_id)) is None:
+            return self.find(task_id)
+        index = number_of(task_id) - borrowed.first_number
+        return None if borrowed.is_freed(index) else (borrowed, index)
 
     def outstanding(self) -> set[TaskId]:
         """Return the ids of all unfinished tasks."""
