@@ -221,6 +221,11 @@ class Staging:
         for value in staged.held:
             self._locations.release(value, staged)
 
+    def _release_received(self, stage: Stage) -> None:
+        count = stage.engine.bulk.sender.acknowledged_count
+        while stage.sent and stage.sent[0].envelope_count <= count:
+            self._release(stage.sent.popleft())
+
     def waiting_tasks(self) -> Iterable[TaskId]:
         """Yield the first task of each engine that is held back."""
         for stage in self.stages.values():
@@ -230,17 +235,17 @@ class Staging:
 
     def needed_keys(self, site: Site) -> set[str]:
         """Return the keys of the values that the engines of a depot have yet to open."""
-        stages = (stage for stage in self.stages.values() if stage.depot is site)
+        stages = [stage for stage in self.stages.values() if stage.depot is site]
+        for stage in stages:
+            self._release_received(stage)  # a result that needs room cannot wait for the timer
         return {k for s in stages for staged in (*s.waiting, *s.sent) for k in staged.keys}
 
     def check_timers(self) -> None:
         """Release what engines have received, and the controller's spare copies."""
         needed: set[str] = set()
-        for engine, stage in self.stages.items():
+        for stage in self.stages.values():
             self.is_due = True
-            count = engine.bulk.sender.acknowledged_count
-            while stage.sent and stage.sent[0].envelope_count <= count:
-                self._release(stage.sent.popleft())
+            self._release_received(stage)
             for staged in stage.waiting:
                 staged.missing = None  # in case its depot has come or gone, or there is room
             if stage.waiting:
