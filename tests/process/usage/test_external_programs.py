@@ -159,8 +159,15 @@ def test_a_balanced_task_that_changes_the_directory_causes_one_warning(rc, tmp_p
         assert not told
         for path in (tmp_path.parent, tmp_path, before):
             finished(rc.load_balanced_view(), os.chdir, path)
-    assert len(told) == 1
+            assert len(told) == 1  # whether or not `get` had to wait
     assert f"to {tmp_path.parent}, so later tasks start there" in str(told[0].message)
+
+
+def test_get_gives_a_warning_that_has_arrived_with_the_result(rc):
+    result = finished(rc.load_balanced_view(), abs, -1)
+    rc.connection.pump.notices.append("a notice")
+    with pytest.warns(UserWarning, match="a notice"):
+        assert result.get() == 1
 
 
 @pytest.mark.filterwarnings("ignore:tasks wait")

@@ -385,6 +385,8 @@ class AsyncResult(Future[Any]):
             self._sliced.load_as_they_come(self._wait_until)
         if not self._is_done() and not self.wait(0 if return_when else timeout):
             raise self._not_ready()
+        if self._connection.pump.notices:  # they may have come with the last result
+            self._connection.pump.warn()
         if (timeout is not None or not self._is_single) and self._connection.held:
             wait_for_copies(
                 self._connection, self._notable_places(), limit_of(timeout), began_s

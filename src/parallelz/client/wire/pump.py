@@ -265,6 +265,16 @@ class Pump:
             if until_s is not None and time.monotonic() >= until_s:
                 return False
 
+    def warn(self) -> None:
+        """Turn the notices into warnings in this thread."""
+        while (text := self._next_notice()) is not None:
+            warn_user(text)
+
+    def _next_notice(self) -> str | None:
+        with self._lock:  # other threads take them, too
+            self._noticed_s = 0.0
+            return self.notices.popleft() if self.notices else None
+
     def close(self) -> None:
         """Deliver waiting messages, say goodbye and close the links. May be repeated."""
         self.leave()
@@ -303,7 +313,9 @@ class Pump:
             if self.notices or self.obstacle or signal_delay.is_due:
                 if is_done():
                     return True
-                self._warn()
+                self.warn()
+                if self.obstacle:
+                    raise ClusterError(self.obstacle)
                 if signal_delay.is_due:
                     return False
             left_s = POLL_MAX_S if until_s is None else until_s - time.monotonic()
@@ -317,13 +329,6 @@ class Pump:
                 return True
             if until_s is not None and time.monotonic() >= until_s:
                 return is_done()
-
-    def _warn(self) -> None:
-        """Issue the pending warnings; raise ClusterError if nothing can arrive."""
-        while self.notices:
-            warn_user(self.notices.popleft())
-        if self.obstacle:
-            raise ClusterError(self.obstacle)
 
     def _became_driver(self, is_done: Callable[[], bool], left_s: float) -> bool:
         """Become the driver if there is none; otherwise wait for a change and return False."""
@@ -401,13 +406,14 @@ class Pump:
 
     def _log_notices(self) -> None:
         """Log notices, unless a thread starts to wait, which turns them into warnings."""
-        if not self.notices:
-            self._noticed_s = 0.0
-        elif not self._noticed_s:
-            self._noticed_s = time.monotonic()
-        elif time.monotonic() - self._noticed_s >= NOTICE_DELAY_S:
-            while self.notices:
-                logger.warning("%s", self.notices.popleft())
+        if self.notices:
+            self._noticed_s = self._noticed_s or time.monotonic()
+            if time.monotonic() - self._noticed_s >= NOTICE_DELAY_S:
+                self._log_now()
+
+    def _log_now(self) -> None:
+        while (text := self._next_notice()) is not None:
+            logger.warning("%s", text)
 
     def _got_background_turn(self) -> bool:
         with self._lock:
@@ -426,8 +432,7 @@ class Pump:
 
     def _say_goodbye(self) -> None:
         self._hand_over()
-        while self.notices:  # such as that some tasks are not safe
-            logger.warning("%s", self.notices.popleft())
+        self._log_now()  # such as that some tasks are not safe
         self.waiting.append((Goodbye(CLOSED), ()))
         self._send_waiting()
         self._close_links(GOODBYE_LINGER_S)
