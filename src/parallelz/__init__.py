@@ -17,30 +17,6 @@ from __future__ import annotations
 import importlib
 
 from parallelz import moved_modules
-from parallelz.errors import (
-    AlreadyDisplayedError,
-    CannotCache,
-    ClientClosed,
-    ClusterError,
-    CompositeError,
-    ConnectionFileError,
-    DependencyTimeout,
-    EngineError,
-    ImpossibleDependency,
-    InitializerFailed,
-    InvalidDependency,
-    NoEnginesRegistered,
-    NothingToDebug,
-    NotRecorded,
-    ParallelzError,
-    QueueFull,
-    RemoteError,
-    SerializationError,
-    TaskAborted,
-    TaskLost,
-    TaskTimeout,
-    UnmetDependency,
-)
 from parallelz.system.joblib_hook import register_with_joblib
 
 __version__ = "0.2.0"
@@ -49,24 +25,46 @@ version_info = (0, 2, 0)
 
 _HOMES = {
     "ALL_COMPLETED": "concurrent.futures",
+    "AlreadyDisplayedError": "parallelz.errors",
     "AsyncHubResult": "parallelz.client.results.recorded",
     "AsyncMapResult": "parallelz.client.results.map_results",
     "AsyncResult": "parallelz.client.results.async_result",
     "BroadcastView": "parallelz.client.views.direct",
     "Cache": "parallelz.store.result_cache",
+    "CannotCache": "parallelz.errors",
     "Client": "parallelz.client.client",
+    "ClientClosed": "parallelz.errors",
     "Cluster": "parallelz.cluster",
+    "ClusterError": "parallelz.errors",
+    "CompositeError": "parallelz.errors",
+    "ConnectionFileError": "parallelz.errors",
     "Dependency": "parallelz.client.views.dependencies",
+    "DependencyTimeout": "parallelz.errors",
     "DetachedResult": "parallelz.client.results.detached",
     "DirectView": "parallelz.client.views.direct",
+    "EngineError": "parallelz.errors",
     "FIRST_COMPLETED": "concurrent.futures",
     "FIRST_EXCEPTION": "concurrent.futures",
+    "ImpossibleDependency": "parallelz.errors",
+    "InitializerFailed": "parallelz.errors",
+    "InvalidDependency": "parallelz.errors",
     "LoadBalancedView": "parallelz.client.views.balanced",
+    "NoEnginesRegistered": "parallelz.errors",
+    "NotRecorded": "parallelz.errors",
+    "NothingToDebug": "parallelz.errors",
     "ParallelFunction": "parallelz.client.views.remote",
+    "ParallelzError": "parallelz.errors",
     "Pool": "parallelz.pool",
+    "QueueFull": "parallelz.errors",
     "Reference": "parallelz.serialize.references",
+    "RemoteError": "parallelz.errors",
     "RemoteFunction": "parallelz.client.views.remote",
+    "SerializationError": "parallelz.errors",
+    "TaskAborted": "parallelz.errors",
     "TaskFuture": "parallelz.client.views.executor",
+    "TaskLost": "parallelz.errors",
+    "TaskTimeout": "parallelz.errors",
+    "UnmetDependency": "parallelz.errors",
     "ViewExecutor": "parallelz.client.views.executor",
     "bind_kernel": "parallelz.engine.kernel.binding",
     "cores": "parallelz.system.cores",
@@ -91,36 +89,11 @@ _HOMES = {
 }
 """The module of each name that is imported on first use."""
 
-__all__ = [
-    *_HOMES,
-    "AlreadyDisplayedError",
-    "CannotCache",
-    "ClientClosed",
-    "ClusterError",
-    "CompositeError",
-    "ConnectionFileError",
-    "DependencyTimeout",
-    "EngineError",
-    "ImpossibleDependency",
-    "InitializerFailed",
-    "InvalidDependency",
-    "NoEnginesRegistered",
-    "NotRecorded",
-    "NothingToDebug",
-    "ParallelzError",
-    "QueueFull",
-    "RemoteError",
-    "SerializationError",
-    "TaskAborted",
-    "TaskLost",
-    "TaskTimeout",
-    "UnmetDependency",
-    "version_info",
-]
+__all__ = [*_HOMES, "version_info"]
 
 
 def __getattr__(name: str) -> object:
-    if name in ("client", "dependency", "error"):
+    if name in ("client", "dependency", "error", "errors"):
         return importlib.import_module(f"parallelz.{name}")
     if name in ("KernelError", "TimeoutError"):  # as in ipyparallel
         return getattr(importlib.import_module("parallelz.error"), name)

@@ -5,10 +5,6 @@ They come from IPython's parallel computing of 2011 and from ipyparallel.
 
 from __future__ import annotations
 
-from typing import TypeVar
-
-T = TypeVar("T")
-
 _TODAY = {
     "AbortedTask": "parallelz.TaskAborted",
     "cluster_dir": "profile_dir",
@@ -51,19 +47,3 @@ def advice_on(name: str) -> str:
     if name in _TODAY:
         return f"{name} is called {_TODAY[name]} today"
     return _INSTEAD.get(name, "")
-
-
-def advising(cls: type[T]) -> type[T]:
-    """Make a class's AttributeErrors name the replacements of attributes from older programs.
-
-    A decorator, because type checkers accept any attribute of a class with `__getattr__`.
-    """
-
-    def look_again(self: object, name: str) -> object:
-        if advice := advice_on(name):
-            raise AttributeError(advice)
-        # This fails again with its own message, which may be that of a property.
-        return object.__getattribute__(self, name)
-
-    cls.__getattr__ = look_again  # type: ignore[attr-defined]
-    return cls

@@ -32,7 +32,7 @@ from parallelz.client.sidecars.dask_cluster import DaskCluster
 from parallelz.client.sidecars.ray_cluster import RayCluster
 from parallelz.client.suggestions import OF_CLIENTS, explaining, give_hints
 from parallelz.client.tasks import Awaited, Jobs
-from parallelz.client.views import factory, saving
+from parallelz.client.views import saving
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.views.direct import BroadcastView, DirectView
 from parallelz.client.views.executor import ViewExecutor
@@ -47,10 +47,11 @@ from parallelz.client.wire.backpressure import (
 )
 from parallelz.client.wire.connect import connect
 from parallelz.client.wire.outgoing.definitions import UserFunction
-from parallelz.former_names import advising
+from parallelz.client.wire.queries import ask_recorder
 from parallelz.ids import TaskId, task_id_of
 from parallelz.options.values import suggesting
 from parallelz.protocol.connection import ConnectionInfo
+from parallelz.protocol.messages import DrainEngines, InterruptEngines
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.uploads import Upload, upload_of
 from parallelz.serialize.payload import PLAIN
@@ -68,7 +69,6 @@ _clients: weakref.WeakValueDictionary[int, Client] = weakref.WeakValueDictionary
 
 
 @explaining(OF_CLIENTS)
-@advising
 @never_sent
 class Client:
     """A connection to a cluster.
@@ -137,7 +137,7 @@ class Client:
         self.max_outstanding = limit
         self.when_full = when_full
         self._block = False
-        self._views = factory.ViewCache()
+        self._views: dict[object, DirectView | LoadBalancedView] = {}  # see `view`
         self._dashboard: Dashboard | None = None
         self._dask = DaskCluster(self.connection)
         self._ray = RayCluster(self.connection)
@@ -179,7 +179,8 @@ class Client:
     @block.setter
     def block(self, value: bool) -> None:
         self._block = bool(value)
-        self._views.set_block(block=value)
+        # Copies, so that the views that the user already has do not change.
+        self._views = {key: view.with_flags(block=value) for key, view in self._views.items()}
 
     @property
     def max_outstanding(self) -> int:
@@ -232,15 +233,21 @@ class Client:
             True: one free engine runs each call. False: every engine runs it. None: True if
             `targets` is None.
         """
-        return self._views.get(self, targets, balanced=balanced)
+        is_balanced = targets is None if balanced is None else balanced
+        chosen = None if engines.is_all(targets) else engines.resolve(self.connection, targets)
+        key = (is_balanced, tuple(chosen) if isinstance(chosen, list) else chosen)
+        if (found := self._views.get(key)) is not None:
+            return found
+        make = self.load_balanced_view if is_balanced else self.direct_view
+        return self._views.setdefault(key, make(chosen))
 
     def direct_view(self, targets: Targets = "all", **flags: object) -> DirectView:
         """Return a new view whose engines all run each call; see `view`."""
-        return factory.direct_view(self, targets).set_flags(**flags)
+        return DirectView(self, "all")._at(targets).set_flags(**flags)
 
     def load_balanced_view(self, targets: Targets = None, **flags: object) -> LoadBalancedView:
         """Return a new view that runs each call on one free engine; see `view`."""
-        return factory.balanced_view(self, targets).set_flags(**flags)
+        return LoadBalancedView(self, None)._at(targets).set_flags(**flags)
 
     def broadcast_view(
         self,
@@ -257,7 +264,8 @@ class Client:
         is_coalescing
             Has no effect, because results always arrive as one list.
         """
-        return factory.broadcast_view(self, targets).set_flags(**flags)
+        chosen = engines.resolve_to_list(self.connection, targets)
+        return BroadcastView(self, chosen).set_flags(**flags)
 
     def executor(self, targets: Targets = None) -> ViewExecutor[LoadBalancedView]:
         """Return a new `concurrent.futures.Executor` for some engines; None: for all."""
@@ -397,7 +405,7 @@ class Client:
         A task that imports an installed package gets it after the import, because many packages
         cannot be imported again after half of that.
         """
-        engines.interrupt(self.connection, targets)
+        engines.order(self.connection, InterruptEngines, targets)
 
     def send_signal(
         self,
@@ -431,7 +439,7 @@ class Client:
         Balanced tasks that are waiting there move to other engines. Direct tasks are finished
         first.
         """
-        engines.drain(self.connection, targets)
+        engines.order(self.connection, DrainEngines, targets)
 
     def shutdown(
         self,
@@ -511,9 +519,13 @@ class Client:
             raise TypeError(f"args must be tuple or list, not {type(args)}")
         if kwargs is not None and not isinstance(kwargs, Mapping):
             raise TypeError(f"kwargs must be dict, not {type(kwargs)}")
-        view = factory.with_dependencies(
-            self.view(targets, balanced), after=after, follow=follow, timeout=timeout
-        ).marked(label, tags)
+        view = self.view(targets, balanced)
+        if not view.balanced and any(each is not None for each in (after, follow, timeout)):
+            raise ValueError(
+                "after, follow and timeout are for balanced calls only: give"
+                " balanced=True or no targets"
+            )
+        view = view.marked(label, tags, after=after, follow=follow, timeout=timeout)
         call = view.apply_async_bound if bound else view.apply_async
         result = call(f, *(args or ()), **(kwargs or {}))
         return result.get_or_cancel() if self._is_blocking(block) else result
@@ -1234,7 +1246,7 @@ class Client:
 
     def hub_history(self) -> list[TaskId]:
         """Return the ids of all recorded tasks of all clients, in order of submission."""
-        return history.recorded_ids(self.connection)
+        return list(ask_recorder(self.connection, "history", {}))
 
     def purge_results(self, jobs: Jobs = None, targets: Targets = None) -> None:
         """Delete finished tasks from the history and from this client.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
 from typing import Any, SupportsIndex, cast
@@ -23,8 +23,6 @@ from parallelz.options.values import integer_of, signal_name
 from parallelz.protocol.answers import QueueStatus
 from parallelz.protocol.messages import (
     AskQueues,
-    ClearEngines,
-    DrainEngines,
     InterruptEngines,
     Message,
     ShutdownEngines,
@@ -106,6 +104,13 @@ def resolve_to_list(connection: Connection, targets: Targets) -> list[EngineId]:
     return [EngineId(engine_id) for engine_id in chosen]
 
 
+def listed(connection: Connection, targets: int | str | Sequence[int] | None) -> list[EngineId]:
+    """Return the ids that the targets of a view stand for, even if these engines have left."""
+    if targets is None or isinstance(targets, str):
+        return list(connection.ledger.engines)
+    return [EngineId(targets)] if isinstance(targets, int) else [*map(EngineId, targets)]
+
+
 def check_present(
     connection: Connection, targets: int | str | Sequence[int] | None
 ) -> list[EngineId]:
@@ -124,15 +129,11 @@ def check_present(
     EngineError
         If one of them has left. The message says why.
     """
-    engines = connection.ledger.engines
-    if targets is None or isinstance(targets, str):
-        chosen = list(engines)
-    else:
-        chosen = [EngineId(targets)] if isinstance(targets, int) else [*map(EngineId, targets)]
-        for engine_id in chosen:
-            if engine_id not in engines:
-                cause = connection.ledger.causes.get(engine_id, "no engine has this id")
-                raise EngineError(f"engine {engine_id} is gone: {cause}")
+    engines, chosen = connection.ledger.engines, listed(connection, targets)
+    for engine_id in () if targets is None or isinstance(targets, str) else chosen:
+        if engine_id not in engines:
+            cause = connection.ledger.causes.get(engine_id, "no engine has this id")
+            raise EngineError(f"engine {engine_id} is gone: {cause}")
     if not chosen:
         raise NoEnginesRegistered
     return chosen
@@ -226,10 +227,10 @@ def future_of_arrival(connection: Connection, n: int, timeout_s: float | None) -
 # -- control, which passes all queues -----------------------------------------------------
 
 
-def interrupt(connection: Connection, targets: Targets) -> None:
-    """Raise KeyboardInterrupt in the running tasks of engines."""
+def order(connection: Connection, kind: Callable[..., Message], targets: Targets) -> None:
+    """Send engines a message such as `InterruptEngines`, and wait for the answer."""
     engine_ids = resolve_to_list(connection, targets)
-    connection.answer_to(lambda number: InterruptEngines(number, engine_ids))
+    connection.answer_to(lambda number: kind(number, engine_ids))
 
 
 def send_signal(
@@ -248,18 +249,6 @@ def send_signal(
         connection.answer_to(request)
     else:
         connection.ask(request, is_read=False)
-
-
-def clear(connection: Connection, targets: Targets) -> None:
-    """Clear the namespaces of engines before their waiting tasks run; wait until it is done."""
-    engine_ids = resolve_to_list(connection, targets)
-    connection.answer_to(lambda number: ClearEngines(number, engine_ids))
-
-
-def drain(connection: Connection, targets: Targets) -> None:
-    """End engines when they are idle; see `Client.drain`."""
-    engine_ids = resolve_to_list(connection, targets)
-    connection.answer_to(lambda number: DrainEngines(number, engine_ids))
 
 
 def shutdown(
@@ -296,9 +285,8 @@ def queue_status(
 ) -> dict[object, object]:
     """Return the queues of engines; see `Client.queue_status`."""
     engine_ids = resolve_to_list(connection, targets) if present_ids(connection) else []
-    reply, _ = connection.answer_to(lambda number: AskQueues(number, engine_ids, verbose))
-    status = msgspec.msgpack.decode(reply.data, type=QueueStatus)
-    queues: dict[int, dict[Any, object]] = {
+    status = connection.answer_to(lambda n: AskQueues(n, engine_ids, verbose), QueueStatus)
+    queues: dict[int, dict[Any, Any]] = {
         int(engine_id): msgspec.structs.asdict(queue)
         for engine_id, queue in sorted(status.engines.items())
     }
@@ -309,7 +297,7 @@ def queue_status(
     return dict[object, object](queues.items()) | {"unassigned": status.unassigned}
 
 
-def _name_completed(connection: Connection, queues: Mapping[int, dict[Any, object]]) -> None:
+def _name_completed(connection: Connection, queues: Mapping[int, dict[Any, Any]]) -> None:
     """Replace the numbers of completed tasks by their ids, if there is a history."""
     engines = connection.ledger.engines
     by_uuid = {e.session_id: queues[n] for n, e in engines.items() if n in queues}
@@ -320,8 +308,7 @@ def _name_completed(connection: Connection, queues: Mapping[int, dict[Any, objec
         if error.ename != NO_STORE:
             raise
         return
-    completed: dict[SessionId, list[object]] = {uuid: [] for uuid in by_uuid}
+    for queue in by_uuid.values():
+        queue["completed"] = []
     for record in records:
-        completed[SessionId(str(record["engine_uuid"]))].append(record["msg_id"])
-    for uuid, queue in by_uuid.items():
-        queue["completed"] = completed[uuid]
+        by_uuid[record["engine_uuid"]]["completed"].append(record["msg_id"])

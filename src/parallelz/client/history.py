@@ -18,7 +18,6 @@ from parallelz.client.results.recorded import (
     reattached,
     recorded_tasks,
 )
-from parallelz.client.results.task_group import Place
 from parallelz.client.tasks import Jobs, ids_of, ids_to_end, is_one
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import Record, ask_recorder, find_records, statuses_of
@@ -57,11 +56,6 @@ def db_query(
         wanted = list(wanted)
         check_keys(wanted)
     return [_with_moments(record) for record in find_records(connection, query, wanted)]
-
-
-def recorded_ids(connection: Connection) -> list[TaskId]:
-    """Return the ids of all recorded tasks; see `Client.hub_history`."""
-    return cast("list[TaskId]", ask_recorder(connection, "history", {}))
 
 
 def plain_query(query: Mapping[str, object]) -> Mapping[str, object]:
@@ -127,10 +121,8 @@ def get_result(connection: Connection, ids: ResultIds) -> AsyncResult:
         return ids  # its ids leave out the values from the cache
     chosen = -1 if ids is None else ids
     task_ids = ids_of(connection, chosen)
-    ledger = connection.ledger
-    places = {task_id: ledger.find(task_id) for task_id in task_ids}
-    missing = [task_id for task_id, place in places.items() if place is None]
-    found: dict[TaskId, Place] = {t: p for t, p in places.items() if p is not None}
+    found = {t: place for t in task_ids if (place := connection.ledger.find(t)) is not None}
+    missing = [task_id for task_id in dict.fromkeys(task_ids) if task_id not in found]
     tasks = recorded_tasks(connection, missing)
     found.update({task.task_id(0): (task, 0) for task in tasks})
     ordered = [found[task_id] for task_id in task_ids]
@@ -205,8 +197,7 @@ def purge_recorded(connection: Connection, jobs: Jobs, targets: Targets = None) 
         what["task_ids"] = ids_to_end(connection, jobs)
     if targets is not None:
         what["engine_uuids"] = [uuid for _, uuid in present_or_past(connection, targets)]
-    purged = cast("Record", ask_recorder(connection, "purge", what))
-    _check_ended(cast("list[TaskId]", purged["pending"]))
+    _check_ended(ask_recorder(connection, "purge", what)["pending"])
 
 
 def purge_everything(connection: Connection) -> None:

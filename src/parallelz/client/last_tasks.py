@@ -118,8 +118,9 @@ def wait_for_history(connections: Sequence[Connection]) -> None:
             return
         # The recorder answers after it has stored all earlier records.
         nothing = msgspec.msgpack.encode(None)
-        request_id = connection.ask(lambda number: AskHistory(number, "runs", nothing))
-        is_stored = partial(connection.has_reply, request_id)
+        is_stored = connection.ask(
+            lambda number: AskHistory(number, "runs", nothing)
+        ).is_answered
         if connection.wait(is_stored, HISTORY_NOTICE_S):
             return
         warn_user("the cluster writes its history before it stops; press Ctrl-C to stop it now")

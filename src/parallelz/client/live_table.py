@@ -16,6 +16,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import OverviewPoller
 from parallelz.errors import ClientClosed, ClusterError, ParallelzError
 from parallelz.protocol.answers import EngineLoad, Overview
+from parallelz.protocol.messages import InterruptEngines
 from parallelz.protocol.safe_strings import counted, span_text
 from parallelz.protocol.states import queued_at, task_counts
 
@@ -81,7 +82,7 @@ class LiveTable(anywidget.AnyWidget):  # type: ignore[misc]
         targets = [int(order["engine"])]
         try:
             if order["action"] == "interrupt":
-                engines.interrupt(self._connection, targets)
+                engines.order(self._connection, InterruptEngines, targets)
             elif order["action"] == "restart":
                 engines.shutdown(
                     self._connection, targets, restart=True, hub=False, waits=False

@@ -7,8 +7,7 @@ function. Nothing is unpickled here.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from typing import cast
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
@@ -17,12 +16,13 @@ from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.recorded import look_up, options_from, recorded_tasks
 from parallelz.client.tasks import Jobs, ids_of, is_one
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.outgoing.outbox import Resubmitted
+from parallelz.client.wire.outgoing.arguments import OpenCall
+from parallelz.client.wire.outgoing.slicing import PreparedTask
 from parallelz.client.wire.pending.submission import Hold
 from parallelz.client.wire.queries import (
     IDS_COUNT_MAX,
     Record,
-    ask_recorder_for,
+    ask_recorder,
     chunks,
     records_of,
 )
@@ -33,6 +33,7 @@ from parallelz.serialize.payload import Payload
 from parallelz.store.restored import PAGE_BYTES_MAX, REFUSAL, NameFunctions, RestoredFunction
 
 FUNCTIONS_COUNT_MAX = 100  # ids per request
+
 TASK_KEYS = (
     "queue",
     "name",
@@ -47,49 +48,29 @@ PAYLOAD_KEYS = ("payload", "payload_frames")
 
 
 def resubmit(connection: Connection, jobs: Jobs) -> AsyncResult:
-    """Submit recorded tasks again; see `Client.resubmit`."""
+    """Submit recorded tasks again, all or none; see `Client.resubmit`."""
     chosen = -1 if jobs is None else jobs
     task_ids = ids_of(connection, chosen)
-    submissions = connection.submit_again(_recorded_again(connection, task_ids))
-    places = [(submission, 0) for submission in submissions]
-    return AsyncResult(connection, places, "resubmit", is_single=is_one(chosen, task_ids))
-
-
-def _recorded_again(connection: Connection, task_ids: Sequence[TaskId]) -> list[Resubmitted]:
-    """Return the parts of recorded tasks, in this order.
-
-    Raises
-    ------
-    KeyError
-        If a task is not known.
-    NotRecorded
-        If a part of a task is not in the history.
-    EngineError
-        If the engine of a direct task has left.
-    """
     records = records_of(connection, task_ids, TASK_KEYS)
     definitions = _definitions_of(connection, records)
-    options = {task_id: options_from(record) for task_id, record in records.items()}
-    engine_ids = {
-        task_id: _engines_of(connection, task_id, r) for task_id, r in records.items()
-    }
-    inputs = _inputs_of(connection, {i for o in options.values() if o for i in o.inputs})
+    options = [options_from(records[task_id]) for task_id in task_ids]
+    engine_ids = [_engines_of(connection, task_id, records[task_id]) for task_id in task_ids]
+    holds = _inputs_of(connection, {i for each in options if each for i in each.inputs})
     payloads = _payloads_of(connection, records)
-    made: list[Resubmitted] = []
-    for task_id in task_ids:
-        chosen = options[task_id]
-        digest = cast("Digest", records[task_id]["digest"])
-        held = () if chosen is None else chosen.inputs
-        made.append(
-            Resubmitted(
-                definitions[digest],
-                payloads[task_id],
-                chosen,
-                engine_ids[task_id],
-                tuple(dict.fromkeys(inputs[i] for i in held if i in inputs)),
+    tasks = []
+    for task_id, own in zip(task_ids, options, strict=True):
+        call = None
+        if own and own.inputs:
+            call = OpenCall(connection.ledger)
+            call.inputs, call.holds = (
+                [*own.inputs],
+                [holds[i] for i in own.inputs if i in holds],
             )
-        )
-    return made
+        definition = connection.initializers.wrap(definitions[records[task_id]["digest"]])
+        tasks.append(PreparedTask(definition, payloads[task_id], call))
+    submissions = connection.submit_prepared(tasks, lambda _: options, engine_ids)
+    places = [(submission, 0) for submission in submissions]
+    return AsyncResult(connection, places, "resubmit", is_single=is_one(chosen, task_ids))
 
 
 def _definitions_of(
@@ -104,11 +85,11 @@ def _definitions_of(
                 f"{task_id} cannot be submitted again: its function and arguments are not in"
                 " the history, or no longer; call its function again instead"
             )
-        digests.setdefault(cast("Digest", record["digest"]), task_id)
+        digests.setdefault(record["digest"], task_id)
     found: dict[Digest, Definition] = {}
     for some in chunks(list(digests), FUNCTIONS_COUNT_MAX):
         what = NameFunctions(list(some))
-        functions = ask_recorder_for(connection, list[RestoredFunction], "functions", what)
+        functions = ask_recorder(connection, "functions", what, list[RestoredFunction])
         for digest, name, data, frames in map(msgspec.structs.astuple, functions):
             found[digest] = Definition(digest, name, Payload(data, tuple(frames)))
     for digest, task_id in digests.items():
@@ -126,8 +107,7 @@ def _engines_of(
 ) -> list[EngineId] | None:
     if record["queue"] != "direct":
         return None
-    engine_id = cast("int | None", record["engine_id"])
-    if engine_id is None:
+    if (engine_id := record["engine_id"]) is None:
         raise NotRecorded(
             f"{task_id} cannot be submitted again: it was a direct call that never ran, so its"
             " engine is not recorded; call its function again instead"
@@ -141,10 +121,9 @@ def _payloads_of(
     payloads: dict[TaskId, Payload] = {}
     for some in _pages(records):
         for task_id, record in records_of(connection, some, PAYLOAD_KEYS).items():
-            data = cast("bytes", record["payload"] or b"")
-            frames = cast("bytes", record["payload_frames"] or b"")
+            data, frames = record["payload"] or b"", record["payload_frames"]
             if not data and not frames:
-                size = cast("int", records[task_id]["payload_bytes"] or 0)
+                size = records[task_id]["payload_bytes"] or 0
                 raise NotRecorded(
                     f"{task_id} cannot be submitted again: its arguments, of {size:,} bytes,"
                     " were too large to be recorded, alone or with the other items of its map;"
@@ -160,7 +139,7 @@ def _pages(records: dict[TaskId, Record]) -> Iterator[list[TaskId]]:
     page: list[TaskId] = []
     nbytes = 0
     for task_id, record in records.items():
-        size = cast("int", record["payload_bytes"] or 0)
+        size = record["payload_bytes"] or 0
         if page and (nbytes + size > PAGE_BYTES_MAX or len(page) == IDS_COUNT_MAX):
             yield page
             page, nbytes = [], 0

@@ -14,6 +14,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 from parallelz import settings
+from parallelz.client.engines import listed
 from parallelz.client.results.html_table import html_table
 from parallelz.client.results.output.display import show_bundle
 from parallelz.client.wire.connection import Connection
@@ -65,14 +66,10 @@ def view_html(
     options: Mapping[str, object],
 ) -> str:
     """Return the options of a view, and a table of its engines, including those that left."""
-    ledger = connection.ledger
+    ledger, engine_ids = connection.ledger, listed(connection, targets)
+    text = f"of {counted(len(engine_ids), 'engine')}"
     if targets is None or isinstance(targets, str):
-        engine_ids = list(ledger.engines)
         text = f"of all engines, now {len(engine_ids)}"
-    else:
-        chosen = [targets] if isinstance(targets, int) else targets
-        engine_ids = [EngineId(engine_id) for engine_id in chosen]
-        text = f"of {counted(len(engine_ids), 'engine')}"
     shown = [f", {name}={brief_repr(value)}" for name, value in options.items()]
     return html_table(kind, text + "".join(shown), _engine_rows(ledger, engine_ids))
 

@@ -12,14 +12,14 @@ import re
 import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Any, Self, cast
+from typing import Any, Self
 
 from parallelz.client.results.cached import CachedResult, with_miss_reasons
 from parallelz.client.tasks import Jobs, ids_of, is_one
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import NO_STORE, Record, ask_state, known_records
 from parallelz.errors import RemoteError
-from parallelz.ids import EngineId, TaskId, number_of
+from parallelz.ids import TaskId, number_of
 from parallelz.protocol.answers import NO_ENGINES, StoryLine
 from parallelz.protocol.safe_strings import without_numbers
 from parallelz.protocol.states import RUNNING, state_of, step_text
@@ -159,10 +159,10 @@ def _outlines(connection: Connection, task_ids: list[TaskId]) -> dict[TaskId, li
     }
     now_s = time.time()
     for task_id, time_s in submitted_s.items():
-        outlines[task_id] = [_fact(now_s - time_s, "submitted")]
+        outlines[task_id] = [StoryLine(now_s - time_s, "", "submitted", "", None)]
     pending = [t for t in task_ids if t in submitted_s or _is_pending(records.get(t))]
     for task_id, sentence in zip(pending, _reasons(connection, pending), strict=True):
-        outlines[task_id].append(_fact(0.0, sentence))
+        outlines[task_id].append(StoryLine(0.0, "", sentence, "", None))
     return outlines
 
 
@@ -197,14 +197,11 @@ def why(connection: Connection, jobs: Jobs) -> str | list[str]:
 
 
 def _reasons(connection: Connection, task_ids: list[TaskId]) -> list[str]:
-    told = _why_by_controller(connection, task_ids)
-    unknown = [task_id for task_id in task_ids if task_id not in told]
-    if unknown:
-        # First, because a query of the history would wait for all submissions.
-        told |= _why_not_there(connection, unknown)
-    unknown = [task_id for task_id in unknown if task_id not in told]
-    if unknown:
-        told |= _why_by_history(connection, unknown)
+    told: dict[TaskId, str] = {}
+    # The history is last, because a query would wait for all submissions.
+    for explain in (_why_by_controller, _why_not_there, _why_by_history):
+        if unknown := [task_id for task_id in task_ids if task_id not in told]:
+            told |= explain(connection, unknown)
     return [told[task_id] for task_id in task_ids]
 
 
@@ -276,10 +273,6 @@ def _is_pending(record: Record | None) -> bool:
     return record is not None and record["status"] == "pending"
 
 
-def _end_of(record: Record) -> str:
-    return state_of(str(record["status"]))
-
-
 def _cause_of(record: Record) -> str:
     return f"{record['ename']}: {record['evalue']}" if record["ename"] else ""
 
@@ -291,13 +284,12 @@ def _how_it_ended(record: Record) -> str:
     when = f" {_ago(time.time() - ended_s)}" if isinstance(ended_s, int | float) else ""
     where = "" if record["engine_id"] is None else f" on engine {record['engine_id']}"
     cause = f" ({_cause_of(record)})" if record["ename"] else ""
-    return f"it finished{when}{where}: {_end_of(record)}{cause}"
+    return f"it finished{when}{where}: {state_of(record['status'])}{cause}"
 
 
 def _outline(record: Record) -> list[StoryLine]:
     """Return the story of a task from its record."""
-    now_s = time.time()
-    engine_id = cast("EngineId | None", record["engine_id"])
+    now_s, engine_id = time.time(), record["engine_id"]
     retries = f"after {record['retries']} retries" if record["retries"] else ""
     steps = [
         ("submitted", record["submitted"], "", None),
@@ -305,18 +297,12 @@ def _outline(record: Record) -> list[StoryLine]:
     ]
     if not _is_pending(record):
         ended_s = record["completed"] or record["received"]
-        steps.append((_end_of(record), ended_s, _cause_of(record), engine_id))
+        steps.append((state_of(record["status"]), ended_s, _cause_of(record), engine_id))
     return [
-        _fact(now_s - time_s, what, cause, where)
+        StoryLine(now_s - time_s, "", what, cause, where)
         for what, time_s, cause, where in steps
         if isinstance(time_s, int | float) and time_s
     ]
-
-
-def _fact(
-    ago_s: float, what: str, cause: str = "", engine_id: EngineId | None = None
-) -> StoryLine:
-    return StoryLine(ago_s, "", what, cause, engine_id)
 
 
 def _ago(seconds: float) -> str:

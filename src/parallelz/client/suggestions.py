@@ -9,8 +9,9 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Mapping
 from types import TracebackType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NamedTuple, NoReturn, TypeVar
 
+from parallelz.former_names import advice_on
 from parallelz.ipython_shell import running_shell
 from parallelz.serialize.exceptions import READ_ONLY_HINT, add_read_only_hint
 from parallelz.serialize.modules import user_modules
@@ -47,6 +48,8 @@ OF_CLIENTS = {
     "wait_for_workers": "rc.wait_for_engines(n)",
     **dict.fromkeys(("ncores", "nthreads"), "len(rc), the number of engines"),
     **dict.fromkeys(("scheduler_info", "status"), "rc.queue_status(), or rc.dashboard()"),
+    # `advice_on` explains these.
+    **dict.fromkeys(("cluster_dir", "get_results", "spin_thread", "stop_spin_thread"), ""),
 }
 
 _CONNECT = "a client: rc = cluster.connect_client_sync(), or start_and_connect_sync() at first"
@@ -78,15 +81,15 @@ OF_CLUSTERS = {
 _hinted_shells: list[object] = []
 
 
-class _Missing:
+class _Missing(NamedTuple):
     """An attribute that does not exist, and whose error says what to use instead."""
 
-    def __init__(self, name: str, advice: str) -> None:
-        self._name = name
-        self._advice = advice
+    name: str
+    advice: str
 
     def __get__(self, instance: object, owner: type) -> NoReturn:
-        raise AttributeError(f"{owner.__name__} has no {self._name!r}. Use {self._advice}")
+        text = f"{owner.__name__} has no {self.name!r}. Use {self.advice}"
+        raise AttributeError(advice_on(self.name) or text)
 
 
 def explaining(advice: Mapping[str, str]) -> Callable[[type[T]], type[T]]:

@@ -14,7 +14,6 @@ from parallelz.client.wire.queries import Record, ask_recorder
 from parallelz.store.interface import (
     USUAL_ORDER,
     EngineChange,
-    Page,
     RecordedRun,
     recorded_runs,
 )
@@ -32,14 +31,13 @@ class RemoteHistory:
 
     def runs(self) -> list[RecordedRun]:
         """Return the runs of the cluster, the latest first."""
-        starts = ask_recorder(self._connection, "runs", {})
-        return recorded_runs(cast("list[tuple[int, float]]", starts))
+        return recorded_runs(ask_recorder(self._connection, "runs", {}))
 
     def engine_changes(self, run: RecordedRun | None = None) -> list[EngineChange]:
         """Return when the engines of a run joined or left; None: of all runs."""
         number = None if run is None else run.number
         rows = ask_recorder(self._connection, "engines", {"run": number})
-        return [EngineChange(*row) for row in cast("list[Row]", rows)]
+        return [EngineChange(*row) for row in rows]
 
     def query(
         self,
@@ -69,8 +67,7 @@ class RemoteHistory:
         asked = {"query": query, "keys": keys, "run": None if run is None else run.number}
         rest = None
         while True:
-            page = ask_recorder(self._connection, "page", {**asked, "rest": rest})
-            records, rest = cast("Page", page)
+            records, rest = ask_recorder(self._connection, "page", {**asked, "rest": rest})
             yield from records
             if rest is None:
                 return
@@ -110,7 +107,7 @@ class RemoteEndedTasks:
             found = found[: self._count_max][::-1]
         new = [record for record in found if record["msg_id"] not in self._seen]
         if new:
-            last_s = cast("float", new[-1]["received"])
+            last_s = new[-1]["received"]
             if last_s > self._last_s:
                 self._last_s, self._seen = last_s, set()
             self._seen |= {r["msg_id"] for r in new if r["received"] == last_s}

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from functools import partial
+from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
 from typing import NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 
 from parallelz.client.engines import Targets, resolve_to_list
-from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.connection import Connection, Request
 from parallelz.client.wire.queries import ask_state
+from parallelz.errors import RemoteError
 from parallelz.ids import EngineId, ranges
 from parallelz.ipython_shell import name_of_cell
-from parallelz.protocol.answers import EngineLoad, Overview, Stack, Stacks, content_of
+from parallelz.protocol.answers import EngineLoad, Overview, Stack, Stacks
 from parallelz.protocol.messages import AskStacks
 from parallelz.protocol.safe_strings import printable, span_text
 
@@ -88,7 +88,7 @@ def stacks_now(connection: Connection, targets: Targets) -> StacksNow:
 def _heading(loads: Sequence[EngineLoad]) -> str:
     """Return the heading of a stack: its engines, and how long their tasks have run."""
     first = loads[0]
-    spans = dict.fromkeys(span_text(load.for_s) for load in sorted(loads, key=_span_s))
+    spans = dict.fromkeys(map(span_text, sorted(load.for_s for load in loads)))
     span = " to ".join([*spans][:: max(len(spans) - 1, 1)])
     if len(loads) == 1:
         who, verb = f"engine {first.engine_id} ({first.host}, pid {first.pid})", "is"
@@ -99,10 +99,6 @@ def _heading(loads: Sequence[EngineLoad]) -> str:
     if not first.task:
         return f"{who} {verb} {STATES.get(first.state, first.state)}"
     return f"{who} {verb} running {what} for {span}:"
-
-
-def _span_s(load: EngineLoad) -> float:
-    return load.for_s
 
 
 def ranges_text(numbers: Iterable[int]) -> str:
@@ -130,56 +126,33 @@ def request_stacks(
     seconds
         How long to sample them. 0: take one snapshot.
     """
-    asked = {each: _ask(connection, each, seconds) for each in engine_ids}
-    try:
-        connection.wait(partial(_have_replied, connection, asked), seconds + TIMEOUT_S)
-        silent = [each for each in engine_ids if not connection.has_reply(asked[each])]
-        again = {each: _ask(connection, each, from_outside=True) for each in silent}
-        try:
-            connection.wait(partial(_have_replied, connection, again), OUTSIDE_TIMEOUT_S)
-            # An engine may have answered after all.
-            inside, outside = _taken(connection, asked), _taken(connection, again)
-        finally:
-            _give_up(connection, again)
-    finally:
-        _give_up(connection, asked)
-    unknown = Stacks([], [], remark=SILENT)
-    return {each: inside.get(each) or outside.get(each) or unknown for each in engine_ids}
+    with ExitStack() as at_end:
+
+        def ask(engine_id: EngineId, span_s: float, *, from_outside: bool) -> Request:
+            request = connection.ask(lambda n: AskStacks(n, engine_id, span_s, from_outside))
+            at_end.callback(request.drop)
+            return request
+
+        inside = {each: ask(each, seconds, from_outside=False) for each in engine_ids}
+        connection.wait(
+            lambda: all(map(Request.is_answered, inside.values())), seconds + TIMEOUT_S
+        )
+        silent = [each for each in engine_ids if not inside[each].is_answered()]
+        outside = {each: ask(each, 0.0, from_outside=True) for each in silent}
+        connection.wait(
+            lambda: all(map(Request.is_answered, outside.values())), OUTSIDE_TIMEOUT_S
+        )
+        # An engine may have answered after all.
+        return {k: _stacks_in(r if r.is_answered() else outside[k]) for k, r in inside.items()}
 
 
-def _ask(
-    connection: Connection,
-    engine_id: EngineId,
-    seconds: float = 0.0,
-    *,
-    from_outside: bool = False,
-) -> int:
-    return connection.ask(lambda number: AskStacks(number, engine_id, seconds, from_outside))
-
-
-def _have_replied(connection: Connection, asked: Mapping[EngineId, int]) -> bool:
-    return all(map(connection.has_reply, asked.values()))
-
-
-def _taken(connection: Connection, asked: Mapping[EngineId, int]) -> dict[EngineId, Stacks]:
-    found = {}
-    for engine_id, request_id in asked.items():
-        if connection.has_reply(request_id):
-            reply, buffers = connection.take_reply(request_id)
-            found[engine_id] = (
-                _with_cells(msgspec.msgpack.decode(content_of(reply, buffers), type=Stacks))
-                if reply.error is None
-                else Stacks([], [], remark=reply.error.evalue)
-            )
-    return found
-
-
-def _with_cells(stacks: Stacks) -> Stacks:
+def _stacks_in(request: Request) -> Stacks:
     """Name the cells of a notebook as tracebacks do, and not by their temporary files."""
+    if not request.is_answered():
+        return Stacks([], [], remark=SILENT)
+    try:
+        stacks: Stacks = request.take(Stacks)
+    except RemoteError as error:
+        return Stacks([], [], remark=error.evalue)
     frames = [replace(frame, file=name_of_cell(frame.file)) for frame in stacks.frames]
     return replace(stacks, frames=frames)
-
-
-def _give_up(connection: Connection, asked: Mapping[EngineId, int]) -> None:
-    for request_id in asked.values():
-        connection.drop_reply(request_id)

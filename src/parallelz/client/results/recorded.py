@@ -10,7 +10,6 @@ import functools
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import cast
 
 import msgspec
 
@@ -23,13 +22,18 @@ from parallelz.client.results.outcomes import Metadata
 from parallelz.client.results.task_group import Place, deadline_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Answer, Submission
-from parallelz.client.wire.queries import IDS_COUNT_MAX, ask_recorder_for, chunks, records_of
+from parallelz.client.wire.queries import (
+    IDS_COUNT_MAX,
+    Record,
+    ask_recorder,
+    chunks,
+    records_of,
+)
 from parallelz.errors import ClientClosed, ClusterError, RemoteError
-from parallelz.ids import EngineId, SessionId, TaskId
+from parallelz.ids import NOWHERE, SessionId, TaskId
 from parallelz.protocol.messages import ErrorInfo, TaskEnded, TaskOptions
 from parallelz.serialize.inputs import How
 from parallelz.store.restored import Ends, FindEnds, ended_from
-from parallelz.store.tags import TagValue
 
 POLL_PERIOD_S = 0.1
 TROUBLE_PAUSE_S = 1.0  # after an error of the database
@@ -65,19 +69,19 @@ class RecordedTask(Submission):
     host: str = ""
 
     @classmethod
-    def of(cls, record: dict[str, object]) -> RecordedTask:
+    def of(cls, record: Record) -> RecordedTask:
         """Return the task of a record with `TASK_KEYS`, without its answer."""
-        engine_id = cast("EngineId | None", record["engine_id"])
+        engine_id = record["engine_id"]
         is_direct = record["queue"] == "direct" and engine_id is not None
         task = cls(
             SessionId(""),
             0,
-            cast("float", record["submitted"] or 0.0),
-            [cast("EngineId", engine_id)] if is_direct else None,
+            record["submitted"] or 0.0,
+            [engine_id] if is_direct else None,
             options_from(record),
-            cast("str", record["name"] or ""),
-            recorded_id=TaskId(str(record["msg_id"])),
-            host=cast("str", record["host"] or ""),
+            record["name"] or "",
+            recorded_id=record["msg_id"],
+            host=record["host"] or "",
         )
         task.mark_failures_seen()  # the client that submitted it logs them
         return task
@@ -86,13 +90,17 @@ class RecordedTask(Submission):
         """Return the id of the task."""
         return self.recorded_id
 
+    def lose(self, why: str) -> None:
+        """End the task without a result."""
+        ended = TaskEnded(self.recorded_id, "lost", NOWHERE, error=ErrorInfo("TaskLost", why))
+        self.take(0, Answer.of(ended, (), time.time(), ""))
 
-def options_from(record: dict[str, object]) -> TaskOptions | None:
+
+def options_from(record: Record) -> TaskOptions | None:
     """Return the options of a recorded task; None if it had none."""
-    encoded = record["options"]
-    if encoded is not None:
-        return msgspec.msgpack.decode(cast("bytes", encoded), type=TaskOptions)
-    label, tags = str(record["label"] or ""), cast("dict[str, TagValue]", record["tags"] or {})
+    if record["options"] is not None:
+        return msgspec.msgpack.decode(record["options"], type=TaskOptions)
+    label, tags = record["label"] or "", record["tags"] or {}
     return TaskOptions(label=label, tags=tags) if label or tags else None
 
 
@@ -115,28 +123,23 @@ def look_up(connection: Connection, tasks: Sequence[RecordedTask]) -> bool:
     task_ids = list(by_id)
     is_all = True
     while task_ids:
-        ends = ask_recorder_for(connection, Ends, "ends", FindEnds(task_ids))
+        ends = ask_recorder(connection, "ends", FindEnds(task_ids), Ends)
         pending = set(ends.pending)
         is_all = is_all and not pending
         for record in ends.ended:
             ended, buffers = ended_from(record)
             held = connection.held.buffers_of(ended, buffers, by_id[ended.task_id])
-            received_s = cast("float", record["received"] or 0.0)
-            engine_uuid = cast("str", record["engine_uuid"] or "")
-            answer = Answer.of(ended, held, received_s, engine_uuid)
+            answer = Answer.of(
+                ended, held, record["received"] or 0.0, record["engine_uuid"] or ""
+            )
             by_id[ended.task_id].take(0, answer)
         for task_id in task_ids[: ends.looked_up_count]:
             if task_id not in pending:
-                by_id[task_id].take(0, _forgotten(task_id))
+                by_id[task_id].lose(
+                    f"the record of {task_id} was purged while it was waited for"
+                )
         task_ids = task_ids[ends.looked_up_count :]
     return is_all
-
-
-def _forgotten(task_id: TaskId) -> Answer:
-    """Return the answer for a task whose record was deleted."""
-    error = ErrorInfo("TaskLost", f"the record of {task_id} was purged while it was waited for")
-    ended = TaskEnded(task_id, "lost", EngineId(-1), error=error)
-    return Answer.of(ended, (), time.time(), "")
 
 
 class AsyncHubResult(AsyncResult):
@@ -262,18 +265,14 @@ def reattached(
     connection: Connection, places: list[Place], detached: DetachedResult
 ) -> AsyncResult:
     """Return a result for these tasks that combines them as the pickled one did."""
-    match detached.shape:
-        case "map":
-            return AsyncHubMapResult(
-                connection,
-                places,
-                detached.name,
-                chunk_lengths=detached.chunk_lengths,
-                ordered=detached.is_ordered,
-                return_exceptions=detached.returns_exceptions,
-            )
-        case "joined":
-            return AsyncHubJoinedResult(connection, places, detached.name, dist=detached.dist)
-        case "single" | "list":
-            is_single = detached.shape == "single"
-            return AsyncHubResult(connection, places, detached.name, is_single=is_single)
+    tasks = connection, places, detached.name
+    if detached.shape == "map":
+        return AsyncHubMapResult(
+            *tasks,
+            chunk_lengths=detached.chunk_lengths,
+            ordered=detached.is_ordered,
+            return_exceptions=detached.returns_exceptions,
+        )
+    if detached.shape == "joined":
+        return AsyncHubJoinedResult(*tasks, dist=detached.dist)
+    return AsyncHubResult(*tasks, is_single=detached.shape == "single")

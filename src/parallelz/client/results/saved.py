@@ -6,9 +6,7 @@ import functools
 import time
 from collections.abc import Sequence
 from itertools import chain
-from typing import Any, cast
-
-import msgspec
+from typing import Any
 
 from parallelz.client.results.failure_table import note_on, numbers_text
 from parallelz.client.results.map_results import AsyncMapResult
@@ -18,12 +16,12 @@ from parallelz.client.results.task_group import Place
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Answer
-from parallelz.client.wire.queries import IDS_COUNT_MAX, ask_recorder, chunks
+from parallelz.client.wire.queries import IDS_COUNT_MAX, chunks, known_statuses
 from parallelz.errors import CompositeError, RemoteError, SerializationError
-from parallelz.ids import NOWHERE, SessionId, TaskId
+from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.answers import QueueStatus
 from parallelz.protocol.buffers import Frame
-from parallelz.protocol.messages import AskQueues, ErrorInfo, TaskEnded
+from parallelz.protocol.messages import AskQueues, TaskEnded
 from parallelz.store.saved_maps import Results, SavedMap
 from parallelz.system.gc_pause import collection_paused
 
@@ -68,12 +66,10 @@ class SavedTask(RecordedTask):
 
     def give_up(self, saved: SavedMap) -> None:
         """End the task without a result."""
-        text = (
+        self.lose(
             "its result is not saved. Unless it is still running,"
             f" rc.resubmit({saved.about.name!r}) computes it"
         )
-        ended = TaskEnded(self.recorded_id, "lost", NOWHERE, error=ErrorInfo("TaskLost", text))
-        self.take(0, Answer.of(ended, (), time.time(), ""))
 
 
 def tasks_of(saved: SavedMap) -> list[SavedTask]:
@@ -93,16 +89,16 @@ def tasks_of(saved: SavedMap) -> list[SavedTask]:
 def statuses_of(connection: Connection, tasks: Sequence[SavedTask]) -> dict[TaskId, str]:
     """Return the status of known tasks; without a history, only the pending ones are known."""
     try:
-        found = ask_recorder(connection, "status", {"task_ids": [t.recorded_id for t in tasks]})
+        return known_statuses(connection, [task.recorded_id for task in tasks])
     except RemoteError as error:
         if error.ename == STORE_ERROR:
             raise
         engine_ids = [*connection.ledger.engines]
-        reply, _ = connection.answer_to(lambda n: AskQueues(n, engine_ids, verbose=True))
-        status: Any = msgspec.msgpack.decode(reply.data, type=QueueStatus)
+        status = connection.answer_to(
+            lambda n: AskQueues(n, engine_ids, verbose=True), QueueStatus
+        )
         placed = (each.queue + each.tasks for each in status.engines.values())
         return dict.fromkeys(chain(status.unassigned, *placed), "pending")
-    return cast("dict[TaskId, str]", found)
 
 
 class SavedMapResult(AsyncMapResult):

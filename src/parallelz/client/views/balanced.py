@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import copy
 import itertools
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from functools import partial
 from types import MappingProxyType
 from typing import SupportsIndex, TypeVar
 
-from msgspec.structs import force_setattr
+from msgspec.structs import force_setattr, replace
 
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.map_results import AsyncMapResult, MapOptions, has_results
@@ -27,7 +28,6 @@ from parallelz.client.views.option_checks import (
     checked_seconds,
     checked_seconds_or_none,
     checked_size_or_none,
-    unchecked,
 )
 from parallelz.client.views.partition import (
     Columns,
@@ -44,6 +44,7 @@ from parallelz.client.wire.outgoing.definitions import (
     UserFunction,
     distinct_name,
 )
+from parallelz.client.wire.outgoing.outbox import with_trace
 from parallelz.client.wire.outgoing.slicing import PreparedTask, calls_of
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import SerializationError
@@ -98,8 +99,8 @@ class LoadBalancedView(View):
         all clients. None: any number.
     """
 
-    after = TaskOption[object]("after", None, unchecked, depends_on, is_lasting=False)
-    follow = TaskOption[object]("follow", None, unchecked, depends_on, is_lasting=False)
+    after: object = None
+    follow: object = None
     timeout = TaskOption[float | None]("wait_timeout_s", None, checked_seconds_or_none)
     retries = TaskOption[int]("retries", 0, checked_count)
     retry_delay = TaskOption[float]("retry_delay_s", 0.0, checked_seconds)
@@ -120,6 +121,18 @@ class LoadBalancedView(View):
 
     def _aim(self, chosen: int | list[int] | None) -> None:
         self._targets = [chosen] if isinstance(chosen, int) else chosen
+
+    def _options(self) -> TaskOptions | None:
+        prepared = self._lasting
+        options = prepared[0] if prepared else super()._options()
+        if self.after is None and self.follow is None:
+            return options
+        after, follow = depends_on(self.after), depends_on(self.follow)
+        if after is None and follow is None:
+            return options
+        if options is None:
+            return TaskOptions(after=after, follow=follow)
+        return replace(options, after=after, follow=follow)
 
     def _submit(
         self,
@@ -177,9 +190,8 @@ class LoadBalancedView(View):
             predecessors = predecessors_of(graph)
             order = order_of(predecessors)
             prepared = self._prepare(order, jobs)
-            submissions = self._connection.submit_prepared(
-                prepared, self._graph_options(order, predecessors, jobs)
-            )
+            options_for = partial(self._graph_options, order, predecessors, jobs)
+            submissions = self._connection.submit_prepared(prepared, options_for)
             for node, submission in zip(order, submissions, strict=True):
                 self._note(submission)
                 results[node] = AsyncResult(self._connection, submission, is_single=True)
@@ -190,26 +202,21 @@ class LoadBalancedView(View):
         order: Sequence[N],
         predecessors: Mapping[N, Sequence[N]],
         jobs: Mapping[N, Callable[[], object]],
-    ) -> Callable[[int, Callable[[int], TaskId]], TaskOptions]:
-        """Return a function that creates the options of a node when the ids are known."""
-        numbers = {node: number for number, node in enumerate(order)}
-        earlier = [[numbers[each] for each in predecessors[node]] for node in order]
-        flags = self._options_with(self._streams) or TaskOptions()
+        task_ids: Sequence[TaskId],
+    ) -> Iterator[TaskOptions]:
+        """Yield the options of each node."""
+        id_of = dict(zip(order, task_ids, strict=True)).__getitem__
+        flags = with_trace(self._options_with(self._streams)) or TaskOptions()
         prefix = f"{self.label}: " if self.label else ""
-        labels = [f"{prefix}{node}" for node in order]
-
-        def options_of(index: int, id_of: Callable[[int], TaskId]) -> TaskOptions:
-            # `msgspec.structs.replace` is several times slower.
-            options = copy.copy(flags)
-            force_setattr(options, "label", labels[index])
+        for node in order:
+            options = copy.copy(flags)  # `replace` is several times slower
+            force_setattr(options, "label", f"{prefix}{node}")
             if flags.running_count_max:
                 force_setattr(options, "group", self.label)
-                force_setattr(options, "function", distinct_name(jobs[order[index]]))
-            if before := earlier[index]:
+                force_setattr(options, "function", distinct_name(jobs[node]))
+            if before := predecessors[node]:
                 force_setattr(options, "after", messages.Dependency([*map(id_of, before)]))
-            return options
-
-        return options_of
+            yield options
 
     def _prepare(
         self, order: Sequence[N], jobs: Mapping[N, Callable[[], object]]

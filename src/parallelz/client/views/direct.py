@@ -35,7 +35,7 @@ from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunc
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CannotCache, ParallelzError
 from parallelz.ids import EngineId
-from parallelz.protocol.messages import TaskOptions
+from parallelz.protocol.messages import ClearEngines, TaskOptions
 from parallelz.serialize.functions.definitions import Definition, builtin_task, named_definition
 from parallelz.serialize.payload import BOUND, PLAIN, Call
 from parallelz.serialize.reducers.dill_fallback import use_cloudpickle, use_dill
@@ -63,10 +63,8 @@ class DirectView(View):
 
     def _note_left_out(self) -> None:
         """Remember the engines that the user has not chosen, as opposed to later ones."""
-        chosen = [self._targets] if isinstance(self._targets, int) else self._targets
         present = self._connection.ledger.engines.keys()
-        is_all = chosen is None or isinstance(chosen, str)
-        self._left_out = () if is_all else tuple(present - set(chosen or ()))
+        self._left_out = tuple(present - set(engines.listed(self._connection, self._targets)))
 
     def _aim(self, chosen: int | list[int] | None) -> None:
         self._targets = "all" if chosen is None else chosen
@@ -363,7 +361,7 @@ class DirectView(View):
         cleared = engines.resolve_to_list(connection, self._own(targets))
         is_everywhere = connection.ledger.engines.keys() <= set(cleared)
         if block is not False:
-            engines.clear(connection, cleared)
+            engines.order(connection, ClearEngines, cleared)
         connection.initializers.clear(is_everywhere=is_everywhere)
         if is_everywhere:
             connection.engine_names.forget()
@@ -478,9 +476,7 @@ def ask_first_engine(view: DirectView, name: str, *args: object) -> ResultValue:
     This is for completions, so it waits only briefly.
     """
     with contextlib.suppress(ParallelzError):
-        targets = view.targets
-        ids = view.client.ids if targets is None or isinstance(targets, str) else targets
-        first = ids if isinstance(ids, int) else ids[0]
+        first = engines.listed(view._connection, view._targets)[0]
         result = view._at(first)._builtin_task(name, *args)
         if result.wait(ANSWER_TIMEOUT_S):
             return result.get()

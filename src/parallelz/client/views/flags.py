@@ -13,14 +13,15 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, ContextDecorator
 from typing import Any, Generic, Self, TypeVar, overload
 
-from msgspec import structs
-
 from parallelz.options.values import nearest
 from parallelz.protocol.messages import TaskOptions
 
 T = TypeVar("T")
 
-DECLARED_NAMES: set[str] = set()
+CONDITIONS = ("after", "follow")
+"""Options that users may change in place. A balanced view reads them again for each task."""
+
+DECLARED_NAMES = {*CONDITIONS}
 """The names of the options of all kinds of views."""
 _REASONS = {
     ("map_sync", "block"): "it always waits; map takes block=False",
@@ -52,10 +53,6 @@ _ADVICE = {  # on keywords of other libraries
 }
 
 
-def _identity(value: object) -> object:
-    return value
-
-
 class TaskOption(Generic[T]):
     """An attribute of views that becomes an option of their tasks.
 
@@ -70,9 +67,6 @@ class TaskOption(Generic[T]):
         TypeError or ValueError.
     send
         Returns what `field` is for a value that is kept; None: the default of the field.
-    is_lasting
-        False: users may change the value in place. So it is kept as it is, and `send` checks
-        and converts it again for each task.
     """
 
     def __init__(
@@ -80,13 +74,10 @@ class TaskOption(Generic[T]):
         field: str,
         default: T,
         check: Callable[[str, object], T],
-        send: Callable[[T], object] = _identity,
-        *,
-        is_lasting: bool = True,
+        send: Callable[[T], object] = lambda value: value,
     ) -> None:
         self.field = field
         self.send = send
-        self.is_lasting = is_lasting
         self._default = default
         self._check = check
         self._name = ""
@@ -110,10 +101,6 @@ class TaskOption(Generic[T]):
         vars(view)[self._name] = self._check(self._name, value)
 
 
-Changing = tuple[tuple[TaskOption[Any], Any], ...]
-"""Options that are converted again for each task, with their values."""
-
-
 @functools.cache
 def options_of(kind: type) -> Mapping[str, TaskOption[Any]]:
     """Return the options that a class of views declares or inherits, by name."""
@@ -125,26 +112,10 @@ def options_of(kind: type) -> Mapping[str, TaskOption[Any]]:
     }
 
 
-@functools.cache
-def changing_options_of(kind: type) -> Mapping[str, TaskOption[Any]]:
-    """Return those options whose values users may change in place."""
-    return {name: option for name, option in options_of(kind).items() if not option.is_lasting}
-
-
-def changing_among(kind: type, values: Mapping[str, Any]) -> Changing:
-    """Return the options that users may change in place, as far as they are set."""
-    found = [
-        (option, value)
-        for name, option in changing_options_of(kind).items()
-        if (value := values.get(name)) is not None
-    ]
-    return tuple(found)
-
-
 def lasting_options(
     kind: type, values: Mapping[str, Any], **others: object
 ) -> TaskOptions | None:
-    """Prepare the other options for tasks; None: all have their defaults.
+    """Prepare the declared options for tasks; None: all have their defaults.
 
     All tasks get the same object, because then `wire.outgoing.outbox` can send several as one
     message.
@@ -156,30 +127,12 @@ def lasting_options(
     **others
         Further fields of `TaskOptions`.
     """
-    chosen = [
-        (option, values[name])
-        for name, option in options_of(kind).items()
-        if name in values and option.is_lasting
-    ]
-    lasting = TaskOptions(**_fields(chosen), **others)  # type: ignore[arg-type]
+    sent = {
+        k.field: k.send(values[name]) for name, k in options_of(kind).items() if name in values
+    }
+    fields: dict[str, Any] = {name: each for name, each in sent.items() if each is not None}
+    lasting = TaskOptions(**fields, **others)  # type: ignore[arg-type]
     return None if lasting == TaskOptions() else lasting
-
-
-def with_changing(lasting: TaskOptions | None, changing: Changing) -> TaskOptions | None:
-    """Return the options for one task, or None if it has none."""
-    fields = _fields(changing)
-    if not fields:
-        return lasting
-    return TaskOptions(**fields) if lasting is None else structs.replace(lasting, **fields)
-
-
-def _fields(chosen: Iterable[tuple[TaskOption[Any], Any]]) -> dict[str, Any]:
-    fields: dict[str, Any] = {}
-    for option, value in chosen:
-        sent = option.send(value)
-        if sent is not None:
-            fields[option.field] = sent
-    return fields
 
 
 # -- setting several at once -----------------------------------------------------------
@@ -188,7 +141,8 @@ def _fields(chosen: Iterable[tuple[TaskOption[Any], Any]]) -> dict[str, Any]:
 @functools.cache
 def flags_of(kind: type) -> tuple[str, ...]:
     """Return the names of all options of a class of views."""
-    return ("block", "bound", "track", "seed", "cache", *options_of(kind))
+    conditions = (name for name in CONDITIONS if hasattr(kind, name))
+    return ("block", "bound", "track", "seed", "cache", *options_of(kind), *conditions)
 
 
 def flags_set(view: Any) -> dict[str, object]:  # noqa: ANN401 - a `View`
@@ -224,9 +178,8 @@ def change_flags(view: object, flags: Mapping[str, object]) -> Mapping[str, obje
     kind: type = type(view)
     now = vars(view)
     before = now.copy()
-    if flags.keys() <= changing_options_of(kind).keys():  # graphs do that for each task
+    if hasattr(kind, "after") and flags.keys() <= {*CONDITIONS}:  # graphs do that for each task
         now.update(flags)
-        now["_changing"] = changing_among(kind, now)
         return before
     names = flags_of(kind)
     for name, value in flags.items():

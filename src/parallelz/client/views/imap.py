@@ -208,9 +208,6 @@ class LazyMapIterator(Iterator[ResultValue]):
         if not self._pending:
             self._raise_error()
 
-    def __iter__(self) -> Self:
-        return self
-
     def __next__(self) -> ResultValue:
         """Wait for the next result and return it."""
         if self._items:
@@ -368,19 +365,16 @@ def limit_of(value: MaxOutstanding, count_engines: Callable[[], int]) -> Callabl
 def _chunks_of(items: Iterable[tuple[object, ...]], size: int) -> Iterator[Chunk]:
     """Divide the input into tasks, including the items before an error of the input."""
     chunk: list[tuple[object, ...]] = []
-    iterator = iter(items)
-    while True:
-        try:
-            chunk.append(next(iterator))
-        except StopIteration:
-            break
-        except Exception:
-            if chunk:
+    try:
+        for item in items:
+            chunk.append(item)
+            if len(chunk) == size:
                 yield tuple(chunk)
-            raise
-        if len(chunk) == size:
+                chunk = []
+    except Exception:
+        if chunk:
             yield tuple(chunk)
-            chunk = []
+        raise
     if chunk:
         yield tuple(chunk)
 

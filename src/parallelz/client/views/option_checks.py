@@ -32,11 +32,6 @@ _MEMORY_LIKELY_MIN = 1_000_000  # smaller numbers were probably meant as MB or G
 _INTEGER_MAX = 2**63
 
 
-def unchecked(name: str, value: object) -> object:
-    """Return the value unchanged, because it is only checked when a task is submitted."""
-    return value
-
-
 def checked_flag(name: str, value: object) -> bool:
     """Return True or False."""
     if not isinstance(value, bool):

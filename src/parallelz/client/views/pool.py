@@ -133,7 +133,7 @@ class ViewPool:
             call = wanting_writable((PLAIN, tuple(args), dict(kwds or {})))
             return [self._connection.submit_task(self._whole(func), call, self.view._options())]
 
-        return self._start(submit, operator.itemgetter(0), callback, error_callback)
+        return self._start(submit, operator.itemgetter(0), (callback, error_callback))
 
     def map(
         self,
@@ -155,8 +155,7 @@ class ViewPool:
         """The same as `map`, without waiting; see `apply_async` for the callbacks."""
         self._check_running()
         items: Any = iterable if are_in_memory([iterable]) else list(*as_arguments([iterable]))
-        submit, compose, size = self._mapping(func, [items], chunksize)
-        return self._start(submit, compose, callback, error_callback, size=size)
+        return self._map(func, [items], chunksize, (callback, error_callback))
 
     def starmap(
         self,
@@ -183,8 +182,7 @@ class ViewPool:
             columns = [*zip(*rows, strict=True)]
         if not columns:
             func, columns = partial(call_unpacked, func), [rows]
-        submit, compose, size = self._mapping(func, columns, chunksize)
-        return self._start(submit, compose, callback, error_callback, size=size)
+        return self._map(func, columns, chunksize, (callback, error_callback))
 
     def imap(
         self, func: Callable[[Any], T], iterable: Iterable[object], chunksize: SupportsIndex = 1
@@ -205,7 +203,7 @@ class ViewPool:
         self,
         submit: Callable[[], list[Submission]],
         compose: Callable[[list[Any]], T],
-        *callbacks: Callback,
+        callbacks: tuple[Callback, Callback],
         size: int = 1,
     ) -> PoolResult[T]:
         self._check_running()
@@ -215,25 +213,23 @@ class ViewPool:
         except Exception as error:  # noqa: BLE001 - the result reports it, as in multiprocessing
             submitted = _as_raised(error)
         try:
-            return PoolResult(
-                self, self._jobs, submitted, compose, (callbacks[0], callbacks[1]), size
-            )
+            return PoolResult(self, self._jobs, submitted, compose, callbacks, size)
         except BaseException:  # after Ctrl-C, nobody would get the results or cancel the tasks
             for each in () if isinstance(submitted, Exception) else submitted:
                 cancel_soon(self._connection, places_of(each))
             raise
 
-    def _mapping(
+    def _map(
         self,
         func: Callable[..., object],
         columns: Sequence[Sequence[object]],
         chunksize: SupportsIndex | None,
-    ) -> tuple[Callable[[], list[Submission]], Callable[[list[Any]], list[Any]], int]:
-        """Return functions that submit a map and join its tasks' values, and its chunksize."""
+        callbacks: tuple[Callback, Callback],
+    ) -> PoolResult[list[Any]]:
         connection, count, options = self._connection, len(columns[0]), self.view._options()
         func = self._whole(func)
         if not count:
-            return list, list, 1  # no submissions, and no values
+            return self._start(list, list, callbacks)  # no submissions, and no values
         if chunksize is None:
             size = max(1, -(-count // (self._chunks_per_engine * max(self.size, 1))))
         else:
@@ -249,8 +245,7 @@ class ViewPool:
             with numbering_items(size):
                 return [connection.submit_map(func, calls, options)]
 
-        join = list if size == 1 else _joined
-        return submit, join, size
+        return self._start(submit, list if size == 1 else _joined, callbacks, size)
 
     def _imap(
         self,

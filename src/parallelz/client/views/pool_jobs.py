@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache, partial
 from queue import Empty, SimpleQueue
-from typing import Any, Generic, Self, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
 from parallelz.client.results.outcomes import Failed, is_parallelz_error
 from parallelz.client.results.output.headings import KINDS
@@ -63,9 +63,7 @@ class Jobs:
 
     def __init__(self, connection: Connection, release: Callable[[], object]) -> None:
         self.connection = connection
-        self.pending: dict[
-            PoolResult[Any] | PoolIterator[Any], object
-        ] = {}  # with the pool, to keep it alive
+        self.pending: dict[Job, object] = {}  # with the pool, to keep it alive
         self.is_closed = self.is_terminated = False
         self._news: SimpleQueue[None] = SimpleQueue()
         self._thread = threading.Thread(
@@ -74,13 +72,13 @@ class Jobs:
         connection.pump.end_watchers.add(self)
         self._thread.start()
 
-    def add(self, job: PoolResult[Any] | PoolIterator[Any], pool: object) -> None:
+    def add(self, job: Job, pool: object) -> None:
         """Add a job whose tasks were submitted."""
         self.pending[job] = pool
         if self.is_terminated:  # by another thread, just now
             job.abandon(TERMINATED)
 
-    def remove(self, job: PoolResult[Any] | PoolIterator[Any]) -> None:
+    def remove(self, job: Job) -> None:
         """Forget a job that has finished."""
         self.pending.pop(job, None)
         if self.is_closed and not self.pending:
@@ -347,9 +345,6 @@ class PoolIterator(Iterator[T]):
         read = partial(self._read_input, feed, max(pool.size, 1))
         threading.Thread(target=read, name="parallelz-imap", daemon=True).start()
 
-    def __iter__(self) -> Self:
-        return self
-
     def next(self, timeout: float | None = None) -> T:
         """Wait for the next result and return it.
 
@@ -481,3 +476,6 @@ class PoolIterator(Iterator[T]):
             self._unfinished_count -= 1
             if self._unfinished_count == self._low_count:
                 self._changed.notify()
+
+
+Job = PoolResult[Any] | PoolIterator[Any]

@@ -4,29 +4,24 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import (
+    Any,
     Generic,
     ParamSpec,
-    Protocol,
-    Self,
     SupportsIndex,
     TypeVar,
-    runtime_checkable,
 )
 
 from parallelz.client.results.async_result import AsyncResult, ResultValue
-from parallelz.client.results.joined_results import AsyncJoinedResult
 from parallelz.client.results.joining import check_dist
-from parallelz.client.results.map_results import AsyncMapResult, as_arguments
+from parallelz.client.results.map_results import as_arguments
 from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.views.partition import (
-    Sliceable,
     as_sliceable,
     check_chunksize,
 )
 from parallelz.client.views.seeds import streams_of
-from parallelz.client.wire.outgoing.definitions import UserFunction
 from parallelz.protocol.safe_strings import printable
 
 __tracebackhide__ = is_parallelz_error
@@ -35,53 +30,8 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class Caller(Protocol):
-    """The part of a view that remote functions use."""
-
-    @property
-    def block(self) -> bool:
-        """Whether calls wait for their results."""
-        ...
-
-    def with_flags(self, **flags: object) -> Self:
-        """Return a copy of the view with other options."""
-        ...
-
-    def apply(self, f: UserFunction, /, *args: object, **kwargs: object) -> ResultValue:
-        """Call a function on the engines."""
-        ...
-
-    def map_async(
-        self,
-        f: UserFunction,
-        /,
-        *sequences: Iterable[object],
-        chunksize: SupportsIndex | None = None,
-        ordered: bool = True,
-        return_exceptions: bool = False,
-    ) -> AsyncMapResult:
-        """Call a function on each item."""
-        ...
-
-    def map_parts(
-        self,
-        f: Callable[..., object],
-        sequences: Sequence[Sliceable],
-        *,
-        dist: str = "b",
-        chunksize: SupportsIndex | None = None,
-    ) -> AsyncJoinedResult:
-        """Call a function on parts of sequences."""
-        ...
-
-
-@runtime_checkable
-class HasView(Protocol):
-    """A client, which older programs pass to decorators instead of a view."""
-
-    def view(self) -> Caller:
-        """Return the load-balanced view of all engines."""
-        ...
+Caller = Any
+"""A `View`, whose module imports this one. The decorators also take a `Client`."""
 
 
 class RemoteFunction(Generic[P, R]):
@@ -196,12 +146,12 @@ def _original(function: Callable[..., object]) -> Callable[..., object]:
     return function
 
 
-def _view_of(caller: Caller | HasView) -> Caller:
-    return caller.view() if isinstance(caller, HasView) else caller
+def _view_of(caller: Caller) -> Caller:
+    return caller.view() if hasattr(caller, "view") else caller
 
 
 def remote(
-    view: Caller | HasView,
+    view: Caller,
     block: bool | None = None,  # noqa: FBT001 - as users know it
     **flags: object,
 ) -> Callable[[Callable[P, R]], RemoteFunction[P, R]]:
@@ -220,7 +170,7 @@ def remote(
 
 
 def parallel(
-    view: Caller | HasView,
+    view: Caller,
     dist: str = "b",
     block: bool | None = None,  # noqa: FBT001 - as users know it
     *,

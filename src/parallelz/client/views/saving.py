@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
@@ -20,9 +20,10 @@ from parallelz.client.results.task_group import Place
 from parallelz.client.views.partition import items_named
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import UserFunction
+from parallelz.client.wire.outgoing.outbox import with_trace
 from parallelz.client.wire.outgoing.slicing import PreparedTask
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.client.wire.queries import IDS_COUNT_MAX, ask_state, chunks
+from parallelz.client.wire.queries import ask_state
 from parallelz.errors import ClusterError, NotRecorded, SerializationError
 from parallelz.ids import Digest, TaskId, number_of, parse_task_id
 from parallelz.protocol.buffers import view_of
@@ -59,16 +60,8 @@ def submit_saved(
     if (fail_fast := how["fail_fast"]) and how["return_exceptions"]:
         raise ValueError("choose either fail_fast or return_exceptions")
     tasks = _prepared(connection, function, list(calls))
-    saved = SavedMap.create(
-        About(
-            name,
-            name_of(function),
-            len(tasks),
-            options,
-            how["ordered"],
-            how["return_exceptions"],
-        )
-    )
+    reading = how["ordered"], how["return_exceptions"]
+    saved = SavedMap.create(About(name, name_of(function), len(tasks), options, *reading))
     before = connection.submitted_count
     try:
         _check_shared(connection, saved)
@@ -115,16 +108,16 @@ def _submit(
     options: TaskOptions | None,
 ) -> list[Submission]:
     """Submit a task for each of these items; return when the cluster would not lose them."""
-    items, folder, common = list(tasks), str(saved.folder), options or TaskOptions()
+    items, folder, common = list(tasks), str(saved.folder), with_trace(options) or TaskOptions()
 
-    def options_of(index: int, id_of: Callable[[int], TaskId]) -> TaskOptions:
-        if not index:  # the ids are known now, and no task has left
-            first = number_of(id_of(0))
+    def options_for(task_ids: Sequence[TaskId]) -> list[TaskOptions]:
+        if task_ids:  # they are known now, and no task has left
+            first = number_of(task_ids[0])
             saved.add_attempt(Attempt(time.time(), connection.session_id, first, items))
-        return msgspec.structs.replace(common, saved=(folder, items[index]))
+        return [msgspec.structs.replace(common, saved=(folder, item)) for item in items]
 
     with collection_paused():
-        submissions = connection.submit_prepared(list(tasks.values()), options_of)
+        submissions = connection.submit_prepared(list(tasks.values()), options_for)
     connection.wait(functools.partial(connection.receipts.covers, connection.submitted_count))
     return submissions
 
@@ -194,9 +187,7 @@ def complete(connection: Connection, name: str) -> SavedMapResult:
     """Submit the items of a saved map that have no result and are not being computed."""
     saved = SavedMap.named(name)
     tasks, results = tasks_of(saved), saved.results
-    statuses: dict[TaskId, str] = {}
-    for some in chunks(tasks, IDS_COUNT_MAX):
-        statuses |= statuses_of(connection, some)
+    statuses = statuses_of(connection, tasks)
     results.shelf.refresh()
 
     def is_saved(item: int) -> bool:

@@ -32,17 +32,14 @@ from parallelz.client.views import saving
 from parallelz.client.views.caching import CacheChoice, CachedCalls, cache_of, refuse_cache
 from parallelz.client.views.executor import ViewExecutor
 from parallelz.client.views.flags import (
-    Changing,
+    CONDITIONS,
     TaskOption,
     TemporaryFlags,
     change_flags,
-    changing_among,
-    changing_options_of,
     check_attribute,
     flags_set,
     lasting_options,
     refuse,
-    with_changing,
 )
 from parallelz.client.views.imap import (
     Feed,
@@ -68,7 +65,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import EngineId, TaskId, task_id_of
-from parallelz.protocol.messages import TaskOptions
+from parallelz.protocol.messages import DrainEngines, TaskOptions
 from parallelz.serialize.functions.definitions import Definition, builtin_task, named_definition
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.files import imports_in
@@ -120,7 +117,6 @@ class View(ABC):
 
     _is_balanced: ClassVar[bool]
     _lasting: list[TaskOptions | None]  # prepared options; empty: they must be prepared again
-    _changing: Changing = ()
     _streams: Streams | None = None
     _cache: Cache | None = None
 
@@ -144,11 +140,9 @@ class View(ABC):
         return view_html(type(self).__name__, self._connection, self._targets, flags_set(self))
 
     def __len__(self) -> int:
-        if isinstance(self._targets, int):
-            return 1
         if self._targets is None or isinstance(self._targets, str):
-            return len(engines.present_ids(self._connection))
-        return len(self._targets)
+            self._connection.check_open()
+        return len(engines.listed(self._connection, self._targets))
 
     @property
     def size(self) -> int:
@@ -173,12 +167,9 @@ class View(ABC):
     # -- attributes ------------------------------------------------------------------------
 
     def __setattr__(self, name: str, value: object) -> None:
-        kind = type(self)
         check_attribute(self, name, value)
         super().__setattr__(name, value)
-        if name in changing_options_of(kind):
-            vars(self)["_changing"] = changing_among(kind, vars(self))
-        else:
+        if name not in CONDITIONS:
             # After the change, because another thread may be filling the old list.
             vars(self)["_lasting"] = []
 
@@ -263,7 +254,7 @@ class View(ABC):
         if not prepared:
             choice = self.targets if self._is_balanced else None
             prepared.append(lasting_options(type(self), vars(self), engine_ids=choice))
-        return with_changing(prepared[0], self._changing) if self._changing else prepared[0]
+        return prepared[0]
 
     def _streams_for(self, function: Function) -> Streams | None:
         """Return the streams for calls of a function; built-in tasks such as push get none."""
@@ -844,7 +835,7 @@ class View(ABC):
 
     def drain(self, targets: Targets = None) -> None:
         """End the engines of the view when they are idle; see `Client.drain`."""
-        engines.drain(self._connection, self._own(targets))
+        engines.order(self._connection, DrainEngines, self._own(targets))
 
     def queue_status(
         self,

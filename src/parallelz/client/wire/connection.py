@@ -15,8 +15,10 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import islice
-from typing import NoReturn
+from itertools import islice, zip_longest
+from typing import Any, NamedTuple, NoReturn
+
+import msgspec
 
 from parallelz.client.wire.backpressure import OUTSTANDING_MAX, WhenFull
 from parallelz.client.wire.callbacks import CallbackThread
@@ -36,7 +38,6 @@ from parallelz.client.wire.outgoing.name_conflicts import NameConflicts
 from parallelz.client.wire.outgoing.outbox import (
     API,
     FOLLOWING,
-    Resubmitted,
     Unsent,
     direct_message,
     unix_now_s,
@@ -62,9 +63,10 @@ from parallelz.client.wire.receipts import Receipts
 from parallelz.client.wire.registration import CANCELLED_NOTE, Registration
 from parallelz.errors import ClientClosed, ClusterError, QueueFull, SerializationError
 from parallelz.ids import EngineId, TaskId, task_id_of
+from parallelz.protocol.answers import content_of
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.envelope import Buffer
-from parallelz.protocol.messages import CancelTasks, LinkName, Message, Reply, TaskOptions
+from parallelz.protocol.messages import CancelTasks, LinkName, Message, TaskOptions
 from parallelz.protocol.roles import ToClient
 from parallelz.serialize.exceptions import rebuild
 from parallelz.serialize.functions.definitions import Definition
@@ -82,6 +84,36 @@ from parallelz.transport.tunnel import Tunnel
 
 WAITING_COUNT_MAX = 200_000  # unsent submissions; beyond this, submitting waits
 NO_BUFFERS: Sequence[Buffer] = ()
+
+
+class Request(NamedTuple):
+    """A request that was sent to the controller."""
+
+    ledger: Ledger
+    number: int
+
+    def is_answered(self) -> bool:
+        """Return whether the answer has arrived."""
+        return self.number in self.ledger.replies
+
+    def take(self, kind: Any = Any) -> Any:  # noqa: ANN401 - a value of that type
+        """Return the answer, or None if it is empty, and forget it.
+
+        Raises
+        ------
+        RemoteError
+            If the request has failed. It is also an instance of the original error class.
+        """
+        reply, buffers = self.ledger.replies.pop(self.number)
+        if reply.error is not None:
+            raise rebuild(reply.error)
+        content = content_of(reply, buffers)
+        return msgspec.msgpack.decode(content, type=kind) if len(content) else None
+
+    def drop(self) -> None:
+        """Forget the request, so that its answer is dropped whenever it arrives."""
+        self.ledger.wanted_replies.pop(self.number, None)
+        self.ledger.replies.pop(self.number, None)
 
 
 class Connection:
@@ -333,42 +365,33 @@ class Connection:
     def submit_prepared(
         self,
         tasks: Sequence[PreparedTask],
-        options_of: Callable[[int, Callable[[int], TaskId]], TaskOptions | None],
+        options_for: Callable[[Sequence[TaskId]], Iterable[TaskOptions | None]],
+        engine_ids: Sequence[list[EngineId] | None] = (),
     ) -> list[Submission]:
         """Submit prepared tasks that may depend on each other, all or none.
 
         Parameters
         ----------
-        options_of
-            Called with the index of each task, and with a function that returns the id of the
-            task at an index.
+        options_for
+            Returns the options of all tasks, given their ids.
+        engine_ids
+            The engine of each task, or None for a balanced one.
         """
         self._check_room()
-        now_s = unix_now_s()
-        session_id, ledger = self.session_id, self.ledger
-        submissions: list[Submission] = []
-        outgoing: list[Unsent] = []
+        now_s, submissions = unix_now_s(), []
         with self._registration:
             first = self._registration.next_number
-            ids = [task_id_of(session_id, first + index) for index in range(len(tasks))]
-            for index, (definition, payload, found) in enumerate(tasks):
-                options = with_trace(options_of(index, ids.__getitem__))
-                if found is not None:
-                    options = with_inputs(options, found)
-                submission = Submission(
-                    session_id, first + index, now_s, None, options, definition.name
-                )
+            ids = [task_id_of(self.session_id, first + index) for index in range(len(tasks))]
+            chosen = zip_longest(tasks, [*options_for(ids)], engine_ids)
+            # Nothing was changed so far, and nothing below can fail.
+            for (definition, payload, found), options, engine in chosen:
+                own = options if found is None else with_inputs(options, found)
+                submission = self._start(1, now_s, engine, own, definition)
                 if found is not None:
                     submission.inputs = {0: found.holds}
                 submission.track_buffers(payload.buffers, self.pump.nudge)
                 submissions.append(submission)
-                outgoing.append(unsent_of(submission, definition, payload))
-            # Nothing was changed so far, and nothing below can fail.
-            self._registration.next_number = first + len(tasks)
-            for task, submission, message in zip(tasks, submissions, outgoing, strict=True):
-                ledger.expect(submission)
-                self._define(task.definition, submission)
-                self.pump.waiting.append(message)
+                self.pump.waiting.append(unsent_of(submission, definition, payload))
         self.pump.wake()
         return submissions
 
@@ -564,25 +587,6 @@ class Connection:
         (definition, payload), found = pickling(opened, pickler.dump, definition, call)
         return PreparedTask(definition, self._placed(payload), found)
 
-    def submit_again(self, tasks: Sequence[Resubmitted]) -> list[Submission]:
-        """Submit recorded tasks again, each with a new id, all or none."""
-        self._check_room()
-        tasks = [
-            each._replace(definition=self.initializers.wrap(each.definition)) for each in tasks
-        ]
-        now_s = unix_now_s()
-        submissions: list[Submission] = []
-        with self._registration:
-            for task in tasks:
-                submission = self._start(
-                    1, now_s, task.engine_ids, task.options, task.definition
-                )
-                submission.inputs = {0: task.inputs}
-                submissions.append(submission)
-                self.pump.waiting.append(task.outgoing(submission))
-        self.pump.wake()
-        return submissions
-
     def keep(self, definition: Definition) -> Definition:
         """Return a definition as it is sent, which the user cannot change."""
         with self._registration:
@@ -650,8 +654,8 @@ class Connection:
 
     # -- asking and waiting ----------------------------------------------------------------
 
-    def ask(self, request: Callable[[int], Message], *, is_read: bool = True) -> int:
-        """Send a request; return its id.
+    def ask(self, request: Callable[[int], Message], *, is_read: bool = True) -> Request:
+        """Send a request without waiting for its answer.
 
         Parameters
         ----------
@@ -677,41 +681,18 @@ class Connection:
                 self.pump.wake()
         except BaseException:  # mostly from a signal handler, which runs at the end
             if is_read:
-                self.drop_reply(request_id)
+                Request(self.ledger, request_id).drop()
             raise
-        return request_id
+        return Request(self.ledger, request_id)
 
-    def has_reply(self, request_id: int) -> bool:
-        """Return whether the answer to a request has arrived."""
-        return request_id in self.ledger.replies
-
-    def take_reply(self, request_id: int) -> tuple[Reply, Sequence[Buffer]]:
-        """Return the answer to a request and forget it."""
-        return self.ledger.replies.pop(request_id)
-
-    def drop_reply(self, request_id: int) -> None:
-        """Forget a request, so that its answer is dropped whenever it arrives."""
-        self.ledger.wanted_replies.pop(request_id, None)
-        self.ledger.replies.pop(request_id, None)
-
-    def answer_to(self, request: Callable[[int], Message]) -> tuple[Reply, Sequence[Buffer]]:
-        """Send a request and wait for its answer. See `ask`.
-
-        Raises
-        ------
-        RemoteError
-            If the request fails. It is also an instance of the original error class.
-        """
-        request_id = self.ask(request)
+    def answer_to(self, request: Callable[[int], Message], kind: Any = Any) -> Any:  # noqa: ANN401
+        """Send a request and wait for its answer. See `ask` and `Request.take`."""
+        asked = self.ask(request)
         try:
-            self.wait(partial(self.has_reply, request_id))
-            reply, buffers = self.take_reply(request_id)
-        except BaseException:
-            self.drop_reply(request_id)  # it may be large
-            raise
-        if reply.error is not None:
-            raise rebuild(reply.error)
-        return reply, buffers
+            self.wait(asked.is_answered)
+            return asked.take(kind)
+        finally:
+            asked.drop()  # it may be large
 
     def spin(self) -> None:
         """Handle messages that have arrived, without waiting."""

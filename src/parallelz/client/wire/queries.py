@@ -7,25 +7,29 @@ after all earlier records. So clients always read their own writes.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import partial
 from typing import Any, TypeVar, cast
 
 import msgspec
 
-from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.connection import Connection, Request
 from parallelz.ids import TaskId
-from parallelz.protocol.answers import Overview, content_of
+from parallelz.protocol.answers import Overview
 from parallelz.protocol.messages import AskHistory, AskState, Question
 
 IDS_COUNT_MAX = 5_000  # ids per query
 NO_STORE = "NoStore"  # the error if the cluster has no history
 
-Record = dict[str, object]
+Record = dict[str, Any]
 T = TypeVar("T")
 
 
-def ask_recorder(connection: Connection, question: Question, what: object) -> object:
-    """Ask the recorder; return the decoded answer.
+def ask_recorder(
+    connection: Connection,
+    question: Question,
+    what: object,
+    kind: Any = Any,  # noqa: ANN401 - a type
+) -> Any:  # noqa: ANN401
+    """Ask the recorder; return the answer, decoded as `kind`.
 
     Parameters
     ----------
@@ -37,21 +41,8 @@ def ask_recorder(connection: Connection, question: Question, what: object) -> ob
     RemoteError
         If the database fails, or the cluster has no history.
     """
-    answer = _answer_to(connection, question, what)
-    return msgspec.msgpack.decode(answer) if answer else None
-
-
-def ask_recorder_for(
-    connection: Connection, kind: type[T], question: Question, what: object
-) -> T:
-    """Ask the recorder; return the answer as a struct of this type."""
-    return msgspec.msgpack.decode(_answer_to(connection, question, what), type=kind)
-
-
-def _answer_to(connection: Connection, question: Question, what: object) -> bytes:
     data = msgspec.msgpack.encode(what)
-    reply, buffers = connection.answer_to(lambda number: AskHistory(number, question, data))
-    return bytes(content_of(reply, buffers))
+    return connection.answer_to(lambda number: AskHistory(number, question, data), kind)
 
 
 def find_records(
@@ -68,9 +59,8 @@ def known_records(
     """Return records of tasks by id, without unknown tasks."""
     found: dict[TaskId, Record] = {}
     for some in chunks(task_ids, IDS_COUNT_MAX):
-        query = {"msg_id": {"$in": list(some)}}
-        for record in find_records(connection, query, keys):
-            found[TaskId(str(record["msg_id"]))] = record
+        records = find_records(connection, {"msg_id": {"$in": list(some)}}, keys)
+        found |= {record["msg_id"]: record for record in records}
     return found
 
 
@@ -85,31 +75,27 @@ def records_of(
         If a task is not known.
     """
     wanted = list(dict.fromkeys(task_ids))
-    found = known_records(connection, wanted, keys)
-    _check_known(wanted, found)
+    return _all_known(wanted, known_records(connection, wanted, keys))
+
+
+def known_statuses(connection: Connection, task_ids: Sequence[TaskId]) -> dict[TaskId, str]:
+    """Return the status of tasks by id, without unknown ones; "pending": it has not ended."""
+    found: dict[TaskId, str] = {}
+    for some in chunks(task_ids, IDS_COUNT_MAX):
+        found |= ask_recorder(connection, "status", {"task_ids": some})
     return found
 
 
 def statuses_of(connection: Connection, task_ids: Sequence[TaskId]) -> dict[TaskId, str]:
-    """Return the status of tasks by id; ``"pending"`` if a task has not ended.
-
-    Raises
-    ------
-    KeyError
-        If a task is not known.
-    """
-    found: dict[TaskId, str] = {}
-    for some in chunks(task_ids, IDS_COUNT_MAX):
-        answer = ask_recorder(connection, "status", {"task_ids": some})
-        found |= cast("dict[TaskId, str]", answer)
-    _check_known(task_ids, found)
-    return found
+    """Return the same; raise KeyError if a task is not known."""
+    return _all_known(task_ids, known_statuses(connection, task_ids))
 
 
-def _check_known(task_ids: Iterable[TaskId], found: Mapping[TaskId, object]) -> None:
+def _all_known(task_ids: Iterable[TaskId], found: dict[TaskId, T]) -> dict[TaskId, T]:
     for task_id in task_ids:
         if task_id not in found:
             raise KeyError(f"No such message: {task_id}")
+    return found
 
 
 def chunks(items: Sequence[T], length: int) -> Iterator[Sequence[T]]:
@@ -123,8 +109,8 @@ def chunks(items: Sequence[T], length: int) -> Iterator[Sequence[T]]:
 
 def ask_state(connection: Connection, kind: type[T], *question: Any, **more: Any) -> T:  # noqa: ANN401
     """Ask the controller; return the answer as this type. See `AskState` for the question."""
-    answer = connection.answer_to(lambda number: AskState(number, *question, **more))
-    return msgspec.msgpack.decode(content_of(*answer), type=kind)
+    answer: T = connection.answer_to(lambda number: AskState(number, *question, **more), kind)
+    return answer
 
 
 class OverviewPoller:
@@ -136,7 +122,7 @@ class OverviewPoller:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self._asked: int | None = None
+        self._asked: Request | None = None
 
     def poll(self, timeout_s: float) -> Overview | None:
         """Return the answer of the controller, or None if it takes too long.
@@ -146,13 +132,9 @@ class OverviewPoller:
         ClusterError
             If the cluster was stopped, so that no answer will ever arrive.
         """
-        if self._asked is None:
-            self._asked = self._connection.ask(lambda number: AskState(number, "overview"))
-        request_id = self._asked
-        if not self._connection.wait(
-            partial(self._connection.has_reply, request_id), timeout_s
-        ):
+        asked = self._asked or self._connection.ask(lambda number: AskState(number, "overview"))
+        self._asked = asked
+        if not self._connection.wait(asked.is_answered, timeout_s):
             return None
         self._asked = None
-        reply, buffers = self._connection.take_reply(request_id)
-        return msgspec.msgpack.decode(content_of(reply, buffers), type=Overview)
+        return cast("Overview", asked.take(Overview))

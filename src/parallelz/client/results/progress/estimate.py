@@ -7,11 +7,9 @@ import math
 import time
 from collections.abc import Sequence
 
-import msgspec
-
 from parallelz.client.results.task_group import Place, noted_ends
-from parallelz.client.wire.connection import Connection
-from parallelz.protocol.answers import content_of
+from parallelz.client.wire.connection import Connection, Request
+from parallelz.errors import RemoteError
 from parallelz.protocol.messages import AskState
 
 ROUNDS_MEASURED = 2
@@ -44,20 +42,19 @@ class Estimate:
         self._start_s = 0.0  # Unix time: when the first of them started; before: submitted
         self._last_s = 0.0  # and when the last of them ended
         self._usual_s: float | None = None  # for an item, from earlier tasks
-        self._request_id: int | None = None
+        self._request: Request | None = None
         pending = next((n for n, (task, i) in enumerate(places) if not task.answers[i]), None)
         if pending is not None:
             submission, index = places[pending]
             self._asked_count = 1 if lengths is None else max(lengths[pending], 1)
             asked = [submission.task_id(index)]
-            self._request_id = connection.ask(lambda n: AskState(n, "durations", asked))
+            self._request = connection.ask(lambda n: AskState(n, "durations", asked))
+            self._until_close.callback(self._request.drop)
             self._start_s = submission.submitted_s
 
     def close(self) -> None:
         """Forget the tasks and any unanswered request."""
         self._until_close.close()
-        if self._request_id is not None:
-            self._connection.drop_reply(self._request_id)
 
     def left_s(self) -> float | None:
         """Return how many seconds are left, or None if nothing is known yet."""
@@ -110,12 +107,7 @@ class Estimate:
                 self._run_s += ran_s
 
     def _take_answer(self) -> None:
-        if self._request_id is None or not self._connection.has_reply(self._request_id):
-            return
-        reply, buffers = self._connection.take_reply(self._request_id)
-        self._request_id = None
-        if reply.error is None:
-            (task_s,) = msgspec.msgpack.decode(
-                content_of(reply, buffers), type=list[float | None]
-            )
-            self._usual_s = None if task_s is None else task_s / self._asked_count
+        if self._request is not None and self._request.is_answered():
+            with contextlib.suppress(RemoteError):
+                (task_s,) = self._request.take(list[float | None])
+                self._usual_s = None if task_s is None else task_s / self._asked_count

@@ -16,12 +16,11 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from types import UnionType
-from typing import NamedTuple
 
 import msgspec
 
 from parallelz.client.wire.outgoing import arguments
-from parallelz.client.wire.pending.submission import Hold, Submission
+from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import Digest, EngineId, TaskId, number_of
 from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import (
@@ -110,31 +109,6 @@ def with_trace(options: TaskOptions | None) -> TaskOptions | None:
     return made
 
 
-class Resubmitted(NamedTuple):
-    """The parts of a recorded task that is submitted again.
-
-    Attributes
-    ----------
-    engine_ids
-        The engine of a direct task. None: a balanced task.
-    inputs
-        The results that are arguments of the task.
-    """
-
-    definition: Definition
-    payload: Payload
-    options: TaskOptions | None
-    engine_ids: list[EngineId] | None
-    inputs: tuple[Hold, ...]
-
-    def outgoing(self, submission: Submission) -> Item:
-        """Return the message that submits it as the only task of `submission`."""
-        parts = (self.definition, submission.submitted_s, self.payload, self.options)
-        if self.engine_ids is None:
-            return submit_message(submission.task_id(0), *parts)
-        return direct_message(submission.first_number, self.engine_ids, *parts)
-
-
 # -- the queue -------------------------------------------------------------------------
 
 
@@ -152,10 +126,12 @@ Unsent = Item | SmallTask
 
 def unsent_of(submission: Submission, definition: Definition, payload: Payload) -> Unsent:
     """Return the only task of a submission as it waits to be sent."""
-    if not payload.buffers:
+    if not (payload.buffers or submission.engine_ids):
         return SmallTask(submission, definition.digest, payload.data)
-    task_id, now_s = submission.task_id(0), submission.submitted_s
-    return submit_message(task_id, definition, now_s, payload, submission.options)
+    parts = (definition, submission.submitted_s, payload, submission.options)
+    if submission.engine_ids:
+        return direct_message(submission.first_number, submission.engine_ids, *parts)
+    return submit_message(submission.task_id(0), *parts)
 
 
 def as_message(unsent: Unsent) -> Item:
