@@ -269,6 +269,12 @@ class DictStore(Store):
         """See `Store.pickle_version`."""
         return 0
 
+    def settle_limits(self, wanted):
+        return wanted
+
+    def _sql(self, *, writes=False):
+        raise NotImplementedError
+
     def _record(self, row: Row) -> dict[str, object]:
         record = dict(zip(COLUMNS, row, strict=True))
         engine = self._engines.get(str(row[_ENGINE_UUID]))

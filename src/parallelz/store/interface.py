@@ -1,23 +1,25 @@
-"""The interface of all stores."""
+"""The interface of all stores, and what they do alike: the SQL for runs and engines."""
 
 from __future__ import annotations
 
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from typing import NamedTuple, cast
 
 import msgspec
 
 from parallelz.errors import ParallelzError
 from parallelz.ids import Digest, SessionId, TaskId
+from parallelz.moved_modules import PICKLE_VERSION
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import EngineInfo
-from parallelz.store.choice import HistoryOptions
+from parallelz.store.choice import DEFAULT_BYTES_MAX, HistoryOptions
 from parallelz.store.query import KEYS, USUAL_KEYS, Condition, QueryError, check_keys, parse
 from parallelz.store.record import Record
 from parallelz.store.restored import Ends
-from parallelz.store.rows import ENDED_KEYS, PENDING, FunctionRow
+from parallelz.store.rows import ENDED_KEYS, INT_MAX, PENDING, FunctionRow, Row
 
 USUAL_ORDER = ("submitted",)
 LIMIT_MAX = 2**31 - 1
@@ -50,6 +52,32 @@ RESTORED_KEYS = (
 """The columns that are needed to run a task."""
 
 CLOCK_SKEW_S = 3600.0  # how far the clock of a client may differ from the recorder's
+
+
+Execute = Callable[..., list[Row]]
+"""Runs a statement with the values for its question marks, and returns its rows."""
+
+ENGINE_CHANGES = (
+    "SELECT engine_uuid, engine_id, changed, cause FROM engines WHERE run = coalesce(?, run)"
+)
+_OWN_RUNS = "FROM runs WHERE coalesce(cluster = ?, TRUE)"
+_LAST_LIMIT = f"SELECT max_bytes {_OWN_RUNS} AND max_bytes IS NOT NULL ORDER BY run DESC"
+# The update changes nothing, but waits for the last commit of an earlier recorder.
+_PUT_RUN = f"""
+INSERT INTO runs (key, cluster, started, pickle_version) VALUES (?, ?, ?, {PICKLE_VERSION})
+ON CONFLICT (key) DO UPDATE SET key = excluded.key
+"""
+# The first tables had no runs, so their tasks have the run 0.
+_OF_EARLIER_RUNS = f"run IN (SELECT run {_OWN_RUNS} AND run <> ? UNION SELECT 0)"
+_END_LOST = """
+UPDATE task_rows SET status = 'lost', ename = 'ClusterError', evalue = ?, traceback = '',
+    completed = ?, received = ?, retries = 0
+"""
+_FORGET_ABSENT = """
+DELETE FROM absent_clients WHERE NOT EXISTS (SELECT 1 FROM task_rows
+    WHERE msg_id > absent_clients.client_uuid || '-'
+    AND msg_id < absent_clients.client_uuid || '.')
+"""
 
 
 def rows_max(bytes_max: int) -> int:
@@ -154,7 +182,19 @@ class Store(ABC):
     journals_frames = False  # whether its journal also takes records that have frames
     accepts_views = False  # whether payloads in records may be memoryviews
 
+    _cluster: str | None = None  # whose runs count; None: all in the database
+    _run: tuple[Run, float] | None = None  # and its start
+    _run_number = 0
+
     @abstractmethod
+    def _sql(self, *, writes: bool = False) -> AbstractContextManager[Execute]:
+        """Run statements that all databases understand; if they write, in one transaction."""
+
+    def _register(self, execute: Execute, run: Run, started_s: float) -> int:
+        """Return the number of a run, and add the run if it is new."""
+        execute(_PUT_RUN, *run, started_s)
+        return int(execute("SELECT run FROM runs WHERE key = ?", run.key)[0][0])
+
     def begin_run(self, run: Run, now_s: float) -> int:
         """Continue a run or begin a new one, which ends the pending tasks of earlier runs.
 
@@ -163,6 +203,16 @@ class Store(ABC):
         int
             How many pending tasks of earlier runs of this cluster were marked as lost.
         """
+        with self._sql(writes=True) as execute:
+            is_known = execute("SELECT 1 FROM runs WHERE key = ?", run.key)
+            number, count = self._register(execute, run, now_s), 0
+            execute(_FORGET_ABSENT)
+            if not is_known:
+                count = _end_as_lost(
+                    execute, CLUSTER_ENDED, now_s, _OF_EARLIER_RUNS, self._cluster, number
+                )
+        self._run, self._run_number = (run, now_s), number
+        return count
 
     def settle_limits(self, wanted: HistoryOptions) -> HistoryOptions:
         """Return the limits of this run, and remember its size limit for later runs.
@@ -170,15 +220,22 @@ class Store(ABC):
         See `HistoryOptions.following`. Databases have the limit in `runs.max_bytes`, where 0
         means that there was none, and NULL that it is unknown.
         """
-        return wanted
+        with self._sql(writes=True) as execute:
+            (earlier,) = next(iter(execute(_LAST_LIMIT, self._cluster)), (DEFAULT_BYTES_MAX,))
+            limits = wanted.following(earlier or None)
+            bytes_max = min(limits.bytes_max or 0, INT_MAX)
+            execute("UPDATE runs SET max_bytes = ? WHERE run = ?", bytes_max, self._run_number)
+        return limits
 
-    @abstractmethod
     def pickle_version(self) -> int:
         """Return the highest `moved_modules.PICKLE_VERSION` of any run; 0 if none is known."""
+        with self._sql() as execute:
+            return int(execute("SELECT max(pickle_version) FROM runs")[0][0] or 0)
 
-    @abstractmethod
     def end_run(self, now_s: float) -> int:
         """Mark the pending tasks of this run as lost; return their number."""
+        with self._sql(writes=True) as execute:
+            return _end_as_lost(execute, CLUSTER_STOPPED, now_s, "run = ?", self._run_number)
 
     @abstractmethod
     def apply(self, records: Sequence[Record]) -> None:
@@ -238,9 +295,16 @@ class Store(ABC):
             none. A record with the key ``items`` represents a slice with these arguments.
         """
 
-    @abstractmethod
     def engines(self) -> tuple[list[EngineInfo], int]:
         """Return the present engines of this run, and the first unused engine id."""
+        statement = (
+            "SELECT engine_id, cause, info FROM engines WHERE run = ? ORDER BY engine_id"
+        )
+        with self._sql() as execute:
+            rows = execute(statement, self._run_number)
+        infos = [info for _, cause, info in rows if cause == ""]
+        last = max((engine_id for engine_id, _, _ in rows if engine_id is not None), default=-1)
+        return [msgspec.msgpack.decode(info, type=EngineInfo) for info in infos], last + 1
 
     @abstractmethod
     def cull(self, limits: HistoryOptions, now_s: float) -> int:
@@ -258,13 +322,15 @@ class Store(ABC):
             limits.
         """
 
-    @abstractmethod
     def runs(self) -> list[tuple[int, float]]:
         """Return the numbers of this cluster's runs and when they started, the latest first."""
+        with self._sql() as execute:
+            return execute(f"SELECT run, started {_OWN_RUNS} ORDER BY run DESC", self._cluster)
 
-    @abstractmethod
     def engine_changes(self, run: int | None) -> list[EngineChange]:
         """Return when the engines of a run joined or left; None: of all runs."""
+        with self._sql() as execute:
+            return [EngineChange(*row) for row in execute(ENGINE_CHANGES, run)]
 
     @abstractmethod
     def select(
@@ -407,3 +473,11 @@ class Store(ABC):
         if engine_uuids is not None:
             query["engine_uuid"] = {"$in": list(engine_uuids)}
         return self.delete(parse(query))
+
+
+def _end_as_lost(execute: Execute, why: str, now_s: float, which: str, *values: object) -> int:
+    """End the pending tasks that meet a condition with these values; return their number."""
+    where = f"WHERE status = '{PENDING}' AND {which}"
+    ((count,),) = execute(f"SELECT sum(coalesce(count, 1)) FROM task_rows {where}", *values)
+    execute(f"{_END_LOST} {where}", why, now_s, now_s, *values)
+    return int(count or 0)

@@ -48,9 +48,7 @@ class MemoryStore(SqliteStore):
         self._memory.execute("PRAGMA temp_store = MEMORY")
         add_functions(self._memory)
         schema.prepare(self._memory, ":memory:")
-        super().__init__(
-            Path("/:memory:")
-        )  # never opened; absolute, because the cwd may be gone
+        super().__init__(Path("/:memory:"))  # never opened; the cwd may be gone
         self.journals_frames = False
 
     def _connected(self) -> sqlite3.Connection:
@@ -62,10 +60,6 @@ class MemoryStore(SqliteStore):
 
     def rest(self) -> None:
         """Do nothing, because there is no write-ahead log."""
-
-    def settle_limits(self, wanted: HistoryOptions) -> HistoryOptions:
-        """See `Store.settle_limits`. There is no earlier run."""
-        return wanted
 
     def apply(self, records: Sequence[Record]) -> None:
         """See `Store.apply`."""

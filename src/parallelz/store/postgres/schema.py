@@ -114,14 +114,8 @@ ALTER TABLE tasks ALTER items SET STORAGE EXTERNAL,
     ALTER results SET STORAGE EXTERNAL, ALTER arguments SET STORAGE EXTERNAL,
     ALTER task_signature SET STORAGE EXTERNAL, ALTER result_signature SET STORAGE EXTERNAL;
 """
-_MIGRATIONS = (
-    _FIRST.encode(),
-    _SECOND.encode(),
-    _THIRD.encode(),
-    _FOURTH.encode(),
-    _FIFTH.encode(),
-    _SIXTH.encode(),
-)  # item n migrates from version n to n + 1; version 0 has no tables
+# Item n migrates from version n to n + 1; version 0 has no tables.
+_MIGRATIONS = (_FIRST, _SECOND, _THIRD, _FOURTH, _FIFTH, _SIXTH)
 VERSION = len(_MIGRATIONS)
 
 _TASK = """seq, run, msg_id, client_uuid, queue, name, digest, submitted, arrived, label,
@@ -239,7 +233,7 @@ def prepare(connection: psycopg.Connection[tuple[Any, ...]]) -> None:
             " parallelz, or use another database"
         )
     for migration in _MIGRATIONS[version:]:
-        connection.execute(migration)
+        connection.execute(migration.encode())
     if version < VERSION:
         connection.execute("UPDATE version SET version = %s", [VERSION])
     (has_slices,) = _row(connection, f"SELECT {HAS_SLICES}")

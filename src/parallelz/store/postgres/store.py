@@ -14,20 +14,18 @@ import contextlib
 import logging
 import math
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 
 import msgspec
 import psycopg
 
 from parallelz.ids import Digest, digest_of
-from parallelz.protocol.messages import EngineInfo
 from parallelz.store import shared_values
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import (
-    CLUSTER_ENDED,
-    CLUSTER_STOPPED,
     CULL_COUNT_MAX,
     PAGE_COUNT,
-    EngineChange,
+    Execute,
     Page,
     RecordError,
     Run,
@@ -41,19 +39,11 @@ from parallelz.store.postgres.runs import (
     Cursor,
     Old,
     Usage,
-    changes_of,
-    end_lost,
-    engines_of,
     forget,
-    forget_absent,
     oldest,
     pending_bytes,
     pending_tasks,
-    put_limit,
-    put_run,
-    runs_of,
     split,
-    starts_of,
     usage,
 )
 from parallelz.store.postgres.schema import allow_slices
@@ -72,6 +62,7 @@ from parallelz.store.query import (
 from parallelz.store.record import Record
 from parallelz.store.rows import (
     FunctionRow,
+    Row,
     legible,
 )
 from parallelz.store.slices import is_slice, slices_matching, write
@@ -87,7 +78,7 @@ _FUNCTIONS = b"""
 SELECT digest, name, data, frames FROM functions WHERE digest = ANY(%b::bytea[])
 """
 # The server may finish a commit after its recorder was killed. The next recorder must not read
-# before that, and with this lock its `put_run` waits.
+# before that, and with this lock its `begin_run` waits.
 _LOCK_RUN = b"SELECT FROM runs WHERE run = %b FOR SHARE"
 _DELETE_SLICES = b"""
 DELETE FROM task_rows WHERE seq = ANY(%b::bigint[]) AND count IS NOT NULL RETURNING count
@@ -131,10 +122,8 @@ class PostgresStore(Store):
     def __init__(self, conninfo: str, signer: Signer) -> None:
         self._conninfo = conninfo
         self._signer = signer
+        self._cluster = ""
         self._connection: Connection | None = None
-        self._run = Run("", "")
-        self._run_number = 0
-        self._begun_s = 0.0
         self._usage: Usage | None = None  # at the last check of the limits
         self._put_count = 0  # tasks written since then
         self._has_slices: bool | None = None  # whether this connection may write any
@@ -160,6 +149,11 @@ class PostgresStore(Store):
                 raise StoreError(f"PostgreSQL: {told(error)}") from error
             raise
 
+    @contextlib.contextmanager
+    def _sql(self, *, writes: bool = False) -> Iterator[Execute]:
+        with self._transaction(READ_TIMEOUT_S) as cursor:
+            yield partial(_execute, cursor)
+
     def _begin(self, timeout_s: float) -> Connection:
         """Begin a transaction, with a new connection if the server has closed the idle one."""
         if self._connection is not None:
@@ -182,9 +176,8 @@ class PostgresStore(Store):
         connection.begin()
         with connection.cursor() as cursor:
             cursor.execute(MAKE_BATCH)
-            if self._run_number:
-                # The tables may be new and lack the run.
-                self._run_number, _ = put_run(cursor, self._run, self._begun_s)
+            if self._run is not None:  # the tables may be new and lack it
+                self._run_number = self._register(partial(_execute, cursor), *self._run)
         connection.commit()
 
     def close(self) -> None:
@@ -196,33 +189,11 @@ class PostgresStore(Store):
     # -- runs ------------------------------------------------------------------------------
 
     def begin_run(self, run: Run, now_s: float) -> int:
-        """See `Store.begin_run`."""
-        # The name of a directory may be invalid as text.
-        run = Run(run.key, storable(run.cluster))
+        """See `Store.begin_run`. Each cluster has its own runs and limits."""
+        self._cluster = storable(run.cluster)  # the name of a directory may be invalid as text
         with self._transaction(READ_TIMEOUT_S) as cursor:
-            number, is_new = put_run(cursor, run, now_s)
-            forget_absent(cursor)
             delete_unused_values(cursor, shared_values.SEARCHED_BYTES_MIN)
-            earlier = [other for other in runs_of(cursor, run.cluster) if other != number]
-            count = end_lost(cursor, earlier, CLUSTER_ENDED, now_s) if is_new else 0
-        self._run, self._run_number, self._begun_s = run, number, now_s
-        return count
-
-    def settle_limits(self, wanted: HistoryOptions) -> HistoryOptions:
-        """See `Store.settle_limits`. Each cluster has its own limits."""
-        with self._transaction(WRITE_TIMEOUT_S) as cursor:
-            return put_limit(cursor, self._run, wanted)
-
-    def pickle_version(self) -> int:
-        """See `Store.pickle_version`."""
-        with self._transaction(READ_TIMEOUT_S) as cursor:
-            latest = cursor.execute(b"SELECT max(pickle_version) FROM runs").fetchall()
-            return int(latest[0][0] or 0)
-
-    def end_run(self, now_s: float) -> int:
-        """See `Store.end_run`."""
-        with self._transaction(READ_TIMEOUT_S) as cursor:
-            return end_lost(cursor, [self._run_number], CLUSTER_STOPPED, now_s)
+        return super().begin_run(Run(run.key, self._cluster), now_s)
 
     def pending(self, after: int, bytes_max: int) -> tuple[list[dict[str, object]], int]:
         """See `Store.pending`. Tasks that this user has not signed are omitted."""
@@ -238,21 +209,6 @@ class PostgresStore(Store):
                 len(found) - len(tasks),
             )
         return tasks, next_place
-
-    def runs(self) -> list[tuple[int, float]]:
-        """See `Store.runs`."""
-        with self._transaction(READ_TIMEOUT_S) as cursor:
-            return starts_of(cursor, self._run.cluster)
-
-    def engine_changes(self, run: int | None) -> list[EngineChange]:
-        """See `Store.engine_changes`."""
-        with self._transaction(READ_TIMEOUT_S) as cursor:
-            return changes_of(cursor, run)
-
-    def engines(self) -> tuple[list[EngineInfo], int]:
-        """See `Store.engines`."""
-        with self._transaction(READ_TIMEOUT_S) as cursor:
-            return engines_of(cursor, self._run_number)
 
     def functions(self, digests: Sequence[Digest]) -> list[FunctionRow]:
         """See `Store.functions`. Definitions that do not match their digest are omitted."""
@@ -412,8 +368,8 @@ class PostgresStore(Store):
 
     def cull(self, limits: HistoryOptions, now_s: float) -> int:
         """See `Store.cull`. Each cluster deletes only its own tasks."""
+        runs = [number for number, _ in reversed(self.runs())]
         with self._transaction(READ_TIMEOUT_S) as cursor:
-            runs = runs_of(cursor, self._run.cluster)
             count, size = self._excess(cursor, runs, limits)
             if count <= 0 and size <= 0 and limits.max_age_s is None:
                 return 0
@@ -467,6 +423,11 @@ class PostgresStore(Store):
             0 if limits.max_count is None else used.task_count - limits.max_count,
             0 if limits.bytes_max is None else used.size_bytes - limits.bytes_max,
         )
+
+
+def _execute(cursor: Cursor, statement: str, *values: object) -> list[Row]:
+    cursor.execute(statement.replace("?", "%b").encode(), values)
+    return cursor.fetchall() if cursor.description else []
 
 
 def _is_whole(function: FunctionRow) -> bool:

@@ -16,6 +16,7 @@ from itertools import chain
 from pathlib import Path
 
 from parallelz.store.interface import (
+    ENGINE_CHANGES,
     USUAL_ORDER,
     EngineChange,
     RecordedRun,
@@ -148,12 +149,12 @@ class SqliteReader:
     def runs(self) -> list[RecordedRun]:
         """Return the runs of the cluster, the latest first."""
         with self.opened() as db:
-            return recorded_runs(db.execute(select.RUNS))
+            return recorded_runs(db.execute("SELECT run, started FROM runs ORDER BY run DESC"))
 
     def engine_changes(self, run: RecordedRun) -> list[EngineChange]:
         """Return when the engines of a run joined or left."""
         with self.opened() as db:
-            rows = db.execute(select.ENGINE_CHANGES, [run.number])
+            rows = db.execute(ENGINE_CHANGES, [run.number])
             return [EngineChange(*row) for row in rows]
 
 

@@ -3,7 +3,10 @@
 The view `tasks` has a row for each task: those in `task_rows`, and those in slices (see
 `slices`). `records` adds their large payloads, which are in a separate table so that
 most queries need not read them, and their `shared_values`. `journal` contains the latest
-records as they arrived. Never change the statements of a version; add a new version instead.
+records as they arrived. Never change the tables of a version; add a new version instead.
+
+Views hold no data, and a migration always ends at the latest version. So only that one creates
+them: a new version takes this over, and drops the views of all earlier ones first.
 """
 
 from __future__ import annotations
@@ -79,20 +82,6 @@ CREATE TABLE payloads (
 CREATE TRIGGER payloads_go_with_their_task AFTER DELETE ON tasks BEGIN
     DELETE FROM payloads WHERE msg_id = OLD.msg_id;
 END;
-CREATE VIEW records AS SELECT
-    tasks.rowid AS number, run, msg_id, client_uuid, queue, name, digest, submitted, arrived,
-    label, engine_id, status, engine_uuid, started, completed, received, retries,
-    payload_bytes, data_bytes, ename, evalue, after, follow, options, traceback, stdout, stderr,
-    outputs, execute_result,
-    coalesce(payload, (SELECT p.data FROM payloads AS p
-        WHERE p.msg_id = tasks.msg_id AND p.part = 0)) AS payload,
-    coalesce(payload_frames, (SELECT p.frames FROM payloads AS p
-        WHERE p.msg_id = tasks.msg_id AND p.part = 0)) AS payload_frames,
-    coalesce(data, (SELECT p.data FROM payloads AS p
-        WHERE p.msg_id = tasks.msg_id AND p.part = 1)) AS data,
-    coalesce(frames, (SELECT p.frames FROM payloads AS p
-        WHERE p.msg_id = tasks.msg_id AND p.part = 1)) AS frames
-    FROM tasks;
 """
 _THIRD = """
 CREATE TABLE journal (
@@ -102,27 +91,8 @@ CREATE TABLE journal (
     data BLOB NOT NULL  -- msgpack: list of records
 );
 """
-_FOURTH = """
-ALTER TABLE tasks ADD COLUMN tags BLOB;
-DROP VIEW records;
-CREATE VIEW records AS SELECT
-    tasks.rowid AS number, run, msg_id, client_uuid, queue, name, digest, submitted, arrived,
-    label, tags, engine_id, status, engine_uuid, started, completed, received, retries,
-    payload_bytes, data_bytes, ename, evalue, after, follow, options, traceback, stdout, stderr,
-    outputs, execute_result,
-    coalesce(payload, (SELECT p.data FROM payloads AS p
-        WHERE p.msg_id = tasks.msg_id AND p.part = 0)) AS payload,
-    coalesce(payload_frames, (SELECT p.frames FROM payloads AS p
-        WHERE p.msg_id = tasks.msg_id AND p.part = 0)) AS payload_frames,
-    coalesce(data, (SELECT p.data FROM payloads AS p
-        WHERE p.msg_id = tasks.msg_id AND p.part = 1)) AS data,
-    coalesce(frames, (SELECT p.frames FROM payloads AS p
-        WHERE p.msg_id = tasks.msg_id AND p.part = 1)) AS frames
-    FROM tasks;
-"""
-_FIFTH = """
-CREATE TABLE absent_clients (client_uuid TEXT PRIMARY KEY);
-"""
+_FOURTH = "ALTER TABLE tasks ADD COLUMN tags BLOB;"
+_FIFTH = "CREATE TABLE absent_clients (client_uuid TEXT PRIMARY KEY);"
 # Up to version 4, histories had no size limit by default. One of version 5 that is well above
 # the default limit had none either, or a larger one.
 _SIXTH = """
@@ -133,24 +103,6 @@ UPDATE runs SET max_bytes = 0 WHERE (SELECT * FROM pragma_user_version) < 5
     OR (SELECT (page_count - freelist_count) * page_size
         FROM pragma_page_count, pragma_freelist_count, pragma_page_size) > 1.05e9;
 CREATE TABLE shared_values (key BLOB PRIMARY KEY, data BLOB NOT NULL);
-DROP VIEW records;
-CREATE VIEW records AS SELECT
-    tasks.rowid AS number, run, msg_id, client_uuid, queue, name, digest, submitted, arrived,
-    label, tags, engine_id, status, engine_uuid, started, completed, received, retries,
-    payload_bytes, data_bytes, ename, evalue,
-    coalesce((SELECT s.data FROM shared_values AS s WHERE s.key = after), after) AS after,
-    coalesce((SELECT s.data FROM shared_values AS s WHERE s.key = follow), follow) AS follow,
-    coalesce((SELECT s.data FROM shared_values AS s WHERE s.key = options), options) AS options,
-    traceback, stdout, stderr, outputs, execute_result,
-    coalesce(payload, (SELECT p.data FROM payloads AS p
-        WHERE p.msg_id = tasks.msg_id AND p.part = 0)) AS payload,
-    coalesce(payload_frames, (SELECT p.frames FROM payloads AS p
-        WHERE p.msg_id = tasks.msg_id AND p.part = 0)) AS payload_frames,
-    coalesce(data, (SELECT p.data FROM payloads AS p
-        WHERE p.msg_id = tasks.msg_id AND p.part = 1)) AS data,
-    coalesce(frames, (SELECT p.frames FROM payloads AS p
-        WHERE p.msg_id = tasks.msg_id AND p.part = 1)) AS frames
-    FROM tasks;
 """
 _SHARED_BY_SLICE = """run, client_uuid, queue, name, digest, submitted, arrived, label, tags,
     engine_id, status, engine_uuid, received, retries, ename, evalue, after, follow, options,
@@ -188,7 +140,7 @@ _OF_SINGLE_RECORD = """task_rows.rowid AS number, task_rows.rowid AS stored_row,
         WHERE p.msg_id = task_rows.msg_id AND p.part = 1)) AS frames"""
 # The pragma keeps the views of users as they are, so they still read `tasks` and `records`.
 _SEVENTH = f"""
-DROP VIEW records;
+DROP VIEW IF EXISTS records;
 PRAGMA legacy_alter_table = ON;
 ALTER TABLE tasks RENAME TO task_rows;
 PRAGMA legacy_alter_table = OFF;
@@ -207,26 +159,6 @@ CREATE TABLE slices (
 );
 CREATE INDEX slices_by_number ON slices (client, first);
 CREATE INDEX sliced_rows_by_time ON task_rows (submitted) WHERE count IS NOT NULL;
-CREATE VIEW single_records AS SELECT
-    {_OF_SINGLE_RECORD}
-    FROM task_rows WHERE count IS NULL;
-CREATE VIEW sliced_records AS SELECT
-    task_rows.rowid + item.key AS number, task_rows.rowid AS stored_row, {_SHARED_BY_SLICE},
-    client || '-' || (first + item.key) AS msg_id,
-    nullif(json_extract(item.value, '$[0]'), 0) AS started,
-    coalesce(nullif(json_extract(item.value, '$[1]'), 0), received) AS completed,
-    coalesce(json_extract(item.value, '$[5]'), length({_RANGE_CALL})) AS payload_bytes,
-    length(head) + json_extract(item.value, '$[3]') AS data_bytes,
-    CASE WHEN digest IS NOT NULL THEN coalesce({_RANGE_CALL}, substr(arguments,
-        json_extract(item.value, '$[4]') + 1, json_extract(item.value, '$[5]'))) END AS payload,
-    CAST(head || substr(results, json_extract(item.value, '$[2]') + 1,
-        json_extract(item.value, '$[3]')) AS BLOB) AS data
-    FROM task_rows CROSS JOIN slices USING (msg_id) CROSS JOIN json_each(items) AS item
-    WHERE count IS NOT NULL;
-CREATE VIEW records AS SELECT number, {_RECORD} FROM single_records
-    UNION ALL SELECT number, {_RECORD} FROM sliced_records;
-CREATE VIEW tasks AS SELECT {_TASK}, rowid AS rowid FROM task_rows WHERE count IS NULL
-    UNION ALL SELECT {_TASK}, number FROM sliced_records;
 CREATE TRIGGER slices_go_with_their_row AFTER DELETE ON task_rows WHEN OLD.count BEGIN
     DELETE FROM slices WHERE msg_id = OLD.msg_id;
 END;
@@ -238,24 +170,16 @@ CREATE TRIGGER a_deleted_slice_leaves_rows BEFORE DELETE ON slices BEGIN
         FROM sliced_records WHERE stored_row = task_rows.rowid AND number = stored_row)
         WHERE msg_id = OLD.msg_id;
 END;
-CREATE TRIGGER tasks_can_be_deleted INSTEAD OF DELETE ON tasks BEGIN
-    {_SPLIT_SLICE};
-    DELETE FROM task_rows WHERE msg_id = OLD.msg_id;
-END;
-CREATE TRIGGER tasks_can_be_updated INSTEAD OF UPDATE ON tasks BEGIN
-    {_SPLIT_SLICE};
-    UPDATE task_rows SET ({_TASK}) = ({_NEW_TASK}) WHERE msg_id = OLD.msg_id;
-END;
 """
 # The casts give columns the affinities that they have in `task_rows`. Without them, comparisons
 # with text, which `strftime` returns, are wrong.
 _EIGHTH = f"""
 ALTER TABLE journal ADD COLUMN extent BLOB;  -- msgpack: see `journal_files`
 ALTER TABLE task_rows ADD COLUMN peak_memory INTEGER;
-DROP VIEW tasks;
-DROP VIEW records;
-DROP VIEW single_records;
-DROP VIEW sliced_records;
+DROP VIEW IF EXISTS tasks;
+DROP VIEW IF EXISTS records;
+DROP VIEW IF EXISTS single_records;
+DROP VIEW IF EXISTS sliced_records;
 CREATE VIEW single_records AS SELECT {_OF_SINGLE_RECORD}, peak_memory
     FROM task_rows WHERE count IS NULL;
 CREATE VIEW sliced_records AS SELECT
@@ -294,16 +218,8 @@ SELECT type, name, sql FROM sqlite_master WHERE tbl_name COLLATE NOCASE IN (
     AND rowid < (SELECT rowid FROM sqlite_master WHERE name = 'slices')
 ) ORDER BY rowid
 """
-_MIGRATIONS = (
-    _FIRST,
-    _SECOND,
-    _THIRD,
-    _FOURTH,
-    _FIFTH,
-    _SIXTH,
-    _SEVENTH,
-    _EIGHTH,
-)  # item n migrates from version n to n + 1; version 0 has no tables
+# Item n migrates from version n to n + 1; version 0 has no tables.
+_MIGRATIONS = (_FIRST, _SECOND, _THIRD, _FOURTH, _FIFTH, _SIXTH, _SEVENTH, _EIGHTH)
 
 
 def version_of(db: sqlite3.Connection, path: object) -> int:

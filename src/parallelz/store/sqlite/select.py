@@ -24,10 +24,6 @@ from parallelz.store.slices import slices_matching
 from parallelz.store.sqlite.writer import NEXT_ROWID, SqliteTables
 from parallelz.store.tags import is_tag, name_of
 
-RUNS = "SELECT run, started FROM runs ORDER BY run DESC"
-ENGINE_CHANGES = (
-    "SELECT engine_uuid, engine_id, changed, cause FROM engines WHERE run = coalesce(?, run)"
-)
 _NEXT_PAGE = "SELECT min(rowid) FROM task_rows WHERE rowid >= ? AND rowid < ?"
 _LARGE_PARTS = {"payload": 0, "data": 1}
 _HAS_LARGE = """EXISTS (SELECT 1 FROM payloads AS p

@@ -19,23 +19,21 @@ import os
 import sqlite3
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
 import msgspec
 
 from parallelz.ids import Digest
-from parallelz.moved_modules import PICKLE_VERSION
 from parallelz.protocol.buffers import Buffer, Gone, SharedBuffer, SharedRef
 from parallelz.protocol.envelope import DECODE_ERRORS
-from parallelz.protocol.messages import EngineInfo, TaskOptions
+from parallelz.protocol.messages import TaskOptions
 from parallelz.store import record, shared_values
-from parallelz.store.choice import DEFAULT_BYTES_MAX, HistoryOptions
+from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import (
-    CLUSTER_ENDED,
-    CLUSTER_STOPPED,
     RESTORED_KEYS,
     DamageError,
-    EngineChange,
+    Execute,
     Journaled,
     Page,
     RecordError,
@@ -48,10 +46,10 @@ from parallelz.store.query import Condition, parse, to_sql
 from parallelz.store.record import Record
 from parallelz.store.rows import (
     DATA_COLUMNS,
-    INT_MAX,
     PENDING,
     TASK_BYTES,
     FunctionRow,
+    Row,
 )
 from parallelz.store.slices import restored_slice, write
 from parallelz.store.sqlite import schema
@@ -88,19 +86,12 @@ _REFUSALS = (
     OverflowError,
     UnicodeEncodeError,
 )
-_decode_info = msgspec.msgpack.Decoder(EngineInfo).decode
 _decode_extent = msgspec.msgpack.Decoder(Extent).decode
 _decode_entry = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
 _APPEND = "INSERT INTO journal (run, count, data, version, extent) VALUES (?, ?, ?, ?, ?)"
 _JOURNAL = "SELECT number, run, count, data, version, extent FROM journal ORDER BY number"
 _EXTENTS = "SELECT extent FROM journal WHERE extent IS NOT NULL"
-_LAST_LIMIT = "SELECT max_bytes FROM runs WHERE max_bytes IS NOT NULL ORDER BY run DESC"
-_FORGET_ABSENT = """
-DELETE FROM absent_clients WHERE NOT EXISTS (SELECT 1 FROM task_rows
-    WHERE msg_id > absent_clients.client_uuid || '-'
-    AND msg_id < absent_clients.client_uuid || '.')
-"""
 _DELETE = "DELETE FROM task_rows WHERE rowid >= ?1 AND rowid < ?1 + ?2"
 # If only so many of its tasks are to be deleted, a slice first becomes rows.
 _SPLIT = (
@@ -121,10 +112,6 @@ _PENDING = (
     f" WHERE run = ?1 AND status = '{PENDING}' AND rowid > ?2 AND count ORDER BY 1"
 )
 _ITEMS = "SELECT range_start, range_step, items, arguments FROM slices WHERE msg_id = ?"
-_END_LOST = (
-    "UPDATE task_rows SET status = 'lost', ename = 'ClusterError', evalue = ?, traceback = '',"
-    " completed = ?, received = ?, retries = 0"
-)
 
 
 class SqliteStore(Store):
@@ -151,8 +138,6 @@ class SqliteStore(Store):
         self._db: sqlite3.Connection | None = None
         self._log_path = Path(f"{path}-wal")
         self._place = self._log_place = _NOWHERE  # identities of the open files
-        self._run: tuple[Run, float] | None = None  # and its start
-        self._run_number = 0
         self._culling = Pruning()
         self._checkpointer = Checkpointer(path)
         self._files = JournalFiles(path)
@@ -182,7 +167,7 @@ class SqliteStore(Store):
             db.execute(f"PRAGMA journal_size_limit = {LOG_BYTES}")
             _limit_log(db, LOG_BYTES)
             if self._run is not None:
-                self._run_number = _register(db, *self._run)
+                self._run_number = self._register(partial(_execute, db), *self._run)
             db.execute("SELECT 1 FROM task_rows LIMIT 1")  # creates the write-ahead log
             self._place, self._log_place = _place_of(self._path), _place_of(self._log_path)
         except BaseException:
@@ -288,6 +273,11 @@ class SqliteStore(Store):
                 raise
             self._check_place()
 
+    @contextlib.contextmanager
+    def _sql(self, *, writes: bool = False) -> Iterator[Execute]:
+        with self._transaction() if writes else self._failures() as db:
+            yield partial(_execute, db or self._connected())
+
     def close(self) -> None:
         """Close the file, which another process may use afterwards."""
         with self._failures():
@@ -298,35 +288,9 @@ class SqliteStore(Store):
     def begin_run(self, run: Run, now_s: float) -> int:
         """See `Store.begin_run`. All runs in a file belong to one cluster."""
         with self._transaction() as db:
-            is_known = db.execute("SELECT 1 FROM runs WHERE key = ?", [run.key]).fetchone()
-            number = _register(db, run, now_s)
-            db.execute(_FORGET_ABSENT)
             self._remove_folded(db)  # what a killed recorder has left
             delete_unused_values(db, shared_values.SEARCHED_BYTES_MIN)
-            count = 0 if is_known else _end_as_lost(db, CLUSTER_ENDED, now_s, "<>", number)
-        self._run = (run, now_s)
-        self._run_number = number
-        return count
-
-    def settle_limits(self, wanted: HistoryOptions) -> HistoryOptions:
-        """See `Store.settle_limits`."""
-        with self._transaction() as db:
-            (earlier,) = db.execute(_LAST_LIMIT).fetchone() or (DEFAULT_BYTES_MAX,)
-            limits = wanted.following(earlier or None)
-            values = [min(limits.bytes_max or 0, INT_MAX), self._run_number]
-            db.execute("UPDATE runs SET max_bytes = ? WHERE run = ?", values)
-        return limits
-
-    def pickle_version(self) -> int:
-        """See `Store.pickle_version`."""
-        with self._failures():
-            latest = self._connected().execute("SELECT max(pickle_version) FROM runs")
-            return int(latest.fetchone()[0] or 0)
-
-    def end_run(self, now_s: float) -> int:
-        """See `Store.end_run`."""
-        with self._transaction() as db:
-            return _end_as_lost(db, CLUSTER_STOPPED, now_s, "=", self._run_number)
+        return super().begin_run(run, now_s)
 
     # -- keeping ---------------------------------------------------------------------------
 
@@ -373,9 +337,7 @@ class SqliteStore(Store):
             write(SqliteTables(db, journaled.run), records)
             db.execute("DELETE FROM journal WHERE number <= ?", [journaled.last])
         if journaled.frames:
-            with contextlib.suppress(
-                sqlite3.Error
-            ):  # the fold is done; the next one tries again
+            with contextlib.suppress(sqlite3.Error):  # it is done; the next fold tries again
                 self._remove_folded(db)
 
     def _remove_folded(self, db: sqlite3.Connection) -> None:
@@ -421,17 +383,6 @@ class SqliteStore(Store):
         with self._failures():
             return sqlite_select.page(self._connected(), parse(query), keys, run, rest)
 
-    def runs(self) -> list[tuple[int, float]]:
-        """See `Store.runs`."""
-        with self._failures():
-            return self._connected().execute(sqlite_select.RUNS).fetchall()
-
-    def engine_changes(self, run: int | None) -> list[EngineChange]:
-        """See `Store.engine_changes`."""
-        with self._failures():
-            rows = self._connected().execute(sqlite_select.ENGINE_CHANGES, [run])
-            return [EngineChange(*row) for row in rows]
-
     def pending(self, after: int, bytes_max: int) -> tuple[list[dict[str, object]], int]:
         """See `Store.pending`."""
         found: list[dict[str, object]] = []
@@ -449,19 +400,6 @@ class SqliteStore(Store):
                 found.append(record)
                 after = number
         return found, 0
-
-    def engines(self) -> tuple[list[EngineInfo], int]:
-        """See `Store.engines`."""
-        with self._failures():
-            db = self._connected()
-            present = db.execute(
-                "SELECT info FROM engines WHERE run = ? AND cause = '' ORDER BY engine_id",
-                [self._run_number],
-            ).fetchall()
-            (last,) = db.execute(
-                "SELECT max(engine_id) FROM engines WHERE run = ?", [self._run_number]
-            ).fetchone()
-        return [_decode_info(info) for (info,) in present], 0 if last is None else last + 1
 
     def functions(self, digests: Sequence[Digest]) -> list[FunctionRow]:
         """See `Store.functions`."""
@@ -520,21 +458,13 @@ class SqliteStore(Store):
         return count
 
 
+def _execute(db: sqlite3.Connection, statement: str, *values: object) -> list[Row]:
+    return db.execute(statement, values).fetchall()
+
+
 def _limit_log(db: sqlite3.Connection, nbytes: int) -> None:
     (page_bytes,) = db.execute("PRAGMA page_size").fetchone()
     db.execute(f"PRAGMA wal_autocheckpoint = {nbytes // page_bytes}")
-
-
-def _end_as_lost(
-    db: sqlite3.Connection, why: str, now_s: float, relation: str, run: int
-) -> int:
-    """End the pending tasks whose run is `relation` to this one; return their number."""
-    where = f"WHERE status = '{PENDING}' AND run {relation} ?"
-    (count,) = db.execute(
-        f"SELECT total(coalesce(count, 1)) FROM task_rows {where}", [run]
-    ).fetchone()
-    db.execute(f"{_END_LOST} {where}", [why, now_s, now_s, run])
-    return int(count)
 
 
 def _give_back(db: sqlite3.Connection) -> None:
@@ -565,17 +495,6 @@ def _unused(path: Path, stamp: str) -> Path:
         count += 1
         name = f"{path.name}.damaged-{stamp}-{count}"
     return path.with_name(name)
-
-
-def _register(db: sqlite3.Connection, run: Run, now_s: float) -> int:
-    """Return the number of a run, and add the run if it is new."""
-    db.execute(
-        "INSERT OR IGNORE INTO runs (key, cluster, started, pickle_version)"
-        " VALUES (?, ?, ?, ?)",
-        [*run, now_s, PICKLE_VERSION],
-    )
-    (number,) = db.execute("SELECT run FROM runs WHERE key = ?", [run.key]).fetchone()
-    return int(number)
 
 
 def _lost_frame(nbytes: int) -> Buffer:
