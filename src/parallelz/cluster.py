@@ -49,18 +49,18 @@ from parallelz.launch import cluster_file
 from parallelz.launch.cluster_file import ClusterRunning, LaunchedFacts, NoCluster
 from parallelz.launch.config.files import read_configuration
 from parallelz.launch.config.options import cluster_config, launcher_options_for
-from parallelz.launch.engine_request import check_request, default_count, with_room_for
-from parallelz.launch.engine_sets import EngineSets
+from parallelz.launch.engine_sets import EngineSets, check_request, default_count, with_room_for
 from parallelz.launch.launcher import (
     EngineSet,
     Fork,
     LaunchedController,
     Launcher,
     Place,
+    controller_launcher,
+    engine_launcher,
     launcher_row,
 )
 from parallelz.launch.local.engines import LocalWatcher
-from parallelz.launch.registry import controller_launcher, engine_launcher
 from parallelz.options.option import changed
 from parallelz.options.values import named, suggesting, to_count, to_flag, to_mapping, to_text
 from parallelz.scaling import waiting
@@ -292,8 +292,7 @@ class Cluster:
         self.n = self._config.cluster.n
         self.engine_timeout = self._config.cluster.engine_timeout
         self._count_max = self._config.cluster.n_max
-        self._scaling: Autoscaler | None = None
-        self._job_replacer: JobReplacer | None = None
+        self._scaling: Autoscaler | JobReplacer | None = None
         self._socket_dir = ""  # "": there is nothing to stop
         self._owner_pid = os.getpid()
         self._fork: Fork | None = None  # a `Pool` sets it
@@ -502,9 +501,9 @@ class Cluster:
             launcher_options=launcher_options,
         )
         runs_in_jobs = engine_launcher(name).runs_in_jobs
-        if runs_in_jobs and self._job_replacer is None and self._count_max is None:
+        if runs_in_jobs and self._scaling is None and self._count_max is None:
             # With `n_max`, `Autoscaler` submits jobs for the tasks that wait.
-            self._job_replacer = JobReplacer(self._engine_sets, place, self.connect_client_sync)
+            self._scaling = JobReplacer(self._engine_sets, place, self.connect_client_sync)
         return set_id
 
     def connect_client_sync(self) -> Client:
@@ -574,7 +573,7 @@ class Cluster:
 
     def stop_controller_sync(self) -> None:
         """Stop the controller, and remove the files of the cluster."""
-        self._stop_job_replacer()
+        self._stop_scaling()
         watcher = self._announce_stop() if self._socket_dir else None
         if self._controller is not None:
             self._controller.stop(self._config.cluster.stop_grace_s)
@@ -625,10 +624,7 @@ class Cluster:
             self._stop_cluster()
 
     def _stop_cluster(self) -> None:
-        if self._scaling is not None:
-            self._scaling.stop()
-            self._scaling = None
-        self._stop_job_replacer()
+        self._stop_scaling()
         if self._socket_dir:
             self._announce_stop()
         try:
@@ -638,10 +634,10 @@ class Cluster:
             self._connections = []
             self.stop_controller_sync()
 
-    def _stop_job_replacer(self) -> None:
-        if self._job_replacer is not None:
-            self._job_replacer.stop()
-            self._job_replacer = None
+    def _stop_scaling(self) -> None:
+        if self._scaling is not None:
+            self._scaling.stop()
+            self._scaling = None
 
     def mark_watcher(self, log: Path) -> None:
         """Register this process as the watcher, which only restarts a dead controller.

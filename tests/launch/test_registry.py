@@ -6,7 +6,7 @@ import pytest
 
 from parallelz.cluster import Cluster
 from parallelz.errors import ClusterError
-from parallelz.launch.registry import to_controller_launcher, to_engine_launcher
+from parallelz.launch.launcher import to_controller_launcher, to_engine_launcher
 
 
 def test_an_unknown_launcher_is_refused_with_those_that_are_known() -> None:

@@ -10,8 +10,7 @@ import pytest
 from parallelz.engine.options import EngineOptions
 from parallelz.launch.batch.job import JobPlan, job_script
 from parallelz.launch.kubernetes.manifests import TEMPLATE
-from parallelz.launch.launcher import Place, to_options
-from parallelz.launch.registry import engine_launcher
+from parallelz.launch.launcher import Place, engine_launcher, to_options
 
 PAGES = Path(__file__).parents[2] / "docs"
 PROFILE = Path("/home/ada/.ipython/profile_default")

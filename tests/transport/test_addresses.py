@@ -17,7 +17,7 @@ from parallelz.transport.addresses import (
     needs_ipv6,
     urls_to_try,
 )
-from parallelz.transport.security import new_secrets, renewed
+from parallelz.transport.security import new_secrets
 
 
 def has_ipv6() -> bool:
@@ -74,9 +74,7 @@ def test_files_for_all_addresses_hold_on_where_ipv6_comes_or_goes(
     secrets = new_secrets("", runtime_dir=tmp_path, network=NetworkOptions(ip="*"))
     monkeypatch.undo()
     heartbeat = secrets.heartbeat
-    again = renewed(
-        secrets, heartbeat=heartbeat, network=NetworkOptions(ip="*", port=0, location="")
-    )
+    again = new_secrets("", tmp_path, NetworkOptions(ip="*"), heartbeat, secrets)
     assert again.bind_urls == secrets.bind_urls
 
 

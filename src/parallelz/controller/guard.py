@@ -27,6 +27,7 @@ from parallelz import settings
 from parallelz.controller.options import ControllerOptions, controller_command
 from parallelz.errors import ClusterError, ParallelzError
 from parallelz.options.option import from_json
+from parallelz.system.calls import signal_pipe
 from parallelz.system.log_tee import LOG_FORMAT
 from parallelz.system.streams import redirect
 from parallelz.transport import remote_controller as remote
@@ -35,7 +36,6 @@ from parallelz.transport.security import (
     ClusterSecrets,
     new_secrets,
     remove_runtime_dir,
-    renewed,
 )
 
 logger = logging.getLogger(__name__)
@@ -101,15 +101,10 @@ def secrets_for(order: StartOrder) -> ClusterSecrets:
     No peer shares memory with it, because most connect from another host through the login.
     """
     options = from_json(order.options, ControllerOptions)
-    if order.secrets is not None:
-        made = renewed(order.secrets, network=options.network, heartbeat=options.heartbeat)
-    else:
-        made = new_secrets(
-            order.cluster_id,
-            runtime_dir=Path(order.runtime_dir),
-            network=options.network,
-            heartbeat=options.heartbeat,
-        )
+    network, heartbeat = options.network, options.heartbeat
+    made = new_secrets(
+        order.cluster_id, Path(order.runtime_dir), network, heartbeat, order.secrets
+    )
     infos = {
         role: msgspec.structs.replace(info, ipc_url=made.bind_urls[0], shared_memory="")
         for role, info in made.infos.items()
@@ -141,11 +136,7 @@ class Guard:
 
     def run(self) -> int:
         """Start the controller, wait for its end, and return the exit status."""
-        waking, writing = os.pipe()
-        os.set_blocking(writing, False)
-        signal.set_wakeup_fd(writing)
-        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGCHLD):
-            signal.signal(number, lambda number, frame: None)  # only the wake-up byte is needed
+        waking = signal_pipe(signal.SIGTERM, signal.SIGINT, signal.SIGCHLD)
         ready, ready_writer = os.pipe()
         lock = take_place(Path(self._order.runtime_dir))
         try:

@@ -20,7 +20,6 @@ from parallelz.engine.runtime.hints import note_replacement
 from parallelz.engine.supervisor.children import Plan, run_engine
 from parallelz.engine.supervisor.job_end import drain_delay_s
 from parallelz.engine.supervisor.job_leader import lead_job
-from parallelz.engine.supervisor.stdin_orders import Orders, from_stdin
 from parallelz.engine.supervisor.supervisor import Supervisor
 from parallelz.errors import ConnectionFileError, ParallelzError
 from parallelz.ids import SessionId
@@ -28,6 +27,7 @@ from parallelz.options.option import from_arguments
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.serialize.modules import uploaded_files
 from parallelz.system.log_tee import LOG_FORMAT, copy_log
+from parallelz.system.streams import redirect
 from parallelz.transport.security import read_connection_file
 from parallelz.transport.sockets import mpi_program, new_session_id
 from parallelz.transport.task_cluster import note_cluster
@@ -45,7 +45,7 @@ def build_parser() -> argparse.ArgumentParser:
     source.add_argument(
         "--orders",
         action="store_true",
-        help="read the connection file and later orders from standard input",
+        help="read the connection file from standard input, and then a byte for each signal",
     )
     parser.add_argument("-n", type=int, default=1, help="how many engines")
     parser.add_argument("--log-dir", type=Path, help="directory for a log file per engine")
@@ -128,8 +128,14 @@ def main(argv: Sequence[str] | None = None, log: TextIO | None = None) -> int:
     try:
         if not args.orders:
             return _run(args, options, read_connection(args.file, wait_s), None)
-        with from_stdin() as (orders, info):
-            return _run(args, options, info, orders)
+        # Unbuffered, because the supervisor polls for the rest.
+        with open(os.dup(0), "rb", buffering=0) as orders:
+            redirect(0)
+            if not (line := orders.readline()).endswith(b"\n"):
+                raise ConnectionFileError(
+                    "the launcher ended before it had sent the connection file"
+                )
+            return _run(args, options, ConnectionInfo.decode(line), orders.fileno())
     except ParallelzError as error:
         sys.stderr.write(f"ipenginez: {error}\n")
         return 1
@@ -152,7 +158,7 @@ def _run(
     args: argparse.Namespace,
     options: EngineOptions,
     info: ConnectionInfo,
-    orders: Orders | None,
+    orders_fd: int | None,
 ) -> int:
     if args.log_file is not None:  # only now is it certain that the profile exists
         copy_log(args.log_file, *OWN_LOGGERS)
@@ -189,7 +195,7 @@ def _run(
     supervisor = Supervisor(
         plan._replace(has_groups=not args.leave_signals),
         parent_pid=args.parent_pid,
-        orders=orders,
+        orders_fd=orders_fd,
         drain_after_s=args.drain_after_s,
         controller_wait_s=args.controller_wait_s,
         passes_signals=args.pass_signals,

@@ -41,7 +41,6 @@ from parallelz.transport.security import (
     new_secrets,
     read_secrets,
     remove_runtime_dir,
-    renewed,
     runtime_dir_of,
     write_private,
     write_secrets,
@@ -109,9 +108,7 @@ class ClusterFacts(msgspec.Struct):
     watcher: LaunchedFacts | None = None  # exists only to restart a dead controller
     store: str = ""  # where the history is stored; "": unknown
     keeps_files: bool = False  # whether the connection files stay for later clusters
-    is_stopping: bool = (
-        False  # if set, a controller that ends is not replaced, and no engine added
-    )
+    is_stopping: bool = False  # then no controller is replaced, and no engine added
     version: int = VERSION
     host_id: str = ""  # identifies the host until it reboots, even if its name changes
     life_lock: str = ""  # names the file of that lock; "": other hosts would not see one
@@ -246,8 +243,12 @@ def establish(
             if not reuse:  # clients would take the old ones for the new ones
                 _remove_connection_files(profile_dir, cluster_id)
         elif is_ours:
-            written = _secrets_in(Path(socket_dir), cluster_id, kept, options)
-            write_files(written, profile_dir, socket_dir)
+            if kept is not None:
+                remove_runtime_dir(Path(socket_dir))
+                Path(socket_dir).mkdir(mode=0o700)
+            network, heartbeat = options.network, options.heartbeat
+            written = new_secrets(cluster_id, Path(socket_dir), network, heartbeat, kept)
+            write_files(written, profile_dir)
     except BaseException:
         if is_ours or kept is None:
             release(profile_dir, cluster_id, socket_dir=socket_dir)
@@ -272,25 +273,9 @@ def _runs_already(profile_dir: Path, cluster_id: str) -> ClusterRunning:
     )
 
 
-def _secrets_in(
-    runtime_dir: Path,
-    cluster_id: str,
-    kept: ClusterSecrets | None,
-    options: ControllerOptions,
-) -> ClusterSecrets:
-    network, heartbeat = options.network, options.heartbeat
-    if kept is None:
-        return new_secrets(
-            cluster_id, runtime_dir=runtime_dir, network=network, heartbeat=heartbeat
-        )
-    remove_runtime_dir(runtime_dir)
-    runtime_dir.mkdir(mode=0o700)
-    return renewed(kept, network=network, heartbeat=heartbeat)
-
-
-def write_files(cluster: ClusterSecrets, profile_dir: Path, socket_dir: str) -> None:
+def write_files(cluster: ClusterSecrets, profile_dir: Path) -> None:
     """Write the connection files of a controller on this host, and create shared memory."""
-    make_directory(settings.shared_memory_dir(Path(socket_dir)))
+    make_directory(settings.shared_memory_dir(runtime_dir_of(cluster)))
     write_secrets(cluster, profile_dir)
 
 

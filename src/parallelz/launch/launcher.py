@@ -15,6 +15,7 @@ as a `local.engines.LocalProcess` or as `batch.engines.BatchJobs`.
 from __future__ import annotations
 
 import contextlib
+import pkgutil
 import signal
 import sys
 from abc import ABC, abstractmethod
@@ -30,6 +31,12 @@ from parallelz.controller.options import ControllerOptions
 from parallelz.engine.options import NO_OPTIONS, EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.cluster_file import USUAL_OPTIONS, ChangingFacts, LaunchedFacts
+from parallelz.launch.names import (
+    CONTROLLER_LAUNCHERS,
+    ENGINE_LAUNCHERS,
+    to_controller_launcher,
+    to_engine_launcher,
+)
 from parallelz.options.option import as_arguments, as_flags
 from parallelz.options.values import nearest
 
@@ -305,6 +312,39 @@ class EngineSet(Launcher):
     def why_silent(self) -> str:
         """Return why engines that run may not join, or "". This may take some seconds."""
         return ""
+
+
+def engine_launcher(name: str) -> type[EngineSet]:
+    """Return the class for a short name such as ``local``.
+
+    Raises
+    ------
+    ClusterError
+        If there is no such launcher. The message lists the names.
+    """
+    launcher: type[EngineSet] = pkgutil.resolve_name(ENGINE_LAUNCHERS[to_engine_launcher(name)])
+    return launcher
+
+
+def controller_launcher(name: str) -> type[LaunchedController]:
+    """The same as `engine_launcher`, for controllers."""
+    launcher: type[LaunchedController] = pkgutil.resolve_name(
+        CONTROLLER_LAUNCHERS[to_controller_launcher(name)]
+    )
+    return launcher
+
+
+def launcher_sections() -> dict[str, tuple[str, type[msgspec.Struct]]]:
+    """Return all launchers that have options, by the names of their configuration sections.
+
+    Returns
+    -------
+    dict
+        Such as ``{"Slurm": ("slurm", BatchOptions)}``. The call imports all launchers.
+    """
+    paths = [*ENGINE_LAUNCHERS.items(), *CONTROLLER_LAUNCHERS.items()]
+    launchers = [(name, pkgutil.resolve_name(path)) for name, path in paths]
+    return {each.section(): (name, each.Options) for name, each in launchers if each.Options}
 
 
 def engines_command(

@@ -1,6 +1,6 @@
 """The short names of all launchers, and the options of a cluster as a whole.
 
-`registry` imports the class behind a name only when it is needed.
+`launcher` imports the class behind a name only when it is needed.
 """
 
 from __future__ import annotations

@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import functools
 import os
+import signal
 import sys
 import tempfile
 from collections.abc import Callable, Sequence
@@ -57,6 +58,16 @@ def fill_standard_streams() -> None:
     while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:  # the lowest that is free
         os.set_inheritable(descriptor, True)  # noqa: FBT003
     os.close(descriptor)
+
+
+def signal_pipe(*numbers: int) -> int:
+    """Return a descriptor that gets a byte for each of these signals, which do nothing else."""
+    reading, writing = os.pipe()
+    os.set_blocking(writing, False)
+    signal.set_wakeup_fd(writing)
+    for number in numbers:
+        signal.signal(number, lambda number, frame: None)
+    return reading
 
 
 def _libc() -> Any:  # noqa: ANN401 - its functions have no types

@@ -13,20 +13,19 @@ import secrets
 import shutil
 import socket
 import stat
-import sys
 import tempfile
 from pathlib import Path
 from typing import Literal
 
 import msgspec
 import zmq
+from msgspec.structs import replace
 
 from parallelz import settings
 from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.protocol.connection import ConnectionInfo, Heartbeat
 from parallelz.protocol.envelope import DECODE_ERRORS
 from parallelz.transport.addresses import (
-    LOOPBACK,
     THIS_HOST,
     Listening,
     NetworkOptions,
@@ -36,12 +35,6 @@ from parallelz.transport.sockets import host_id
 from parallelz.transport.unix import is_supported
 
 USUAL_HEARTBEAT = Heartbeat()
-HAS_IPC = sys.platform != "win32"
-PEER_ROLES: tuple[Literal["client", "engine", "recorder"], ...] = (
-    "client",
-    "engine",
-    "recorder",
-)
 
 
 class ClusterSecrets(msgspec.Struct):
@@ -66,12 +59,12 @@ class ClusterSecrets(msgspec.Struct):
 
 def new_secrets(
     cluster_id: str,
-    *,
     runtime_dir: Path,
     network: NetworkOptions = THIS_HOST,
     heartbeat: Heartbeat = USUAL_HEARTBEAT,
+    kept: ClusterSecrets | None = None,
 ) -> ClusterSecrets:
-    """Create the secrets for a new controller.
+    """Return the secrets for a controller that starts on this host.
 
     Parameters
     ----------
@@ -82,93 +75,60 @@ def new_secrets(
         the same name, and `remove_runtime_dir` removes both.
     network
         Where the controller listens for other hosts. Processes on its own host use the socket
-        file, if the system supports that.
+        file.
     heartbeat
         The heartbeat of all connections.
-    """
-    ip = network.ip or ("" if HAS_IPC else LOOPBACK)
-    bind_urls = [f"ipc://{runtime_dir / 'controller.sock'}"] if HAS_IPC else []
-    tcp_urls: list[str] = []
-    server_public, server_secret = b"", b""
-    if ip:
-        there = listening(ip, network.port)
-        bind_urls.append(there.url)
-        tcp_urls = there.reachable_urls(network.location)
-        server_public, server_secret = zmq.curve_keypair()
-    shared_memory = settings.shared_memory_dir(runtime_dir)
-    infos: dict[str, ConnectionInfo] = {}
-    for role in PEER_ROLES:
-        public, secret = zmq.curve_keypair() if ip else (b"", b"")
-        infos[role] = ConnectionInfo(
-            version=1,
-            cluster_id=cluster_id,
-            role=role,
-            token=secrets.token_hex(24),
-            ipc_url=bind_urls[0] if HAS_IPC else "",
-            has_plain_socket=is_supported(),
-            tcp_urls=tcp_urls,
-            host=socket.gethostname(),
-            host_id=host_id(),
-            shared_memory=str(shared_memory) if shared_memory.parent.is_dir() else "",
-            heartbeat=heartbeat,
-            server_key=server_public.decode(),
-            public_key=public.decode(),
-            secret_key=secret.decode(),
-        )
-    return ClusterSecrets(cluster_id, bind_urls, server_secret.decode(), infos)
-
-
-def renewed(
-    cluster: ClusterSecrets, *, network: NetworkOptions, heartbeat: Heartbeat
-) -> ClusterSecrets:
-    """Return the same keys and addresses for a restarted controller.
-
-    Parameters
-    ----------
-    cluster
-        From `read_secrets`.
-    network
-        Where the controller should listen. By default, it listens at its previous address.
-    heartbeat
-        The heartbeat of all connections.
+    kept
+        Those of an earlier controller, whose keys and addresses stay. None: create new ones.
 
     Raises
     ------
     ClusterError
-        If `network` contradicts the address in the files.
+        If `network` contradicts the addresses that stay.
     """
-    tcp_urls = [url for url in cluster.bind_urls if url.startswith("tcp://")]
-    kept = Listening.of(tcp_urls[0]) if tcp_urls else Listening("", 0)
-    is_elsewhere = network.ip and not kept.is_that_of(network.ip)
-    if is_elsewhere or (network.port and network.port != kept.port):
-        where = f"{kept.ip} port {kept.port}" if tcp_urls else "this host only"
+    cluster = kept or _drawn(cluster_id, runtime_dir, network)
+    there = next((Listening.of(url) for url in cluster.bind_urls[1:]), Listening("", 0))
+    is_elsewhere = kept and network.ip and not there.is_that_of(network.ip)
+    if is_elsewhere or (kept and network.port not in (0, there.port)):
+        where = f"{there.ip} port {there.port}" if there.ip else "this host only"
         raise ClusterError(
             f"the connection files to be used again are for {where}: leave out --ip and"
             " --port, or --reuse to begin with new files"
         )
     shared_memory = settings.shared_memory_dir(runtime_dir_of(cluster))
-    here = msgspec.structs.replace(
-        next(iter(cluster.infos.values())),
-        has_plain_socket=is_supported(),
-        tcp_urls=kept.reachable_urls(network.location) if tcp_urls else [],
-        host=socket.gethostname(),
-        host_id=host_id(),
-        shared_memory=str(shared_memory) if shared_memory.parent.is_dir() else "",
-        heartbeat=heartbeat,
-    )
-    infos = {
-        role: msgspec.structs.replace(
-            here,
-            role=info.role,
-            token=info.token,
-            public_key=info.public_key,
-            secret_key=info.secret_key,
-        )
-        for role, info in cluster.infos.items()
+    here = {
+        "has_plain_socket": is_supported(),
+        "tcp_urls": there.reachable_urls(network.location) if there.ip else [],
+        "host": socket.gethostname(),
+        "host_id": host_id(),
+        "shared_memory": str(shared_memory) if shared_memory.parent.is_dir() else "",
+        "heartbeat": heartbeat,
     }
-    return ClusterSecrets(
-        cluster.cluster_id, cluster.bind_urls, cluster.server_secret_key, infos
-    )
+    infos = {role: replace(info, **here) for role, info in cluster.infos.items()}
+    return replace(cluster, infos=infos)
+
+
+def _drawn(cluster_id: str, runtime_dir: Path, network: NetworkOptions) -> ClusterSecrets:
+    """Return new tokens, keys and addresses, which say nothing about their host yet."""
+    bind_urls = [f"ipc://{runtime_dir / 'controller.sock'}"]
+    if network.ip:
+        bind_urls.append(listening(network.ip, network.port).url)
+    server_public, server_secret = zmq.curve_keypair() if network.ip else (b"", b"")
+    infos: dict[str, ConnectionInfo] = {}
+    for role in ("client", "engine", "recorder"):
+        public, secret = zmq.curve_keypair() if network.ip else (b"", b"")
+        infos[role] = ConnectionInfo(
+            cluster_id=cluster_id,
+            role=role,
+            token=secrets.token_hex(24),
+            ipc_url=bind_urls[0],
+            host="",
+            host_id="",
+            server_key=server_public.decode(),
+            public_key=public.decode(),
+            secret_key=secret.decode(),
+        )
+    return ClusterSecrets(cluster_id, bind_urls, server_secret.decode(), infos)
 
 
 def runtime_dir_of(cluster: ClusterSecrets) -> Path:
@@ -182,27 +142,17 @@ def remove_runtime_dir(runtime_dir: Path) -> None:
         shutil.rmtree(path, ignore_errors=True)
 
 
-def write_secrets(cluster: ClusterSecrets, profile_dir: Path) -> list[Path]:
-    """Write the connection files of a cluster, each atomically and with mode 0600.
-
-    Returns
-    -------
-    list of Path
-        The files for clients, engines and the controller. The caller must remove them at the
-        end.
-    """
+def write_secrets(cluster: ClusterSecrets, profile_dir: Path) -> None:
+    """Write the connection files of a cluster, each atomically and with mode 0600."""
     contents: dict[settings.ConnectionRole, bytes] = {
         "client": cluster.infos["client"].encode(),
         "engine": cluster.infos["engine"].encode(),
         "controller": msgspec.json.format(msgspec.json.encode(cluster), indent=2),
     }
-    paths = []
     for role, content in contents.items():
         path = settings.connection_file(profile_dir, cluster.cluster_id, role)
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_private(path, content)
-        paths.append(path)
-    return paths
 
 
 def write_private(path: Path, content: bytes, *, may_replace: bool = True) -> None:

@@ -20,6 +20,7 @@ from helpers_variants import extended
 from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.options import EngineOptions
 from parallelz.engine.runtime.startup import EXIT_STARTUP
+from parallelz.engine.slots import Slot
 from parallelz.engine.supervisor.children import PAUSE_MIN_S, Child
 from parallelz.ids import SessionId, TaskId
 from parallelz.options.option import as_arguments, to_json
@@ -31,7 +32,7 @@ from parallelz.protocol.messages import (
     StopEngine,
     Supervises,
 )
-from parallelz.system.processes import ProcessTree, UsageMeter
+from parallelz.system.processes import ProcessTree, UsageMeter, memory_of
 
 Start = Callable[..., subprocess.Popen[bytes]]
 
@@ -348,7 +349,7 @@ def test_cause_is_the_reason_and_what_it_died_of_if_that_adds_something(
 ) -> None:
     started = CrashLog()
     with subprocess.Popen(["sleep", "600"]) as process:
-        child = Child(SessionId("s"), process.pid, started, process)
+        child = Child(SessionId("s"), process.pid, Slot(), started, process=process)
         child.end("cancelled", now_s=0.0, grace_s=1.0)
         child.kill_if_due(2.0)
         child.wait()
@@ -358,11 +359,14 @@ def test_cause_is_the_reason_and_what_it_died_of_if_that_adds_something(
 
 def test_without_free_file_descriptors_the_use_of_an_engine_is_unknown() -> None:
     started = CrashLog()
-    child = Child(SessionId("s"), os.getpid(), started)
+    child = Child(SessionId("s"), os.getpid(), Slot(), started)
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
     try:
-        assert (child.memory_used(ProcessTree()), UsageMeter().measure([child.pid])) == (0, {})
+        assert (
+            memory_of(child.pid, ProcessTree().family(child.pid)),
+            UsageMeter().measure([child.pid]),
+        ) == (0, {})
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)
         started.close()

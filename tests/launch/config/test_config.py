@@ -37,7 +37,7 @@ from parallelz.launch.config.sections import (
     Setting,
     sections_of,
 )
-from parallelz.launch.registry import engine_launcher, launcher_sections
+from parallelz.launch.launcher import engine_launcher, launcher_sections
 from parallelz.options.option import options_of
 from parallelz.store.choice import HistoryOptions
 from parallelz.transport.addresses import NetworkOptions

@@ -8,20 +8,14 @@ from pathlib import Path
 
 KEEPER = """
 import logging, sys
-from pathlib import Path
 from parallelz.launch.ssh.controller import SSHController
 from parallelz.launch.ssh.controller_login import ControllerKeeper
-from parallelz.transport.remote_controller import StartOrder
+from parallelz.controller.options import controller_parser
 logging.basicConfig(format="%(message)s")
 directory = sys.argv[1]
-keeper = ControllerKeeper(
-    StartOrder(directory, directory, "", "{}", resume=True),
-    SSHController.check({"host": "a"}),
-    Path(directory),
-    directory + "/controller.sock",
-    ready_fd=None,
-    parent_pid=None,
-)
+flags = ["--profile-dir", directory, "--socket-dir", directory, "--resume"]
+args = controller_parser("").parse_args(flags)
+keeper = ControllerKeeper(SSHController.check({"host": "a"}), args)
 sys.exit(keeper.run())
 """
 

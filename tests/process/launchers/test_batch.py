@@ -20,8 +20,7 @@ from parallelz import Cluster, ClusterError, EngineError, settings
 from parallelz.launch.batch import engines as batch
 from parallelz.launch.batch import queue as batch_queue
 from parallelz.launch.batch.queue import FAILURES_MAX, BatchQueue
-from parallelz.launch.launcher import Place
-from parallelz.launch.registry import controller_launcher, engine_launcher
+from parallelz.launch.launcher import Place, controller_launcher, engine_launcher
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

@@ -103,6 +103,7 @@ class Child:
         self,
         session_id: SessionId,
         pid: int,
+        slot: Slot,
         started: CrashLog,
         files: Sequence[int] = (),
         process: subprocess.Popen[bytes] | None = None,
@@ -111,7 +112,9 @@ class Child:
         self.pid = pid
         self.started = started
         self.files = files
-        self.slot = Slot()
+        self.slot = slot
+        self.is_restarted = False  # the controller has asked for a replacement
+        self.is_over_limit = False  # of its memory
         self.end_reason = ""
         self.backoff = Backoff(PAUSE_MIN_S)  # its successors inherit it
         self.kill_due_s = math.inf
@@ -163,10 +166,6 @@ class Child:
         self._sent.append(number)
         with contextlib.suppress(ProcessLookupError):
             os.kill(self.pid, number)
-
-    def memory_used(self, tree: ProcessTree) -> int:
-        """Return the bytes of memory that it and its programs use; 0 if it has ended."""
-        return processes.memory_of(self.pid, tree.family(self.pid))
 
     def programs(self, tree: ProcessTree) -> list[processes.Process]:
         """Return all processes that its tasks have started, including daemons."""
@@ -246,7 +245,7 @@ def fork(
     flush_streams()
     pid = os.fork()
     if pid:
-        return Child(session_id, pid, started, files)
+        return Child(session_id, pid, slot, started, files)
     code = 1
     try:
         for number in (signal.SIGCHLD, signal.SIGTERM, *PASSED_ON):
@@ -293,12 +292,12 @@ def spawn(plan: Plan, slot: Slot, alive_fd: int, *, is_replacement: bool = True)
             process_group=0 if plan.has_groups else None,
         )
     except OSError:
-        Child(session_id, 0, started, files).close()
+        Child(session_id, 0, slot, started, files).close()
         raise
     assert process.stdin is not None
     with contextlib.suppress(BrokenPipeError), process.stdin as first:  # it may be dead already
         first.write(msgspec.json.encode(plan.info) + b"\n")
-    return Child(session_id, process.pid, started, files, process)
+    return Child(session_id, process.pid, slot, started, files, process)
 
 
 def log_path(log_dir: Path, name: str) -> Path:

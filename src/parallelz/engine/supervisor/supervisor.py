@@ -42,7 +42,6 @@ from parallelz.engine.supervisor.children import (
     log_path,
     spawn,
 )
-from parallelz.engine.supervisor.stdin_orders import Orders
 from parallelz.errors import ClusterError, SerializationError
 from parallelz.ids import SessionId
 from parallelz.options.values import signal_number, size_text
@@ -103,8 +102,9 @@ class Supervisor:
         replaces engines that exit unexpectedly.
     parent_pid
         The engines end when this process has ended. None: they do not depend on any process.
-    orders
-        Orders from a launcher on another host. The engines end when this input ends.
+    orders_fd
+        Has a byte for each signal that a launcher on another host sends to the engines. They
+        end when this input ends, so also if the launcher is killed or its connection breaks.
     drain_after_s
         After this time the engines get no new tasks, and end when they have finished the old
         ones. None: never.
@@ -121,7 +121,7 @@ class Supervisor:
         plan: Plan,
         *,
         parent_pid: int | None,
-        orders: Orders | None = None,
+        orders_fd: int | None = None,
         drain_after_s: float | None = None,
         controller_wait_s: float = math.inf,
         passes_signals: bool = False,
@@ -134,7 +134,7 @@ class Supervisor:
         self._plan = plan
         self._slots = plan.slots()
         self._parent_pid = parent_pid
-        self._orders = orders
+        self._orders_fd = orders_fd
         self._drain_s = math.inf if drain_after_s is None else time.monotonic() + drain_after_s
         self._is_draining = False
         self._controller_wait_s = controller_wait_s
@@ -143,9 +143,7 @@ class Supervisor:
         self._leaves_signals = leaves_signals
         self._to_pass: deque[int] = deque()
         self._children: dict[SessionId, Child] = {}
-        self._to_replace: set[SessionId] = set()  # restarts that the controller asked for
         self._gone: set[SessionId] = set()  # ended and not replaced
-        self._over_limit: set[SessionId] = set()
         self._memory_due_s = 0.0
         self._meter = processes.UsageMeter()
         self._has_failed = False  # the last engine died and is not replaced
@@ -187,7 +185,7 @@ class Supervisor:
             else:
                 siblings = self._children.values()
                 child = fork(self._plan, slot, self._alive_fd, self._kept_fd, siblings)
-            self._add(child, slot)
+            self._children[child.session_id] = child
         if depot is not None:
             depot.fork(self._alive_fd, self._kept_fd)
         self._waker = Waker()
@@ -221,7 +219,7 @@ class Supervisor:
 
     def _watch(self, link: PeerLink[ToSupervisor], waker: Waker) -> None:
         """Obey orders and report deaths, until no engine is left or the supervisor must end."""
-        heard = None if self._orders is None else WatchedFd(self._orders.fd)
+        heard = None if self._orders_fd is None else WatchedFd(self._orders_fd)
         poller = PeerPoller(link, waker, *(() if heard is None else (heard,)))
         while True:
             now_s = time.monotonic()
@@ -242,8 +240,8 @@ class Supervisor:
             ready = poller.poll(max(due_s - time.monotonic(), 0.0))
             if waker in ready:
                 waker.drain()
-            if heard in ready:
-                self._take_orders()
+            if heard is not None and heard in ready:
+                self._take_orders(heard.fd)
             for message, _ in link.receive():
                 self._handle_order(message, link)
             if self._parent_pid is not None and os.getppid() != self._parent_pid:
@@ -266,15 +264,11 @@ class Supervisor:
             return False
         return link.welcome is not None or now_s >= self._ack_by_s
 
-    def _take_orders(self) -> None:
-        assert self._orders is not None
-        signals = self._orders.receive()
-        if signals is None:
+    def _take_orders(self, fd: int) -> None:
+        numbers = os.read(fd, 4096)
+        self._to_pass += numbers
+        if not numbers:
             self._stop_reason = "the launcher closed the connection"
-            return
-        for number in signals:
-            for child in self._children.values():
-                child.signal(number)
 
     def _handle_order(self, message: ToSupervisor, link: PeerLink[ToSupervisor]) -> None:
         match message:
@@ -341,8 +335,7 @@ class Supervisor:
         child = self._children.get(order.session_id)
         if child is not None:
             logger.info("= ends the engine with pid %d: %s", child.pid, order.reason)
-            if order.restart:
-                self._to_replace.add(child.session_id)
+            child.is_restarted |= order.restart
             child.end(order.reason, time.monotonic(), order.grace_s)
         # It died before the order arrived.
         elif order.restart and order.session_id in self._gone:
@@ -386,9 +379,13 @@ class Supervisor:
     def _enforce_memory_limit(self, limit: int, now_s: float) -> None:
         tree = ProcessTree()
         for child in self._children.values():
-            used = 0 if child.end_reason else child.memory_used(tree)
+            used = (
+                0
+                if child.end_reason
+                else processes.memory_of(child.pid, tree.family(child.pid))
+            )
             if used > limit:
-                self._over_limit.add(child.session_id)
+                child.is_over_limit = True
                 reason = (
                     f"used {size_text(used)} of memory, more than its limit of"
                     f" {size_text(limit)} (--memory-limit)"
@@ -430,8 +427,7 @@ class Supervisor:
             self._ack_by_s = time.monotonic() + TELL_TIMEOUT_S
         if self._stop_reason or self._is_draining:
             self._gone.add(child.session_id)
-        elif child.session_id in self._to_replace:
-            self._to_replace.discard(child.session_id)
+        elif child.is_restarted:
             self._replace(link, child.slot)
         elif self._has_successor(child, code):
             count = child.started.count
@@ -496,8 +492,7 @@ class Supervisor:
         """Return whether to replace an engine that has ended."""
         phase = child.started.phase
         self._can_start = self._can_start or phase is not Phase.STARTING
-        if child.session_id in self._over_limit:
-            self._over_limit.discard(child.session_id)
+        if child.is_over_limit:
             return True
         is_unasked = not child.end_reason and phase is not Phase.LEAVING
         # Otherwise the next would end in the same way. SIGKILL says nothing about the next one.
@@ -530,12 +525,8 @@ class Supervisor:
             return
         child.backoff = backoff
         logger.info("= started a replacement with pid %d", child.pid)
-        self._add(child, slot)
-        link.put(self._described())
-
-    def _add(self, child: Child, slot: Slot) -> None:
-        child.slot = slot
         self._children[child.session_id] = child
+        link.put(self._described())
 
     # -- signals ---------------------------------------------------------------------------
 
@@ -549,7 +540,7 @@ class Supervisor:
 
     def _pass_signals(self) -> None:
         while self._to_pass:
-            number = signal.Signals(self._to_pass.popleft())
+            number = self._to_pass.popleft()
             for child in self._children.values():
                 child.signal(number)
 

@@ -176,12 +176,7 @@ class BatchController(ControllerInJob):
         place, batch = self._place, self._config
         name = f"parallelz-{place.cluster_id or 'controller'}"
         request = request_of(self.system, batch, name, self._log_dir / "job-1.log", 1)
-        fields: dict[str, str | int] = {
-            "log_dir": str(self._log_dir),
-            "profile_dir": str(place.profile_dir),
-            "cluster_id": place.cluster_id,
-        }
-        script = script_of(self.system, batch, request, self._command(), fields, variables)
+        script = script_of(self.system, batch, request, self._command(), place, variables)
         return [(JobPlan(1, 1), script)]
 
     def _command(self) -> list[str]:

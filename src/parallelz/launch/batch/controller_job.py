@@ -32,7 +32,6 @@ from parallelz.transport.security import (
     read_secrets,
     read_secrets_file,
     remove_runtime_dir,
-    renewed,
     runtime_dir_of,
 )
 
@@ -143,14 +142,11 @@ def serve(
         runtime_dir = runtime_dir_of(given)
         runtime_dir.mkdir(mode=0o700)
     try:
-        network, heartbeat = options.network, options.heartbeat
-        if given is None:
-            secrets = new_secrets(
-                place.cluster_id, runtime_dir=runtime_dir, network=network, heartbeat=heartbeat
-            )
-        else:
-            secrets = renewed(_for_this_pod(given), network=network, heartbeat=heartbeat)
-        cluster_file.write_files(secrets, place.profile_dir, str(runtime_dir))
+        kept = given and _for_this_pod(given)
+        secrets = new_secrets(
+            place.cluster_id, runtime_dir, options.network, options.heartbeat, kept
+        )
+        cluster_file.write_files(secrets, place.profile_dir)
         controller = JobController(place, options, log, runtime_dir)
         try:
             controller.start()

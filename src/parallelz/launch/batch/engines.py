@@ -40,11 +40,11 @@ from parallelz.launch.launcher import (
     Launcher,
     Place,
     describe_code,
+    engine_launcher,
     last_lines,
     to_options,
 )
 from parallelz.launch.local.engines import keep_previous
-from parallelz.launch.registry import engine_launcher
 from parallelz.launch.retry_limit import Attempts
 from parallelz.options.option import as_variables
 from parallelz.system.cores import thread_variables

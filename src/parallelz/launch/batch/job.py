@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, NamedTuple
 
@@ -163,13 +163,7 @@ def job_script(
         drain_s=options.drain_s,
         drain_after_s=drain_after_s if drain_after_s > 0 else None,
     )
-    fields: dict[str, str | int] = {
-        "n": plan.n,
-        "log_dir": str(log_dir),
-        "profile_dir": str(place.profile_dir),
-        "cluster_id": place.cluster_id,
-    }
-    return script_of(system, options, request, command, fields, variables)
+    return script_of(system, options, request, command, place, variables, n=plan.n)
 
 
 def request_of(
@@ -213,8 +207,9 @@ def script_of(
     options: BatchOptions | BatchControllerOptions,
     request: Request,
     command: Sequence[str],
-    fields: Mapping[str, str | int],
+    place: Place,
     variables: Path | None,
+    **fields: int,
 ) -> str:
     """Return the script of a job that runs a command.
 
@@ -237,6 +232,9 @@ def script_of(
         return system.script([*system.directives(request), *options.directives], body)
     all_fields: dict[str, str | int] = {
         **fields,
+        "log_dir": str(Path(request.log).parent),
+        "profile_dir": str(place.profile_dir),
+        "cluster_id": place.cluster_id,
         "nodes": 1,
         "cores": request.cores,
         "gpus": request.gpus,

@@ -28,8 +28,7 @@ from parallelz.launch.config.sections import (
     Setting,
     sections_of,
 )
-from parallelz.launch.launcher import to_options
-from parallelz.launch.registry import launcher_sections
+from parallelz.launch.launcher import launcher_sections, to_options
 from parallelz.options.option import options_of
 from parallelz.options.values import nearest
 from parallelz.system.text_files import read_text

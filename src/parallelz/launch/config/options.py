@@ -11,9 +11,8 @@ from parallelz.controller.options import ControllerOptions
 from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.config.sections import SECTIONS, Configuration
-from parallelz.launch.launcher import Launcher
+from parallelz.launch.launcher import Launcher, controller_launcher, engine_launcher
 from parallelz.launch.names import ClusterOptions
-from parallelz.launch.registry import controller_launcher, engine_launcher
 from parallelz.options.option import converted, options_of
 from parallelz.protocol.connection import Heartbeat
 from parallelz.transport.addresses import ANY_ADDRESS

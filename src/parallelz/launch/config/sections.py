@@ -65,7 +65,7 @@ def sections_of(command: Command) -> Sections:
             return ENGINE_SECTIONS
         case "ipclusterz":
             # Not at the top: it imports all launchers.
-            from parallelz.launch.registry import launcher_sections
+            from parallelz.launch.launcher import launcher_sections
 
             return {
                 **SECTIONS,

@@ -68,12 +68,7 @@ class KubernetesController(KubernetesJob, ControllerInJob):
         self._location = given.location
         # The pod makes this directory. Its path must be short, and fit any image.
         runtime_dir = Path(f"/tmp/parallelz-{randomness.token_hex(6)}")
-        self._secrets = new_secrets(
-            place.cluster_id,
-            runtime_dir=runtime_dir,
-            network=network,
-            heartbeat=options.heartbeat,
-        )
+        self._secrets = new_secrets(place.cluster_id, runtime_dir, network, options.heartbeat)
 
     @classmethod
     def from_facts(cls, facts: LaunchedFacts, place: Place) -> Self:

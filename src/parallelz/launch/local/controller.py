@@ -9,13 +9,13 @@ that can be killed. Callers see one controller: `pid` is that of the latest proc
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import math
 import os
 import select
 import signal
 import time
-from collections.abc import Callable
 from functools import partial
 
 from parallelz import settings
@@ -153,50 +153,37 @@ class LocalController(LaunchedController, LocalProcess):
 
     # -- in the thread that waits ------------------------------------------------------------
 
-    def _follow(self, wait: Callable[[], int]) -> None:
-        returncode = wait()
-        while (wait_again := self._start_again(returncode)) is not None:
-            returncode = wait_again()
+    def _start_again(self, returncode: int, lasted_s: float) -> bool:
+        if returncode in ENDS_WHEN_ASKED or not self._was_ready or self._changing_facts is None:
+            return False
+        start = partial(self._open_successor, was_killed=returncode == -signal.SIGKILL)
+        how = describe_code(returncode)
+        if self._replace(self._changing_facts, start, how):
+            return True
         if self._verdict:
             logger.error(
                 "%s", describe_end(self._name, returncode, self.log, more=self._verdict)
             )
-            self._leave_tombstone(f"it {describe_code(returncode)}. {self._verdict}")
-        self._end(returncode)
+            # The cluster may have been stopped meanwhile, or the file cannot be read now.
+            with contextlib.suppress(ClusterError, OSError):
+                secrets = read_secrets(self._place.profile_dir, self._place.cluster_id)
+                self._tombstone = Tombstone(secrets, f"it {how}. {self._verdict}")
+        return False
 
-    def _leave_tombstone(self, reason: str) -> None:
-        """Tell its clients and engines why it is not restarted."""
-        try:
-            secrets = read_secrets(self._place.profile_dir, self._place.cluster_id)
-        except (ClusterError, OSError):
-            return  # the cluster has been stopped meanwhile, or the file cannot be read now
-        self._tombstone = Tombstone(secrets, reason)
-
-    def _start_again(self, returncode: int) -> Callable[[], int] | None:
-        """Restart the controller if it died; return a function that waits for it, or None."""
-        is_meant = returncode in ENDS_WHEN_ASKED or not self._was_ready
-        if is_meant or self._changing_facts is None:
-            return None
-        was_killed = returncode == -signal.SIGKILL
-        start = partial(self._open_successor, was_killed=was_killed)
-        return self._replace(self._changing_facts, start, describe_code(returncode))
-
-    def _open_successor(
-        self, facts: ClusterFacts, heading: str, *, was_killed: bool
-    ) -> Callable[[], int] | None:
+    def _open_successor(self, facts: ClusterFacts, heading: str, *, was_killed: bool) -> bool:
         if not self._limit.allows_one_more(time.monotonic(), was_killed=was_killed):
             self._verdict = (
                 f"It ended {SHORT_LIVES_MAX} times in a row just after its start, so it is not"
                 " started again."
             )
-            return None
+            return False
         try:
-            wait = self._open(self._command(resume=True), heading=heading)
+            self._open(self._command(resume=True), heading=heading)
         except (FileNotFoundError, PermissionError) as error:
             self._verdict = f"It cannot be started again: {error}."
-            return None
+            return False
         except OSError:
             self._limit.forget_latest()
             raise
         facts.controller = self.to_facts()
-        return wait
+        return True

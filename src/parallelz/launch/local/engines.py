@@ -20,7 +20,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
@@ -52,6 +52,9 @@ RETRY_PAUSE_MAX_S = 10.0
 POLL_PERIOD_S = 0.1  # for a process whose exit the system does not announce
 ANOTHER_BEGINS = "another one begins here"  # in a log that several processes have written
 
+Restart = Callable[[ClusterFacts, str], bool]
+"""Starts a process with this heading for its log, and records it; False: it has given up."""
+
 
 class LocalProcess(Launcher):
     """One process and its group; the base of local controllers and sets of engines.
@@ -65,6 +68,7 @@ class LocalProcess(Launcher):
         super().__init__(place, part, launcher_options)
         self._name = f"the {part}"  # in messages
         self._returncode: int | None = None
+        self._wait_for_exit: Callable[[], int] = lambda: 0  # of the latest process
         self._may_start = threading.RLock()  # held while a replacement is started
         self._is_unwanted = threading.Event()  # do not restart it
 
@@ -111,17 +115,17 @@ class LocalProcess(Launcher):
 
         def spawn() -> None:
             try:
-                wait = self._open(command, pass_fds)
+                self._open(command, pass_fds)
             except OSError as error:
                 raise ClusterError(f"cannot start {self._name}: {error}") from error
-            self._watch(wait)
+            self._watch()
 
         signal_delay.call_whole(spawn)
 
     def _open(
         self, command: Sequence[str], pass_fds: Sequence[int] = (), *, heading: str = ""
-    ) -> Callable[[], int]:
-        """Start a child process; return a function that waits for it to exit."""
+    ) -> None:
+        """Start a child process, with this heading in its log."""
         with open(self.log, "ab", opener=settings.open_private) as output:
             with contextlib.suppress(OSError):  # the disk is full: it can run all the same
                 output.write(heading.encode())
@@ -130,7 +134,8 @@ class LocalProcess(Launcher):
             fork = self._place.fork
             if fork and (pid := fork(command, variables, output.fileno(), pass_fds)):
                 self.pid, self._started = pid, process_started(pid)
-                return partial(wait_for, pid)
+                self._wait_for_exit = partial(wait_for, pid)
+                return
             process = subprocess.Popen(
                 command,
                 stdin=subprocess.DEVNULL,
@@ -146,94 +151,78 @@ class LocalProcess(Launcher):
             process.kill()
             process.wait()
             raise
-        return process.wait
+        self._wait_for_exit = process.wait
 
     def _attach(self, facts: LaunchedFacts) -> None:
         self.pid, self._started, self.log = facts.pid, facts.started, Path(facts.log)
+        self._returncode = 0  # only a parent learns the real one
+        self._wait_for_exit = partial(_wait_for_non_child, facts.pid, facts.started)
         if is_alive(facts.pid, facts.started):
-            self._watch(lambda: _wait_for_non_child(facts.pid, facts.started))
+            self._watch()
         else:
-            self._end(0)
+            self._note_end()
 
-    def _watch(self, wait: Callable[[], int]) -> None:
-        def follow() -> None:
-            try:
-                self._follow(wait)
-            finally:  # whatever fails here, no waiter may hang
-                self._note_end()
+    def _watch(self) -> None:
+        threading.Thread(
+            target=self._follow, name=f"waits for {self._name}", daemon=True
+        ).start()
 
-        threading.Thread(target=follow, name=f"waits for {self._name}", daemon=True).start()
+    def _follow(self) -> None:
+        """Wait until the process and all its replacements have exited, in a separate thread."""
+        try:
+            while True:
+                began_s = time.monotonic()
+                returncode = self._wait_for_exit()
+                if not self._start_again(returncode, time.monotonic() - began_s):
+                    break
+            self._returncode = returncode
+        finally:  # whatever fails here, no waiter may hang
+            self._note_end()
 
-    def _follow(self, wait: Callable[[], int]) -> None:
-        """Wait for the process to exit, in a separate thread."""
-        self._end(wait())
+    def _start_again(self, returncode: int, lasted_s: float) -> bool:
+        """Call `_replace` if this end was not meant; return whether another process runs."""
+        return False
 
-    def _replace(
-        self,
-        changing: ChangingFacts,
-        start: Callable[[ClusterFacts, str], Callable[[], int] | None],
-        how: str,
-    ) -> Callable[[], int] | None:
-        """Start a replacement, as soon as the system has the resources.
+    def _replace(self, changing: ChangingFacts, start: Restart, how: str) -> bool:
+        """Start a replacement as soon as the system can; return False if none is wanted.
 
         Parameters
         ----------
         changing
             For recording the new process.
-        start
-            Starts it with this heading for its log, and records it in the facts. Returns a
-            function that waits for it to exit; None: do not restart.
         how
             This one has ended.
-
-        Returns
-        -------
-        Callable or None
-            As `start`.
         """
-        backoff = Backoff(RETRY_PAUSE_MIN_S, RETRY_PAUSE_MAX_S)
+        backoff, before = (
+            Backoff(RETRY_PAUSE_MIN_S, RETRY_PAUSE_MAX_S),
+            (self.pid, self._started),
+        )
         while True:
+            is_started = False
             try:
-                wait = self._replace_now(changing, start, how)
-            except OSError as error:  # no disk space or no memory, which is transient
+                with changing() as facts, self._may_start:
+                    if not (facts.is_stopping or self._is_unwanted.is_set()):
+                        is_started = start(facts, f"= {self._name} {how}; {ANOTHER_BEGINS}\n")
+            except (ClusterError, OSError) as error:
+                trouble = error.__cause__ if isinstance(error, ClusterError) else error
+                if not isinstance(trouble, OSError) or isinstance(trouble, FileNotFoundError):
+                    return (
+                        False  # another process has stopped the cluster and removed its files
+                    )
+                if is_started:  # it is not recorded, so no command could stop it
+                    self._kill_session()
+                    self._wait_for_exit()
+                    self.pid, self._started = before
                 logger.warning(
                     "%s %s. It cannot be started again yet; the next attempt follows soon: %s",
-                    *(self._name, how, error),
+                    *(self._name, how, trouble),
                 )
             else:
-                if wait is not None:
+                if is_started:
                     logger.warning("%s %s; started again (pid %d)", self._name, how, self.pid)
-                return wait
+                return is_started
             if self._is_unwanted.wait(backoff.after()):
-                return None
-
-    def _replace_now(
-        self,
-        changing: ChangingFacts,
-        start: Callable[[ClusterFacts, str], Callable[[], int] | None],
-        how: str,
-    ) -> Callable[[], int] | None:
-        before = self.pid, self._started
-        wait: Callable[[], int] | None = None
-        try:
-            with changing() as facts, self._may_start:
-                if not (facts.is_stopping or self._is_unwanted.is_set()):
-                    wait = start(facts, f"= {self._name} {how}; {ANOTHER_BEGINS}\n")
-        except (ClusterError, FileNotFoundError) as error:
-            if isinstance(error.__cause__, OSError):  # the cluster file cannot be read now
-                raise error.__cause__ from None
-            return None  # another process has stopped the cluster and removed its files
-        except OSError:
-            if wait is not None:  # it is not recorded, so no command could stop it
-                self._kill_session()
-                wait()
-                self.pid, self._started = before
-            raise
-        return wait
-
-    def _end(self, returncode: int) -> None:
-        self._returncode = returncode
-        self._note_end()
+                return False
 
     def _kill_group(self) -> None:
         # Already gone, or (macOS) only zombies are left.
@@ -245,34 +234,6 @@ class LocalProcess(Launcher):
         for pid in _session_pids(self.pid):
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.kill(pid, signal.SIGKILL)
-
-
-class Leftovers:
-    """Orphans whose parent was killed. They either exit on their own, or are killed later."""
-
-    def __init__(self) -> None:
-        self._started: dict[int, str] = {}  # by pid
-        self._timers: list[threading.Timer] = []
-
-    def add(self, pids: Iterable[int], linger_s: float) -> None:
-        """Kill these processes after a delay, if they are still running."""
-        found = {pid: started for pid in pids if (started := process_started(pid))}
-        if not found:
-            return
-        self._started |= found
-        timer = threading.Timer(linger_s, _kill, [found])
-        timer.daemon = True
-        self._timers.append(timer)
-        timer.start()
-
-    def kill(self) -> None:
-        """Kill all of them now."""
-        for timer in self._timers:
-            timer.cancel()
-            timer.join()
-        self._timers.clear()
-        _kill(self._started)
-        self._started.clear()
 
 
 class LocalEngines(EngineSet, LocalProcess):
@@ -287,7 +248,9 @@ class LocalEngines(EngineSet, LocalProcess):
     def _configure(self) -> None:
         self._name = f"engine set {self._set_id}"
         self._changing_facts: ChangingFacts | None = None
-        self._leftovers = Leftovers()
+        self._pauses = Backoff()
+        # Orphans of killed supervisors, which exit on their own or are killed by these timers.
+        self._leftovers: list[threading.Timer] = []
 
     @classmethod
     def default_count(cls, launcher_options: Mapping[str, Any]) -> int:
@@ -308,41 +271,39 @@ class LocalEngines(EngineSet, LocalProcess):
         if self.options.restart:
             self._changing_facts = changing_facts
 
-    def _follow(self, wait: Callable[[], int]) -> None:
-        following: Callable[[], int] | None = wait
-        returncode, pauses = 0, Backoff()
-        while following is not None:
-            began_s = time.monotonic()
-            returncode = following()
-            following = None
-            if self._was_killed(returncode):
-                pause_s = pauses.after(time.monotonic() - began_s)
-                following = self._start_again(returncode, pause_s)
-        self._end(returncode)
-
     def _was_killed(self, returncode: int) -> bool:
         """Whether the set ended because a process was killed, and not on request."""
         return returncode < 0
 
-    def _start_again(self, returncode: int, pause_s: float) -> Callable[[], int] | None:
-        """Restart the set after its process was killed; return a function that waits for it."""
-        if self._changing_facts is None or self._is_unwanted.wait(pause_s):
-            return None
+    def _start_again(self, returncode: int, lasted_s: float) -> bool:
+        if self._changing_facts is None or not self._was_killed(returncode):
+            return False
+        if self._is_unwanted.wait(self._pauses.after(lasted_s)):
+            return False
         with contextlib.suppress(OSError):  # no more files can be opened
-            self._leftovers.add(_session_pids(self.pid), self.linger_s)
-        following = self._replace(
-            self._changing_facts, self._open_successor, describe_code(returncode)
-        )
-        if following is None:  # the set was stopped
-            self._leftovers.kill()
-        return following
+            orphans = {pid: process_started(pid) for pid in _session_pids(self.pid)}
+            timer = threading.Timer(self.linger_s, _kill, [orphans])
+            timer.daemon = True
+            timer.start()
+            self._leftovers.append(timer)
+        if self._replace(self._changing_facts, self._open_successor, describe_code(returncode)):
+            return True
+        self._kill_leftovers()  # the set was stopped
+        return False
 
-    def _open_successor(self, facts: ClusterFacts, heading: str) -> Callable[[], int] | None:
+    def _open_successor(self, facts: ClusterFacts, heading: str) -> bool:
         if facts.engine_sets.get(self._set_id) != self.to_facts():
-            return None
-        wait = self._open(self._command(str(self.log.with_suffix(""))), heading=heading)
+            return False
+        self._open(self._command(str(self.log.with_suffix(""))), heading=heading)
         facts.engine_sets[self._set_id] = self.to_facts()
-        return wait
+        return True
+
+    def _kill_leftovers(self) -> None:
+        timers, self._leftovers = self._leftovers, []
+        for timer in timers:
+            timer.cancel()
+            timer.join()
+            _kill(*timer.args)
 
     def _private_variables(self) -> dict[str, str]:
         return as_variables(self.options) | hash_seed_variables()
@@ -368,7 +329,7 @@ class LocalEngines(EngineSet, LocalProcess):
         super().stop(grace_s)
         if was_running:
             self._kill_session()  # an engine that its supervisor could not end
-        self._leftovers.kill()
+        self._kill_leftovers()
 
 
 class LocalWatcher(LocalProcess):
@@ -418,20 +379,18 @@ def _kill(started: Mapping[int, str]) -> None:
 
 def _session_pids(session_id: int) -> list[int]:
     """Return the processes of a session, whose id is the pid of its leader."""
+    if sys.platform == "linux":
+        pids = [int(name) for name in os.listdir("/proc") if name.isdecimal()]
+    else:
+        import psutil
+
+        pids = psutil.pids()
     found: list[int] = []
-    for pid in _all_pids():
+    for pid in pids:
         with contextlib.suppress(ProcessLookupError, PermissionError):
             if os.getsid(pid) == session_id:
                 found.append(pid)
     return found
-
-
-def _all_pids() -> list[int]:
-    if sys.platform == "linux":
-        return [int(name) for name in os.listdir("/proc") if name.isdecimal()]
-    import psutil
-
-    return psutil.pids()
 
 
 def keep_previous(log: Path) -> None:

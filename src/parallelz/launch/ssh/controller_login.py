@@ -42,6 +42,7 @@ from parallelz.launch.ssh.engines import (
 )
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.system.backoff import Backoff
+from parallelz.system.calls import signal_pipe
 from parallelz.transport import remote_controller as remote
 from parallelz.transport.remote_controller import Lines, StartOrder
 from parallelz.transport.security import (
@@ -93,42 +94,27 @@ class ControllerKeeper:
 
     Parameters
     ----------
-    order
-        What to start first.
     options
         The host, and how to start the controller there.
-    profile_dir
-        Directory for the connection files.
-    socket_path
-        The socket file on this host that leads to the controller.
+    args
+        From `controller_parser`.
     """
 
-    def __init__(
-        self,
-        order: StartOrder,
-        options: SSHControllerOptions,
-        profile_dir: Path,
-        socket_path: str,
-        *,
-        ready_fd: int | None,
-        parent_pid: int | None,
-    ) -> None:
-        self._order = order
+    def __init__(self, options: SSHControllerOptions, args: argparse.Namespace) -> None:
+        self._order = _order(args, options)
         self._options = options
-        self._profile_dir = profile_dir
-        self._socket_path = socket_path
-        self._ready_fd = ready_fd
-        self._parent_pid = parent_pid
-        self._was_ready = order.resume
+        self._profile_dir: Path = args.profile_dir
+        self._socket_path = (
+            f"{args.socket_dir}/controller.sock"  # which leads to the controller
+        )
+        self._ready_fd: int | None = args.ready_fd
+        self._parent_pid: int | None = args.parent_pid
+        self._was_ready: bool = args.resume
         self._is_ending = False
         self._cannot_be_used = False
         self._give_up_s = 0.0
         self._process: subprocess.Popen[bytes] | None = None
-        self._waking, writing = os.pipe()
-        os.set_blocking(writing, False)
-        signal.set_wakeup_fd(writing)
-        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGCHLD):
-            signal.signal(number, lambda number, frame: None)  # only the wake-up byte is needed
+        self._waking = signal_pipe(signal.SIGTERM, signal.SIGINT, signal.SIGCHLD)
 
     def run(self) -> int:
         """Log in, again if necessary, until the controller ends; return the exit status."""
@@ -155,7 +141,9 @@ class ControllerKeeper:
             logger.warning(
                 "! %s: the login %s; logging in again", self._options.host, describe_code(code)
             )
-            self._pause(pause_s)
+            until_s = time.monotonic() + pause_s
+            while not self._is_ending and (left_s := until_s - time.monotonic()) > 0:
+                self._wait(left_s)
             if self._is_ending:
                 return 0
 
@@ -204,12 +192,6 @@ class ControllerKeeper:
                 pipe.close()  # type: ignore[union-attr]
         self._process = None
         return code
-
-    def _pause(self, pause_s: float) -> None:
-        """Pause before the next login, but react to signals."""
-        until_s = time.monotonic() + pause_s
-        while not self._is_ending and (left_s := until_s - time.monotonic()) > 0:
-            self._wait(left_s)
 
     def _wait(self, timeout_s: float, answers: Lines | None = None) -> Lines | None:
         """Wait for signals and answers, and handle them; return `answers` unless it ended."""
@@ -303,16 +285,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         cluster_file.join_launched(profile_dir, args.cluster_id, **which, launcher="ssh")
         told = msgspec.json.decode(os.environ.pop(LAUNCHER_VARIABLE))
-        options = SSHController.check(told)
-        keeper = ControllerKeeper(
-            _order(args, options),
-            options,
-            profile_dir,
-            f"{args.socket_dir}/controller.sock",
-            ready_fd=args.ready_fd,
-            parent_pid=args.parent_pid,
-        )
-        code = keeper.run()
+        code = ControllerKeeper(SSHController.check(told), args).run()
         is_orderly = code == 0
         return code
     except ParallelzError as error:

@@ -16,7 +16,6 @@ import shutil
 import signal
 import sys
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 from typing import Annotated, Any, NamedTuple, NoReturn
 
 import msgspec
@@ -327,8 +326,3 @@ def describe_login(code: int) -> str:
     'was killed by signal 9 (SIGKILL)'
     """
     return describe_code(128 - code if 128 < code < SSH_FAILED else code)
-
-
-def log_of(log_dir: Path, host: str) -> Path:
-    """Return the log that receives all output of a host."""
-    return log_dir / f"{host.replace('/', '_')}.log"

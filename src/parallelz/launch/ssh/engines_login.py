@@ -42,13 +42,13 @@ from parallelz.launch.ssh.engines import (
     SSHOptions,
     chosen_hosts,
     describe_login,
-    log_of,
     remote_command,
     server_of,
 )
 from parallelz.options.option import from_arguments
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.system.backoff import PAUSE_MAX_S, Backoff
+from parallelz.system.calls import signal_pipe
 from parallelz.transport.security import read_connection_file
 from parallelz.transport.sockets import host_id
 from parallelz.transport.tunnel import target_of, through
@@ -77,13 +77,6 @@ class Login(NamedTuple):
                 return LOGGED_IN.encode() in file.read(SEARCHED_BYTES)
         except OSError:  # the log was removed
             return False
-
-
-class Retry(NamedTuple):
-    """When to log in to a host again."""
-
-    host: HostEngines
-    due_s: float
 
 
 def tunnelled(info: ConnectionInfo, path: str) -> tuple[str, ConnectionInfo]:
@@ -115,7 +108,7 @@ class EnginesKeeper:
         self._engine_options = engine_options
         self._log_dir = log_dir
         self._logins: list[Login] = []
-        self._retries: list[Retry] = []
+        self._retries: dict[HostEngines, float] = {}  # when to log in again
         self._backoffs: dict[str, Backoff] = {}  # by host
         self._reached: set[str] = set()  # hosts where a login has succeeded
         self._exit_code = 0
@@ -124,11 +117,7 @@ class EnginesKeeper:
 
     def run(self, hosts: Sequence[HostEngines], parent_pid: int | None) -> int:
         """Start engines on these hosts, and wait for their end; return the exit status."""
-        reading, writing = os.pipe()
-        os.set_blocking(writing, False)
-        signal.set_wakeup_fd(writing)
-        for number in (signal.SIGTERM, signal.SIGCHLD, STOPPED_BY, *PASSED_ON):
-            signal.signal(number, _do_nothing)  # only the wake-up byte is needed
+        reading = signal_pipe(signal.SIGTERM, signal.SIGCHLD, STOPPED_BY, *PASSED_ON)
         for host in hosts:
             self._start(host)
         while self._logins or self._retries:
@@ -157,7 +146,7 @@ class EnginesKeeper:
         command = server.command(*options)
         remote, first = remote_command(self._options, host, self._engine_options, socket_path)
         command.append(remote)
-        log = log_of(self._log_dir, host.host)
+        log = self._log_dir / f"{host.host.replace('/', '_')}.log"
         with open(log, "ab", opener=settings.open_private) as output:
             log_start = output.tell()
             process = subprocess.Popen(
@@ -171,10 +160,9 @@ class EnginesKeeper:
         if number == signal.SIGTERM:
             self._end("received SIGTERM")
         elif number != signal.SIGCHLD and not self._is_ending:  # then the inputs are closed
-            signum = int(signal.SIGSTOP if number == STOPPED_BY else number)
-            order = msgspec.json.encode({"signum": signum}) + b"\n"
+            signum = signal.SIGSTOP if number == STOPPED_BY else number
             for login in self._logins:
-                _write(login.process, order)
+                _write(login.process, bytes([signum]))
 
     def _end(self, reason: str) -> None:
         if not self._is_ending:
@@ -209,7 +197,7 @@ class EnginesKeeper:
             return
         now_s = time.monotonic()
         pause_s = self._backoffs.setdefault(name, Backoff()).after(now_s - login.started_s)
-        self._retries.append(Retry(login.host, now_s + pause_s))
+        self._retries[login.host] = now_s + pause_s
         logger.warning("= %s; logging in again in %g s", story, pause_s)
 
     def _should_retry(self, login: Login, code: int) -> bool:
@@ -221,15 +209,15 @@ class EnginesKeeper:
 
     def _retry_due_logins(self) -> None:
         now_s = time.monotonic()
-        for each in [each for each in self._retries if each.due_s <= now_s]:
-            self._retries.remove(each)
+        for host in [host for host, due_s in self._retries.items() if due_s <= now_s]:
+            del self._retries[host]
             try:
-                self._start(each.host)
+                self._start(host)
             except OSError as error:  # such as a full disk, which may pass
                 logger.warning(
-                    "= cannot log in to %s now, trying again later: %s", each.host.host, error
+                    "= cannot log in to %s now, trying again later: %s", host.host, error
                 )
-                self._retries.append(Retry(each.host, now_s + PAUSE_MAX_S))
+                self._retries[host] = now_s + PAUSE_MAX_S
 
 
 def _write(process: subprocess.Popen[bytes], line: bytes) -> None:
@@ -245,10 +233,6 @@ def _close_input(process: subprocess.Popen[bytes]) -> None:
     assert process.stdin is not None
     with contextlib.suppress(BrokenPipeError):
         process.stdin.close()
-
-
-def _do_nothing(number: int, frame: object) -> None:
-    pass
 
 
 def main(argv: Sequence[str] | None = None) -> int:
