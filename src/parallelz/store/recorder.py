@@ -365,6 +365,8 @@ class Recorder:
         if not entry_count:
             self._folding.clear()
             return False
+        if self._folding.is_busy:  # in the same pause, and not in the midst of the next map
+            self._cull_s = -math.inf
         self._folding.folded(entry_count)
         self._lose(bad)
         return True
