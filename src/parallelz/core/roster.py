@@ -450,8 +450,10 @@ class Roster:
             if engine.placed:
                 takers, least_s = engine_count, credit_s / credit.PARTS_MAX
             count = min(count, credit.part_count(task_s, waiting_count, takers, least_s))
-        is_full = count >= room_count and (batch.count > 1 or credit_s > PREFETCH_S)
-        engine.credit_s = credit_s * credit.LOW_WATER if is_full else credit_s
+            if batch.count < credit.REST_FACTOR * count:
+                count = min(batch.count, PLACED_COUNT_MAX - engine.placed.count)
+        is_stock = batch.count > 1 or credit_s > PREFETCH_S
+        engine.credit_s = credit_s * credit.LOW_WATER if is_stock else credit_s
         return count
 
     def overtaken_by(self, batch: Batch, now_s: float) -> list[Engine]:

@@ -532,6 +532,8 @@ class Engine:
     def _run_between(self) -> None:
         while self._between:
             self._between.pop(0)()
+            if self._batch_runner is not None:
+                self._batch_runner.is_prepared = False
 
     def _clear(self, request_key: str) -> None:
         self._main.clear()

@@ -16,7 +16,7 @@ from parallelz.serialize import payload
 from parallelz.serialize.by_value.class_cache import prefix_in
 from parallelz.serialize.item_pickler import PLAIN_START, SMALL_BYTES_MAX, start_of_arrays
 from parallelz.serialize.payload import NUMPY_MARK, PLAIN
-from parallelz.serialize.reducers.arrays import has_bare_array, with_fixed_arrays
+from parallelz.serialize.reducers.arrays import with_fixed_arrays
 from parallelz.serialize.references import may_mention_reference
 from parallelz.system.signal_errors import pass_on_signal_error
 
@@ -105,8 +105,7 @@ def _call_in(item: Buffer) -> object:
     pickled, buffers = payload.pickle_in(*payload_of(item))
     if may_mention_reference(bytes(pickled)):
         return None
-    call = pickle.loads(pickled, buffers=buffers)
-    return with_fixed_arrays(call) if call[2] or has_bare_array(call[1]) else call
+    return payload.load_parts(pickled, buffers)
 
 
 def _each_alike(start: bytes, items: Sequence[bytes]) -> Iterator[Any]:

@@ -72,6 +72,7 @@ _RAW, _ARRAYS, _OTHERS = 1, 2, 4  # kinds of things in an object, see `_survey`
 NUMPY_MARK = b"numpy"  # occurs in every small pickle with a writable array
 SIMPLE_TYPES = frozenset([type(None), bool, int, float, str])
 """Types whose objects contain nothing special."""
+_is_read_only = operator.attrgetter("readonly")
 _SEARCHED_TYPES = frozenset([tuple, list, dict])
 _SEARCHED_LENGTH_MAX = 64
 _COMPARED_BYTES = 64 * 1024  # per step, so that the copy stays in the processor's cache
@@ -261,9 +262,18 @@ def load(data: bytes, frames: Sequence[Buffer] = (), *, are_ours: bool = False) 
             loaded = pickle.loads(own)
         has_arrays = data[1] != PLAIN_PROTOCOL and data.find(NUMPY_MARK) >= 0
         return with_fixed_arrays(loaded) if has_arrays else loaded
-    pickled, buffers = pickle_in(data, frames, are_ours=are_ours)
+    return load_parts(*pickle_in(data, frames, are_ours=are_ours))
+
+
+def load_parts(pickled: Frame, buffers: list[memoryview]) -> object:
+    """Unpickle what `pickle_in` has returned."""
     loaded = pickle.loads(pickled, buffers=buffers)
-    return loaded if pickled[1] == PLAIN_PROTOCOL else with_fixed_arrays(loaded)
+    has_writable = pickled[1] != PLAIN_PROTOCOL and (
+        len(pickled) >= INLINE_BYTES_MAX
+        or not all(map(_is_read_only, buffers))
+        or bytes(pickled).find(NUMPY_MARK) >= 0
+    )
+    return with_fixed_arrays(loaded) if has_writable else loaded
 
 
 def pickle_in(

@@ -110,10 +110,16 @@ class Placed:
 
     def append(self, data: bytes | Sequence[Frame]) -> int:
         """Write at the `end`, and return the new one; 0 if there is no room."""
-        parts = (data,) if isinstance(data, bytes) else data
-        segment, end = self.segment, self.end + sum(map(len, parts))
+        segment, start = self.segment, self.end
+        end = start + (len(data) if type(data) is bytes else sum(map(len, data)))  # type: ignore[arg-type]
+        if end > segment.nbytes:
+            return 0
         try:
-            if end > segment.nbytes or write_parts(segment.fd, parts, self.end) < end:
+            if type(data) is bytes:
+                is_whole = start + os.pwrite(segment.fd, data, start) == end
+            else:
+                is_whole = write_parts(segment.fd, data, start) == end  # type: ignore[arg-type]
+            if not is_whole:
                 return 0
         except OSError:
             return 0

@@ -1,9 +1,9 @@
 """Runs the tasks of a batch one after another, with minimal overhead per task.
 
 A task of a map may take less than a microsecond, and what `Engine` and `Runner` do around a
-single task takes several. So the first task of each turn goes through `Runner`, which prepares
-the function, and the others call the function directly. `Runner` also reports all tasks that
-fail, print something, or return what `ItemPickler` leaves to it.
+single task takes several. So only the first task goes through `Runner`, which prepares the
+function, and those that follow it call the function directly. `Runner` also reports all tasks
+that fail, print something, or return what `ItemPickler` leaves to it.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from __future__ import annotations
 import pickle
 import time
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice, repeat
+from itertools import repeat
 from typing import Any, NamedTuple
 
 from parallelz.engine.crash_log.log import CrashLog, Series, slot_of
@@ -32,7 +32,6 @@ from parallelz.serialize.writable_arrays import WRITABLE, writable_arguments
 from parallelz.transport.pool import Placed
 
 TURN_COUNT_MIN = 256  # a turn prepares for so many tasks, or for more after a long one
-CELL_MIN, CELL_MAX = -(2**63), 2**63 - 1
 PICKLER_AGE_S = 1.0  # then it forgets classes that later results may not need
 
 
@@ -51,7 +50,7 @@ def _is_large(pickled: Pickled | None) -> bool:
 
 def _is_number(value: Any) -> bool:  # noqa: ANN401 - any result
     """Return whether a result fits into a column."""
-    return type(value) is float or (type(value) is int and CELL_MIN <= value <= CELL_MAX)
+    return type(value) is float or (type(value) is int and value.bit_length() < 64)
 
 
 def _no_room(pickled: Pickled) -> int:
@@ -92,6 +91,8 @@ class BatchRunner:
     ----------
     was_idle
         See `flush_interval.period_s`. The engine sets it.
+    is_prepared
+        Whether the function of the last turn is still ready to be called. The engine resets it.
     """
 
     def __init__(
@@ -111,7 +112,8 @@ class BatchRunner:
         self.was_idle = True
         self._pickler = ItemPickler(has_head=True)
         self._reset_s = 0.0  # when the pickler was reset
-        self._ended = (0, 0)  # the function of the last turn, and its last start
+        self._ended: tuple[object, ...] = ()  # the last turn: client, function, last start
+        self.is_prepared = False
         self._count = 0  # of the tasks of the last turn
         self._expected: Sequence[int] = ()  # the numbers of the tasks of this turn
         self._first_start = 0  # and the number of its first start
@@ -165,19 +167,23 @@ class BatchRunner:
         task = batch.task(first, is_loaded=False)  # is changed into each task in turn
         self._expected = left[: self._started.expect(batch.session_id, left)]
         self._is_kept = self._kept is not None and self._kept.is_required(task)
-        self._prepare_pickler(batch)
-        self._runner.is_disturbed = False
         before_count = self._started.count
+        goes_on = self._ended == (batch.session_id, id(batch.function), before_count)
+        self._prepare_pickler(goes_on=goes_on)
+        is_quick = goes_on and self.is_prepared
+        calls = self._quick_calls(batch, first, period_s) if is_quick else _NOT_LOADED
+        self._runner.is_disturbed = False
         self._first_start = before_count + 1
         output.begin(task)
         output.is_touched = output.is_used
         began_s = time.monotonic()
-        number, outcome = self._run_each(batch, task, period_s)
+        number, outcome = self._run_each(batch, task, period_s, *calls)
         self._results.begin(None)  # so that the series holds no shared memory
         end_streams()
         self._pickler.release()
-        self._ended = (id(batch.function), number)
+        self._ended = (batch.session_id, id(batch.function), number)
         self._count = number - before_count
+        self.is_prepared = outcome is None and self._count > 0
         self._task_s = (time.monotonic() - began_s) / max(self._count, 1)
         if outcome is None:
             output.pause()
@@ -185,37 +191,36 @@ class BatchRunner:
         task.start += self._count - 1
         return LastTask(task, number, outcome)
 
-    def _prepare_pickler(self, batch: QueuedBatch) -> None:
+    def _prepare_pickler(self, *, goes_on: bool) -> None:
         """Keep what the pickler has learned if this turn continues the last one.
 
         Learning takes as long as pickling several tables. Classes of the program are always
         pickled again, because tasks may have changed them.
         """
         now_s = time.monotonic()
-        if (
-            self._pickler.classes
-            or self._ended != (id(batch.function), self._started.count)
-            or now_s - self._reset_s > PICKLER_AGE_S
-        ):
+        if self._pickler.classes or not goes_on or now_s - self._reset_s > PICKLER_AGE_S:
             self._pickler.reset()
             self._reset_s = now_s
 
     def _run_each(  # noqa: C901, PLR0912 - each further call would slow down all tasks
-        self, batch: QueuedBatch, task: QueuedTask, period_s: float
+        self,
+        batch: QueuedBatch,
+        task: QueuedTask,
+        period_s: float,
+        function: Any,  # noqa: ANN401 - with `calls`, from `_quick_calls`
+        calls: Iterator[Loaded],
     ) -> tuple[int, Outcome | None]:
         """Return the number of the last start, and its outcome unless that is in a series."""
         runner, pickler, log, clock = self._runner, self._pickler, self._started, time.time
         counters, write, times_s, dump = log.counters, log.write, log.completed_s, pickler.dump
-        numbers, after_task, is_kept = batch.numbers, runner.after_task, self._is_kept
-        function, calls = _NOT_LOADED
+        after_task, is_kept = runner.after_task, self._is_kept
         series, head, kind, cells, append, position, limit = _NO_SERIES
         number, slot = log.count, slot_of(log.count + 1)
         began_s = started_s = clock()
         end_s = began_s + period_s
         data: Any
-        for place in islice(batch.places, len(self._expected)):
+        for task.number, place in zip(self._expected, batch.places, strict=False):
             counters[0] = number = number + 1
-            task.number = numbers[place]
             try:
                 try:
                     runner.running = task
@@ -227,13 +232,13 @@ class BatchRunner:
                         value = self._call(batch, task, place, function, loaded)
                     if runner.is_disturbed:
                         return number, runner.succeed(task, value, started_s)
-                    if type(value) is kind and (kind is float or CELL_MIN <= value <= CELL_MAX):
+                    if type(value) is kind and (kind is float or value.bit_length() < 64):
                         data = None
                     elif (data := dump(value)) is None:
                         return number, runner.succeed(task, value, started_s)
                     elif pickler.head is not head:
                         append, limit = _no_room, 0
-                    for each in after_task:
+                    for each in after_task or ():
                         each()
                     runner.running = None
                 except BaseException as error:  # noqa: BLE001 - the user's code may raise SystemExit
@@ -249,7 +254,7 @@ class BatchRunner:
             elif end := append(data):
                 cells[slot] = end
             else:
-                if series is None:
+                if series is None and function is None:
                     function, calls = self._quick_calls(batch, place + 1, period_s)
                 writing = self._begin(batch, number, started_s, value, data)
                 series, head, kind, cells, append, position, limit = writing
@@ -297,8 +302,7 @@ class BatchRunner:
     ) -> tuple[Any, Iterator[Loaded]]:
         """Return the function if it can be called directly, and the calls from `place` on."""
         defined = batch.function
-        function = None if defined is None or defined.has_parts else defined.reusable
-        if function is None:
+        if defined is None or defined.has_parts or (function := defined.reusable) is None:
             return _NOT_LOADED
         expected_count = int(period_s / max(self._task_s, 1e-6)) + 1  # in this turn
         group_count = min(max(expected_count, 4), GROUP_COUNT)
