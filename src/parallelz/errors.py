@@ -31,6 +31,7 @@ A wait that takes too long raises the built-in `TimeoutError`. You can pickle al
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import functools
 import os
@@ -38,8 +39,8 @@ import sys
 import types
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from traceback import TracebackException
-from typing import ClassVar, NamedTuple, NoReturn, Self, TypeVar
+from traceback import TracebackException, walk_tb
+from typing import Any, ClassVar, NamedTuple, NoReturn, Self, TypeVar, cast
 
 from parallelz.ipython_shell import with_names_of_cells
 
@@ -315,7 +316,7 @@ class CompositeError(RemoteError, ExceptionGroup[Exception]):
 
     def __init__(self, message: str, elist: Sequence[Failure | Exception]) -> None:
         self.failures = _flattened(elist)
-        self.elist = [_failure_of(failure) for failure in self.failures]
+        self.elist = [*map(Failure.of, self.failures)]
         super().__init__("CompositeError", message, self.elist[0].traceback)
         self.args = tuple(entry.ename for entry in self.elist)
         self.__notes__ = []  # Python shows the failures themselves, with their notes
@@ -325,10 +326,7 @@ class CompositeError(RemoteError, ExceptionGroup[Exception]):
         return CompositeError(self.message, excs)
 
     def __str__(self) -> str:
-        lines = [
-            f"{_place(entry.engine_info)} {entry.ename}: {entry.evalue}"
-            for entry in self.elist[: self.tb_limit]
-        ]
+        lines = [f"{_place(e.engine_info)} {e.summary}" for e in self.elist[: self.tb_limit]]
         more_count = len(self.elist) - len(lines)
         if more_count:
             lines.append(f".... {more_count} more exceptions ...")
@@ -343,10 +341,8 @@ class CompositeError(RemoteError, ExceptionGroup[Exception]):
     def render_traceback(self, excid: int | None = None) -> list[str]:
         """Return the traceback of failure number `excid` as lines; None: those of the first."""
         if excid is not None:
-            return _lines_of(self._entry(excid), self.failures[excid])
-        lines: list[str] = []
-        for entry, failure in zip(self.elist[: self.tb_limit], self.failures, strict=False):
-            lines += [*_lines_of(entry, failure), ""]
+            return _lines_of(self._failure(excid))
+        lines = [line for e in self.failures[: self.tb_limit] for line in (*_lines_of(e), "")]
         more_count = len(self.elist) - self.tb_limit
         if more_count > 0:
             lines.append(f"... {more_count} more exceptions ...")
@@ -360,8 +356,7 @@ class CompositeError(RemoteError, ExceptionGroup[Exception]):
 
     def raise_exception(self, excid: int = 0) -> NoReturn:
         """Raise failure number `excid`; IndexError if there is none."""
-        self._entry(excid)
-        failure = self.failures[excid]
+        failure = self._failure(excid)
         behind = failure.__context__
         try:
             # Without this error behind it, which shows the same traceback.
@@ -369,9 +364,9 @@ class CompositeError(RemoteError, ExceptionGroup[Exception]):
         finally:
             failure.__context__ = behind
 
-    def _entry(self, excid: int) -> Failure:
+    def _failure(self, excid: int) -> Exception:
         try:
-            return self.elist[excid]
+            return self.failures[excid]
         except IndexError:
             raise IndexError(f"an exception with index {excid} does not exist") from None
 
@@ -409,6 +404,23 @@ class Failure(NamedTuple):
     evalue: str
     traceback: str
     engine_info: dict[str, object] | None
+
+    @classmethod
+    def of(cls, error: Exception) -> Self:
+        """Return the entry for any exception."""
+        if isinstance(error, RemoteError):
+            return cls(error.ename, error.evalue, error.traceback, error.engine_info)
+        return cls(type(error).__name__, str(error), "", None)
+
+    @property
+    def summary(self) -> str:
+        """The name of the error and its message."""
+        return f"{self.ename}: {self.evalue}"
+
+    @property
+    def frames(self) -> tuple[str, ...]:
+        """The lines of the traceback that failures at the same place have in common."""
+        return tuple(line for line in self.traceback.splitlines() if line.startswith("  "))
 
 
 def collect_exceptions(results: Sequence[R] | Mapping[object, R], method: str) -> object:
@@ -497,12 +509,14 @@ def remote_error(
     error = RemoteError(ename, evalue, traceback, engine_info)
     if state is not None:
         for kind in _catchable(state.original):
-            like = state._replace(original=kind)
-            try:
-                error = _remote_error_like(like, ename, evalue, traceback, engine_info)
+            with contextlib.suppress(Exception):  # the class is final, or its own code fails
+                if kind is CompositeError:
+                    like: Any = CompositeError(*state.args)  # type: ignore[arg-type]
+                else:
+                    like = _instance_of(_derive(RemoteError, cast("type", kind)), state)
+                like._set_fields(ename, evalue, traceback, engine_info)
+                error = like
                 break
-            except Exception:  # noqa: BLE001 - the class is final, or its own code fails
-                continue
         if state.cause is not None:
             error.__cause__ = remote_error(*state.cause, engine_info=engine_info)
         elif state.context is not None:
@@ -519,23 +533,6 @@ def _catchable(original: type[BaseException]) -> Iterator[type[Exception]]:
         for base in original.__mro__[1:]:
             if issubclass(base, Exception) and not issubclass(RemoteError, base):
                 yield base
-
-
-def _remote_error_like(
-    state: ExceptionState,
-    ename: str,
-    evalue: str,
-    traceback: str,
-    engine_info: Mapping[str, object] | None,
-) -> RemoteError:
-    if state.original is CompositeError:
-        composite = CompositeError(*state.args)  # type: ignore[arg-type]
-        composite._set_fields(ename, evalue, traceback, engine_info)
-        return composite
-    error = _instance_of(_derive(state.original), state)
-    assert isinstance(error, RemoteError)
-    error._set_fields(ename, evalue, traceback, engine_info)
-    return error
 
 
 def as_original(error: Exception) -> Exception:
@@ -566,16 +563,14 @@ def _instance_of(kind: type[Exception], state: ExceptionState) -> Exception:
 
 
 @functools.lru_cache(maxsize=256)
-def _derive(original: type) -> type:
-    if issubclass(original, RemoteError):
+def _derive(base: type, original: type) -> type:
+    """Return a class that has the name of `base`, and derives from both."""
+    if issubclass(original, base):
         return original
-    namespace = {
-        "__module__": __name__,
-        "__doc__": RemoteError.__doc__,
-        "_original": original,
-    }
+    namespace = {"__module__": __name__, "__doc__": base.__doc__}
+    own = {"_original": original} if base is RemoteError else {}
     return types.new_class(
-        "RemoteError", (RemoteError, original), exec_body=lambda body: body.update(namespace)
+        base.__name__, (base, original), {}, lambda body: body.update(namespace, **own)
     )
 
 
@@ -595,8 +590,7 @@ def _for_display(failures: Sequence[Exception]) -> list[Exception]:
     seen: set[tuple[str, ...]] = set()
     for index, failure in enumerate(failures[:GROUP_WIDTH]):
         if isinstance(failure, RemoteError) and failure.traceback:
-            lines = failure.traceback.splitlines()
-            frames = tuple(line for line in lines if line.startswith("  "))
+            frames = Failure.of(failure).frames
             if frames in seen:
                 shown[index] = copy.copy(failure)
                 shown[index].__notes__ = _added_notes(failure)
@@ -615,24 +609,10 @@ def _composite_like(failures: Sequence[Exception]) -> type[CompositeError]:
         and not issubclass(kind, RemoteError)
     ]
     for kind in common:
-        derived = _derive_composite(kind)
-        if derived is not None:
-            return derived
+        # A metaclass of the user's may object, or the objects are too different in C.
+        with contextlib.suppress(Exception):
+            return _derive(CompositeError, kind)
     return CompositeError
-
-
-@functools.lru_cache(maxsize=256)
-def _derive_composite(common: type) -> type[CompositeError] | None:
-    """Return a `CompositeError` that derives from `common`; None if Python forbids it."""
-    namespace = {"__module__": __name__, "__doc__": CompositeError.__doc__}
-    try:
-        return types.new_class(
-            "CompositeError",
-            (CompositeError, common),
-            exec_body=lambda body: body.update(namespace),
-        )
-    except Exception:  # noqa: BLE001 - a metaclass of the user's; or objects too different in C
-        return None
 
 
 def _place(engine_info: Mapping[str, object] | None) -> str:
@@ -641,14 +621,9 @@ def _place(engine_info: Mapping[str, object] | None) -> str:
     return f"[{engine_info.get('engine_id', '?')}:{engine_info.get('method', 'apply')}]"
 
 
-def _failure_of(error: Exception) -> Failure:
-    if isinstance(error, RemoteError):
-        return Failure(error.ename, error.evalue, error.traceback, error.engine_info)
-    return Failure(type(error).__name__, str(error), "", None)
-
-
-def _lines_of(entry: Failure, failure: Exception) -> list[str]:
-    text = entry.traceback or f"{entry.ename}: {entry.evalue}"
+def _lines_of(failure: Exception) -> list[str]:
+    entry = Failure.of(failure)
+    text = entry.traceback or entry.summary
     return [f"{_place(entry.engine_info)}:", *text.splitlines(), *_added_notes(failure)]
 
 
@@ -669,11 +644,7 @@ def rendered_traceback(error: BaseException) -> list[str]:
 
 def has_our_frames(trace: types.TracebackType | None) -> bool:
     """Return whether code of parallelz was running when an error was raised."""
-    while trace is not None:
-        if trace.tb_frame.f_code.co_filename.startswith(PACKAGE_DIR):
-            return True
-        trace = trace.tb_next
-    return False
+    return any(frame.f_code.co_filename.startswith(PACKAGE_DIR) for frame, _ in walk_tb(trace))
 
 
 def _leave_out_ours(report: TracebackException) -> None:

@@ -202,7 +202,7 @@ def _has_count(connection: Connection, n: int, timeout_s: float | None) -> bool:
 
 def _show_arrivals(connection: Connection, n: int, timeout_s: float | None) -> None:
     until_s = deadline_of(timeout_s)
-    from parallelz.client.results.progress.bars import Bar  # may take longer than the timeout
+    from parallelz.client.results.progress import Bar  # may take longer than the timeout
 
     with Bar(n, "engine") as bar:
         bar.update(min(len(connection.ledger.engines), n))

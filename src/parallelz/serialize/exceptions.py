@@ -12,7 +12,7 @@ import builtins
 import re
 import traceback
 from collections.abc import Collection, Mapping, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from parallelz import errors
 from parallelz.errors import (
@@ -138,12 +138,10 @@ class FailedItem(NamedTuple):
             )
         return cls(info, pickled)
 
-    def rebuild(
-        self, engine: EngineId, *, method: str = "map", host: str = "", pid: int = 0
-    ) -> RemoteError | TaskAborted:
+    def rebuild(self, engine: EngineId, **where: Any) -> RemoteError | TaskAborted:  # noqa: ANN401
         """Return the exception; see the function `rebuild`."""
         data, frames = self.payload or (b"", ())
-        return rebuild(self.error, data, frames, engine, method=method, host=host, pid=pid)
+        return rebuild(self.error, data, frames, engine, **where)
 
 
 def _trim(

@@ -4,24 +4,13 @@ from __future__ import annotations
 
 import functools
 import sys
-from types import (
-    CodeType,
-    FunctionType,
-    ModuleType,
-)
+from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from cloudpickle import list_registry_pickle_by_value
 
 from parallelz.serialize.bytecode import facts_of
-from parallelz.serialize.reducers.table import (
-    MAIN_MODULES,
-)
-
-
-def is_any_by_value() -> bool:
-    """Return whether the user has registered any module to go by value."""
-    return bool(list_registry_pickle_by_value())
+from parallelz.serialize.reducers.table import MAIN_MODULES
 
 
 def goes_by_value(module_name: str | None) -> bool:

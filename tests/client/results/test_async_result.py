@@ -24,7 +24,7 @@ from parallelz import (
     RemoteError,
     TaskAborted,
 )
-from parallelz.client.results.progress import bars
+from parallelz.client.results import progress
 
 
 def add(x: int, y: int) -> int:
@@ -383,8 +383,8 @@ def test_a_progress_bar_writes_few_lines_where_there_is_no_terminal(
     lv.map_async(str, range(4)).wait_interactive(0.01, timeout=0.5)
     lines = capsys.readouterr().err.splitlines()
     assert ["0/4" in line for line in lines] == [True, True]  # at the start and at the end
-    monkeypatch.setattr(bars, "LINE_PERIOD_S", 0.0)
-    with bars.Bar(3, "task") as bar:
+    monkeypatch.setattr(progress, "LINE_PERIOD_S", 0.0)
+    with progress.Bar(3, "task") as bar:
         for _ in range(3):
             bar.update(1)
     shown = re.findall(r"\d/3", capsys.readouterr().err)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import warnings
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol
+from typing import Any, cast
 
 from parallelz.client.views.direct import DirectView
 from parallelz.ipython_shell import running_shell
@@ -14,14 +14,7 @@ Shell = Any
 """The shell of IPython, whose module is slow to import."""
 
 
-class ViewMaker(Protocol):
-    """The part of a client that the magics use."""
-
-    def direct_view(self, targets: str = "all", **flags: object) -> DirectView:
-        """Return a new view."""
-
-
-FindClients = Callable[[], Sequence[ViewMaker]]
+FindClients = Callable[[], Sequence[Any]]
 """Returns the open clients of this process."""
 
 
@@ -65,7 +58,7 @@ def register(shell: Shell, find_view: Callable[[], DirectView], suffix: str) -> 
     show_users_lines(shell)
 
 
-def _view_of_first(shell: Shell, clients: Sequence[ViewMaker]) -> DirectView:
+def _view_of_first(shell: Shell, clients: Sequence[Any]) -> DirectView:
     """Return a view of all engines of the first client that the user has a name for.
 
     A client whose name was given to another one may stay open for a while.
@@ -80,4 +73,4 @@ def _view_of_first(shell: Shell, clients: Sequence[ViewMaker]) -> DirectView:
     names = shell.user_ns.items()
     named = {id(value) for name, value in names if not name.startswith("_")}
     chosen = next((client for client in clients if id(client) in named), clients[0])
-    return chosen.direct_view(block=True)
+    return cast("DirectView", chosen.direct_view(block=True))

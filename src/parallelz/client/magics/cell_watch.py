@@ -11,14 +11,14 @@ from parallelz.client.magics.cell_output import (
     TerminalOutput,
     ranges_text,
 )
-from parallelz.client.magics.failure_report import FailureReport
+from parallelz.client.magics.error_display import FailureReport
 from parallelz.client.magics.options import NO_SIGNAL, CellOptions
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.debugger import debug_stopped
 from parallelz.client.results.output.reader import OutputReader
 from parallelz.client.views.direct import DirectView
 from parallelz.errors import AlreadyDisplayedError, CompositeError, RemoteError, failure_count
-from parallelz.ipython_shell import is_notebook
+from parallelz.ipython_shell import is_notebook, running_shell
 from parallelz.options.values import signal_name
 
 POLL_PERIOD_S = 0.05
@@ -38,17 +38,13 @@ class CellWatch:
     ----------
     view
         The engines that run the cell.
-    has_colours
-        Whether to show errors in colour.
     """
 
-    def __init__(
-        self, result: AsyncResult, view: DirectView, options: CellOptions, *, has_colours: bool
-    ) -> None:
+    def __init__(self, result: AsyncResult, view: DirectView, options: CellOptions) -> None:
         self._result = result
         self._view = view
         self._options = options
-        self._report = FailureReport(has_colours=has_colours)
+        self._report = FailureReport(running_shell())
         self._running = dict(enumerate(result.split()))
         self._failures: list[tuple[int, Exception]] = []  # not shown yet
         self._failed_s = 0.0  # when the first of these came

@@ -21,6 +21,9 @@ from parallelz.errors import ParallelzError
 
 _KEY_OF_ENGINES = re.compile(r"""(?<![\w.])(\w+)\[([^"']+?)\]\[["'](\w*)$""")
 
+_Found = tuple[str, list[str]] | None
+"""The text before the cursor, and what may replace it."""
+
 
 def complete_on_engines(
     shell: InteractiveShell,
@@ -37,10 +40,8 @@ def complete_on_engines(
     is_automatic
         Returns whether all cells are for the engines.
     """
-    identifier = f"parallelz.{magic}"
 
-    @context_matcher(identifier=identifier)  # type: ignore[untyped-decorator]
-    def match(context: CompletionContext) -> SimpleMatcherResult:
+    def complete(context: CompletionContext) -> _Found:
         place = code_for_engines(
             context.full_text,
             context.cursor_line,
@@ -49,42 +50,25 @@ def complete_on_engines(
             is_automatic=is_automatic(),
         )
         try:
-            answer = (
-                None if place is None else ask_first_engine(find_view(), "complete", *place)
-            )
+            return None if place is None else ask_first_engine(find_view(), "complete", *place)
         except UsageError:  # there is no client
-            answer = None
-        fragment, texts = answer or ("", [])
-        result = SimpleMatcherResult(
-            completions=[SimpleCompletion(text=text) for text in texts], suppress=bool(texts)
-        )
-        if texts:
-            result["matched_fragment"] = fragment
-        return result
+            return None
 
-    _set_matcher(shell, identifier, match)
+    _set_matcher(shell, f"parallelz.{magic}", complete)
 
 
 def complete_keys(shell: InteractiveShell) -> None:
     """Complete the names of engines after ``rc[:]["``, which IPython refuses to evaluate."""
-    identifier = "parallelz.keys"
 
-    @context_matcher(identifier=identifier)  # type: ignore[untyped-decorator]
-    def match(context: CompletionContext) -> SimpleMatcherResult:
+    def complete(context: CompletionContext) -> _Found:
         found = _KEY_OF_ENGINES.search(context.text_until_cursor)
         view = _view_of(shell.user_ns.get(found[1]), found[2]) if found else None
         if found is None or view is None:
-            return SimpleMatcherResult(completions=[], suppress=False)
-        names = [
-            name for name in ask_first_engine(view, "names") or () if name.startswith(found[3])
-        ]
-        return SimpleMatcherResult(
-            completions=[SimpleCompletion(text=name) for name in names],
-            suppress=bool(names),
-            matched_fragment=found[3],
-        )
+            return None
+        names = ask_first_engine(view, "names") or ()
+        return found[3], [name for name in names if name.startswith(found[3])]
 
-    _set_matcher(shell, identifier, match)
+    _set_matcher(shell, "parallelz.keys", complete)
 
 
 def _view_of(client: Any, index: str) -> DirectView | None:  # noqa: ANN401 - any variable
@@ -99,7 +83,19 @@ def _view_of(client: Any, index: str) -> DirectView | None:  # noqa: ANN401 - an
     return view if isinstance(view, DirectView) else None
 
 
-def _set_matcher(shell: InteractiveShell, identifier: str, match: object) -> None:
+def _set_matcher(
+    shell: InteractiveShell, identifier: str, complete: Callable[[CompletionContext], _Found]
+) -> None:
+    @context_matcher(identifier=identifier)  # type: ignore[untyped-decorator]
+    def match(context: CompletionContext) -> SimpleMatcherResult:
+        fragment, texts = complete(context) or ("", [])
+        result = SimpleMatcherResult(
+            completions=[*map(SimpleCompletion, texts)], suppress=bool(texts)
+        )
+        if texts:
+            result["matched_fragment"] = fragment
+        return result
+
     matchers = shell.Completer.custom_matchers
     matchers[:] = [m for m in matchers if getattr(m, "matcher_identifier", "") != identifier]
     matchers.append(match)

@@ -8,20 +8,23 @@ from __future__ import annotations
 
 import itertools
 import re
+import sys
 import traceback
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from operator import itemgetter
 from pathlib import Path
 from types import TracebackType
 from typing import Any, NamedTuple
 
 import IPython
 
-from parallelz.client.magics.failure_report import coloured
+from parallelz.client.magics.cell_output import ranges_text
 from parallelz.client.results.failure_table import items_in, numbers_text
 from parallelz.errors import (
     PACKAGE_DIR,
     AlreadyDisplayedError,
     CompositeError,
+    Failure,
     RemoteError,
     has_our_frames,
     rendered_traceback,
@@ -35,6 +38,8 @@ OTHER_MESSAGES_MAX = 3  # below the traceback of a cause
 
 _FRAME = re.compile(r'(^  File "[^"\n]+", line \d+.*\n(?:(?:    |  \[Previous ).*\n)*)', re.M)
 _PACKAGE = re.compile(r"(?:site|dist)-packages/(\w+)")
+
+_CELL_FILE = re.compile(r'File "<ipython-input-[^>]*>"')
 
 
 def show_users_lines(shell: Any) -> None:  # noqa: ANN401 - the shell of IPython
@@ -52,8 +57,7 @@ def _show(
 ) -> None:
     if isinstance(error, RemoteError) and not isinstance(error, AlreadyDisplayedError):
         text = with_names_of_cells(_text_of(error))
-        has_colours = shell.colors.lower() != "nocolor"
-        shell._showtraceback(kind, error, [coloured(text) if has_colours else text])
+        shell._showtraceback(kind, error, [coloured(text, shell)])
     elif hasattr(error, "_render_traceback_"):
         shell._showtraceback(kind, error, error._render_traceback_())
     elif has_our_frames(trace):
@@ -74,27 +78,22 @@ def _text_of(error: RemoteError) -> str:
 # -- failed calls: each cause once, at the user's own lines ----------------------------
 
 
-class _Failure(NamedTuple):
+class _FailedCall(NamedTuple):
     function: str
     engine_id: int | None
     items: range | None
-    name: str
-    message: str
-    traceback: str
+    entry: Failure
     notes: list[str]
 
     def cause(self) -> Cause:
-        return cause_of(self.function, self.name, self.message)
-
-    def summary(self) -> str:
-        return f"{self.name}: {self.message}"
+        return cause_of(self.function, self.entry.ename, self.entry.evalue)
 
 
 def remote_traceback(error: RemoteError, own_frames: Sequence[traceback.FrameSummary]) -> str:
     """Return the lines of the call, followed by those of each cause on the engines."""
     is_group = isinstance(error, CompositeError)
     errors = error.failures if isinstance(error, CompositeError) else [error]
-    groups = list(group_failures(map(_failure_of, errors), _Failure.cause).values())
+    groups = list(group_failures(map(_failure_of, errors), _FailedCall.cause).values())
     parts = []
     if own_frames:
         lines = traceback.format_list(list(own_frames))
@@ -107,31 +106,29 @@ def remote_traceback(error: RemoteError, own_frames: Sequence[traceback.FrameSum
     return "\n\n".join(parts)
 
 
-def _failure_of(error: Exception) -> _Failure:
+def _failure_of(error: Exception) -> _FailedCall:
     notes: list[str] = getattr(error, "__notes__", [])
     items = next(filter(None, map(items_in, notes)), None)
-    notes = [note for note in notes if items_in(note) is None]
-    if not isinstance(error, RemoteError):
-        return _Failure("", None, items, type(error).__name__, str(error), "", notes)
-    function = str((error.engine_info or {}).get("method", ""))
-    text = error.traceback
-    notes = [note for note in notes if not (text and text.rstrip() in note)]
-    return _Failure(function, error.engine_id, items, error.ename, error.evalue, text, notes)
+    entry = Failure.of(error)
+    text, info = entry.traceback, entry.engine_info or {}
+    notes = [k for k in notes if items_in(k) is None and not (text and text.rstrip() in k)]
+    engine_id = error.engine_id if isinstance(error, RemoteError) else None
+    return _FailedCall(str(info.get("method", "")), engine_id, items, entry, notes)
 
 
-def _lines_of(group: Sequence[_Failure]) -> Iterator[str]:
+def _lines_of(group: Sequence[_FailedCall]) -> Iterator[str]:
     first = group[0]
     yield f"{first.function or 'The call'} failed{_where(group)}:"
-    yield _without_libraries(first.traceback).rstrip() or first.summary()
+    yield _without_libraries(first.entry.traceback).rstrip() or first.entry.summary
     yield from first.notes
-    others = [each for each in group if each.message != first.message]
+    others = [each for each in group if each.entry.evalue != first.entry.evalue]
     for other in others[:OTHER_MESSAGES_MAX]:
-        yield f"Also{_where([other])}: {other.summary()}"
+        yield f"Also{_where([other])}: {other.entry.summary}"
     if len(others) > OTHER_MESSAGES_MAX:
         yield f"... and {len(others) - OTHER_MESSAGES_MAX} more like these"
 
 
-def _where(group: Sequence[_Failure]) -> str:
+def _where(group: Sequence[_FailedCall]) -> str:
     """Return a phrase such as `` for items 1, 3 on engine 0``."""
     items = [each.items for each in group if each.items]
     ids = sorted({each.engine_id for each in group if each.engine_id is not None})
@@ -164,3 +161,55 @@ def _is_library_frame(piece: str) -> bool:
     if file.endswith(".py"):
         return not is_own_file(file)
     return file.endswith((".pyx", ".pxi")) or file.startswith("<frozen ")
+
+
+# -- errors of a cell, as they arrive: each distinct one once --------------------------
+
+
+class FailureReport:
+    """Writes errors to stderr, and remembers which tracebacks it has shown.
+
+    If errors from the same lines have different messages, the others are listed below the
+    first. So are errors beyond `CompositeError.tb_limit` different tracebacks.
+    """
+
+    def __init__(self, shell: object = None) -> None:
+        self._shell = shell
+        self._shown: set[tuple[str, ...]] = set()  # frames of tracebacks
+
+    def show(self, failures: Iterable[tuple[int, Exception]]) -> None:
+        """Show errors, each given with the id of its engine."""
+        groups: dict[tuple[str, ...], dict[Failure, list[int]]] = {}
+        for engine_id, error in sorted(failures, key=itemgetter(0)):
+            name, message, trace, _ = Failure.of(error)
+            # Cells have the same name on all engines.
+            entry = Failure(name, message, _CELL_FILE.sub('File "<%px>"', trace), None)
+            groups.setdefault(entry.frames, {}).setdefault(entry, []).append(engine_id)
+        for frames, entries in groups.items():
+            for entry, engine_ids in entries.items():
+                count = len(engine_ids)
+                repeated = f" the same error on {count} engines:" if count > 1 else ""
+                heading = f"[error:{ranges_text(engine_ids)}]{repeated}"
+                if frames in self._shown or len(self._shown) >= CompositeError.tb_limit:
+                    sys.stderr.write(f"{heading} {entry.summary}\n")
+                else:
+                    self._shown.add(frames)
+                    text = entry.traceback.rstrip("\n") or entry.summary
+                    sys.stderr.write(f"{heading}\n{coloured(text, self._shell)}\n")
+        sys.stderr.flush()
+
+
+def coloured(text: str, shell: object) -> str:
+    """Return a traceback with escape codes, if this shell of IPython uses colours."""
+    if getattr(shell, "colors", "nocolor").lower() == "nocolor":
+        return text
+    from pygments import highlight
+    from pygments.formatters import TerminalFormatter
+    from pygments.formatters.terminal import TERMINAL_COLORS
+    from pygments.lexers import PythonTracebackLexer
+    from pygments.token import Generic
+
+    # Notebooks show errors on a red background, on which a red name can hardly be read.
+    colours = {**TERMINAL_COLORS, Generic.Error: ("**", "**")}  # bold
+    formatter = TerminalFormatter(colorscheme=colours)
+    return str(highlight(text, PythonTracebackLexer(), formatter)).rstrip("\n")

@@ -39,26 +39,19 @@ class CellOptions:
         return dataclasses.replace(self, **values)
 
 
-def make_parser(magic: str, *, runs: bool, shows: bool) -> MagicArgumentParser:
-    """Return the parser for the options of a magic.
-
-    Parameters
-    ----------
-    runs
-        Whether it has the options that say how cells run.
-    shows
-        Whether it has the options that say how results are shown.
-    """
+def make_parser(
+    magic: str, *groups: Callable[[MagicArgumentParser], None]
+) -> MagicArgumentParser:
+    """Return the parser for the options of a magic, which these functions add."""
     parser = MagicArgumentParser(magic)  # type: ignore[no-untyped-call]
     parser.allow_abbrev = False
-    if runs:
-        _add_running(parser)
-    if shows:
-        _add_showing(parser)
+    for add_group in groups:
+        add_group(parser)
     return parser
 
 
-def _add_running(parser: MagicArgumentParser) -> None:
+def add_running(parser: MagicArgumentParser) -> None:
+    """Add the options that say how cells run."""
     add = parser.add_argument
     on, off = (partial(add, action="store_const", const=value) for value in (True, False))
     add("-t", "--targets", help="the engines: all, 0, [0,1] or ::2")
@@ -88,7 +81,8 @@ def _add_running(parser: MagicArgumentParser) -> None:
     )
 
 
-def _add_showing(parser: MagicArgumentParser) -> None:
+def add_showing(parser: MagicArgumentParser) -> None:
+    """Add the options that say how results are shown."""
     add = parser.add_argument
     add(
         "--group-outputs",

@@ -5,16 +5,25 @@ from __future__ import annotations
 import ast
 import re
 import sys
+from argparse import Namespace
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
 from IPython.core.error import UsageError
 from IPython.core.interactiveshell import InteractiveShell
 from IPython.core.magic import needs_local_scope, no_var_expand
+from IPython.core.magic_arguments import MagicArgumentParser
 
 from parallelz.client.magics.cell_watch import CellWatch
 from parallelz.client.magics.completion import complete_on_engines
-from parallelz.client.magics.options import NO_SIGNAL, CellOptions, make_parser, targets_of
+from parallelz.client.magics.options import (
+    NO_SIGNAL,
+    CellOptions,
+    add_running,
+    add_showing,
+    make_parser,
+    targets_of,
+)
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.views.direct import DirectView
 from parallelz.errors import AlreadyDisplayedError, RemoteError
@@ -25,10 +34,10 @@ from parallelz.serialize.functions.definitions import builtin_task
 
 SHOWN_TARGETS_MAX = 10
 
-_PX_OPTIONS = make_parser("%px", runs=True, shows=True)
+_PX_OPTIONS = make_parser("%px", add_running, add_showing)
 _PX_OPTIONS.add_argument("--name", help="name the tasks, as `label` does; the history keeps it")
-_RESULT_OPTIONS = make_parser("pxresult", runs=False, shows=True)
-_CONFIG_OPTIONS = make_parser("pxconfig", runs=True, shows=False)
+_RESULT_OPTIONS = make_parser("pxresult", add_showing)
+_CONFIG_OPTIONS = make_parser("pxconfig", add_running)
 
 _STAYS_HERE = re.compile(
     r"%{1,2}(auto)?px | %result\b | (autopx\w* | (exit|quit)(\(\))?)\s*$", re.VERBOSE
@@ -113,6 +122,12 @@ class ParallelMagics:
         """Return the view with the targets that `pxconfig` has set."""
         return self._find_view()._at(self._options.targets)
 
+    def _parsed(self, parser: MagicArgumentParser, line: str) -> Namespace:
+        given: Namespace = parser.parse_argstring(line)  # type: ignore[no-untyped-call]
+        if getattr(given, "targets", None) is not None:
+            given.targets = targets_of(given.targets, self._shell.ev)
+        return given
+
     def _is_automatic(self) -> bool:
         return self._auto in self._shell.input_transformers_cleanup
 
@@ -139,9 +154,7 @@ class ParallelMagics:
 
     def cell_px(self, line: str, cell: str) -> AsyncResult | None:
         """Run a cell on the engines."""
-        given = _PX_OPTIONS.parse_argstring(line)  # type: ignore[no-untyped-call]
-        if given.targets is not None:
-            given.targets = targets_of(given.targets, self._shell.ev)
+        given = self._parsed(_PX_OPTIONS, line)
         if given.groupby is not None and given.stream is None:
             given.stream = False  # output cannot be sorted before it is complete
         return self._run(cell, self._options.changed(given))
@@ -165,7 +178,7 @@ class ParallelMagics:
         if isinstance(error_here, KeyboardInterrupt):
             result.cancel_soon()
         elif is_blocking:
-            self._watch(result, view, options)
+            CellWatch(result, view, options).finish()
         if error_here is not None:
             raise AlreadyDisplayedError(RemoteError(type(error_here).__name__, str(error_here)))
         return None if is_blocking else result
@@ -180,10 +193,6 @@ class ParallelMagics:
         error: BaseException | None = result.error_before_exec or result.error_in_exec
         return error
 
-    def _watch(self, result: AsyncResult, view: DirectView, options: CellOptions) -> None:
-        has_colours = self._shell.colors.lower() != "nocolor"
-        CellWatch(result, view, options, has_colours=has_colours).finish()
-
     def _assign(self, name: str, result: AsyncResult) -> None:
         if name:
             self._shell.user_ns[name] = result
@@ -195,20 +204,17 @@ class ParallelMagics:
 
         An interrupt ends only the waiting.
         """
-        given = _RESULT_OPTIONS.parse_argstring(line)  # type: ignore[no-untyped-call]
+        given = self._parsed(_RESULT_OPTIONS, line)
         if self._last is None:
             raise UsageError(f"%px{self._suffix} has not run anything yet")
         result, view = self._last
         options = replace(self._options, signal_on_interrupt=NO_SIGNAL).changed(given)
         self._assign(options.out, result)
-        self._watch(result, view, replace(options, stream=given.groupby is None))
+        CellWatch(result, view, replace(options, stream=given.groupby is None)).finish()
 
     def pxconfig(self, line: str) -> None:
         """Set options for all later ``%px`` and ``%%px``. Without options, show them."""
-        given = _CONFIG_OPTIONS.parse_argstring(line)  # type: ignore[no-untyped-call]
-        if given.targets is not None:
-            given.targets = targets_of(given.targets, self._shell.ev)
-        self._options = options = self._options.changed(given)
+        self._options = options = self._options.changed(self._parsed(_CONFIG_OPTIONS, line))
         if not line.strip():
             view = self._view()
             block = view.block if options.block is None else options.block

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import html
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
 
 from parallelz.protocol.answers import Frame
 from parallelz.protocol.safe_strings import span_text
@@ -31,48 +32,35 @@ e.style.display=r-l>0.0005?'':'none'}}"""
 ON_CLICK = f'onclick="{html.escape(ZOOM)}"'
 
 
+@dataclass
 class Node:
-    """A function that was called from the same functions each time.
+    """A function that was called from the same functions each time."""
 
-    Attributes
-    ----------
-    seconds
-        Time in this function and in all that it called.
-    """
-
-    def __init__(self, name: str, place: str, *, is_own: bool) -> None:
-        self.name = name
-        self.place = place
-        self.is_own = is_own
-        self.seconds = 0.0
-        self.callees: dict[tuple[str, str], Node] = {}
+    name: str
+    place: str
+    is_own: bool = False
+    seconds: float = 0.0  # in this function and in all that it called
+    callees: dict[tuple[str, str], Node] = field(default_factory=dict)
 
     def add(self, frames: Sequence[Frame], seconds: float) -> None:
         """Add the time of one stack, whose outermost call comes first."""
         node = self
         node.seconds += seconds
         for frame in frames:
-            key = (frame.file, frame.function)
-            found = node.callees.get(key)
-            if found is None:
-                place = f"{frame.file}:{frame.line}"
-                found = Node(frame.function, place, is_own=frame.is_own)
-                node.callees[key] = found
-            node = found
+            new = Node(frame.function, f"{frame.file}:{frame.line}", frame.is_own)
+            node = node.callees.setdefault((frame.file, frame.function), new)
             node.seconds += seconds
 
-    def boxes(
-        self, start: float, total_s: float, depth: int
-    ) -> Iterator[tuple[float, int, Node]]:
+    def boxes(self) -> Iterator[tuple[float, int, Node]]:
         """Yield the start of each box as a share of the width, its depth and its node."""
-        todo = [(start, depth, self)]
+        todo = [(0.0, 0, self)]
         while todo:
             start, depth, node = todo.pop()
             yield start, depth, node
             for callee in node.callees.values():
-                if callee.seconds >= SHARE_MIN * total_s:
+                if callee.seconds >= SHARE_MIN * self.seconds:
                     todo.append((start, depth + 1, callee))
-                start += callee.seconds / total_s
+                start += callee.seconds / self.seconds
 
 
 def flame_graph(root: Node, text: str) -> str:
@@ -80,7 +68,7 @@ def flame_graph(root: Node, text: str) -> str:
     heading = f"<p>{html.escape(text)}</p>"
     if not root.seconds:
         return heading
-    boxes = list(root.boxes(0.0, root.seconds, 0))
+    boxes = list(root.boxes())
     height = ROW_PX * (1 + max(depth for _, depth, _ in boxes))
     shown = "".join(_box(start, depth, node, root.seconds) for start, depth, node in boxes)
     return (

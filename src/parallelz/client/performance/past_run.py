@@ -8,7 +8,7 @@ import sys
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter, itemgetter
-from typing import Any, NamedTuple, cast
+from typing import NamedTuple
 
 import msgspec
 
@@ -159,7 +159,7 @@ def _named_records(connection: Connection, task_ids: Sequence[TaskId]) -> Iterat
 
 
 def _items(record: Record) -> list[Row]:
-    return cast("list[Row]", record.get("items") or [_item_of(record)])
+    return record.get("items") or [_item_of(record)]
 
 
 def run_of(records: Iterable[Record], changes: Iterable[EngineChange] = ()) -> PastRun:
@@ -192,7 +192,7 @@ def run_of(records: Iterable[Record], changes: Iterable[EngineChange] = ()) -> P
     )
 
 
-def _tasks(record: dict[str, Any], items: Iterable[Row]) -> Iterator[PastTask]:
+def _tasks(record: Record, items: Iterable[Row]) -> Iterator[PastTask]:
     """Yield those tasks of a record that ran; see `store.interface.Page`."""
     options = options_from(record)
     needs: tuple[TaskId, ...] = ()

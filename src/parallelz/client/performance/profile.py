@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path, PurePath
 
 from parallelz.client.engines import Targets, resolve_to_list
@@ -12,7 +13,7 @@ from parallelz.client.performance.flame_graph import Node, flame_graph
 from parallelz.client.performance.stacks import request_stacks
 from parallelz.client.wire.connection import Connection
 from parallelz.ids import EngineId
-from parallelz.protocol.answers import Frame, Stacks
+from parallelz.protocol.answers import Frame, Stack, Stacks
 from parallelz.protocol.safe_strings import counted, printable, span_text
 
 ROWS_COUNT_MAX = 12
@@ -37,22 +38,20 @@ class Profile:
     @property
     def busy_s(self) -> float:
         """How long the engines ran tasks, summed over all engines."""
-        return sum(
-            stack.seconds
-            for found in self.by_engine.values()
-            for stack in found.stacks
-            if not stack.thread
-        )
+        return sum(stack.seconds for stack, _ in self._stacks() if not stack.thread)
+
+    def _stacks(self) -> Iterator[tuple[Stack, list[Frame]]]:
+        """Yield the stacks of all engines with their frames, the outermost first."""
+        for found in self.by_engine.values():
+            for stack in found.stacks:
+                yield stack, [found.frames[place] for place in stack.frames]
 
     def lines(self) -> dict[Frame, float]:
         """Return the seconds spent at each line of your own code, with all that it calls."""
         spent: Counter[Frame] = Counter()
-        for found in self.by_engine.values():
-            for stack in found.stacks:
-                own = (found.frames[n] for n in reversed(stack.frames))
-                line = next((frame for frame in own if frame.is_own), None)
-                if line is not None:
-                    spent[line] += stack.seconds  # type: ignore[assignment]
+        for stack, frames in self._stacks():
+            if own := [frame for frame in frames if frame.is_own]:
+                spent[own[-1]] += stack.seconds  # type: ignore[assignment]
         return dict(spent.most_common())
 
     def functions(self) -> dict[Frame, float]:
@@ -60,15 +59,11 @@ class Profile:
 
         The line in each `Frame` is one of those at which it was found.
         """
-        spent: Counter[tuple[str, str]] = Counter()
-        frames: dict[tuple[str, str], Frame] = {}
-        for found in self.by_engine.values():
-            for stack in found.stacks:
-                frame = found.frames[stack.frames[-1]]
-                key = (frame.file, frame.function)
-                frames.setdefault(key, frame)
-                spent[key] += stack.seconds  # type: ignore[assignment]
-        return {frames[key]: seconds for key, seconds in spent.most_common()}
+        spent: Counter[Frame] = Counter()
+        first: dict[tuple[str, str], Frame] = {}
+        for stack, (*_, frame) in self._stacks():
+            spent[first.setdefault((frame.file, frame.function), frame)] += stack.seconds  # type: ignore[assignment]
+        return dict(spent.most_common())
 
     def save(self, path: str | os.PathLike[str]) -> None:
         """Write the flame graph to a file of HTML, which any browser shows, also offline."""
@@ -94,7 +89,11 @@ class Profile:
     def _table(self) -> list[str]:
         total_s = sum(self.functions().values())
         lines = [
-            (seconds, f"{_place(frame)} in {frame.function}", frame.text)
+            (
+                seconds,
+                f"{PurePath(frame.file).name}:{frame.line} in {frame.function}",
+                frame.text,
+            )
             for frame, seconds in self.lines().items()
         ]
         functions = [
@@ -118,10 +117,9 @@ class Profile:
 
     def _repr_html_(self) -> str:
         """Return the flame graph."""
-        root = Node("all tasks", "", is_own=False)
-        for found in self.by_engine.values():
-            for stack in found.stacks:
-                root.add([found.frames[place] for place in stack.frames], stack.seconds)
+        root = Node("all tasks", "")
+        for stack, frames in self._stacks():
+            root.add(frames, stack.seconds)
         return flame_graph(root, " · ".join([self._heading(), *self._remarks()]))
 
 
@@ -139,10 +137,6 @@ def _whole(stacks: Stacks, seconds: float) -> Stacks:
         return stacks
     frames, (stack, *_) = stacks.frames, stacks.stacks
     return Stacks(frames, [type(stack)("", stack.frames, seconds)], seconds, stacks.remark)
-
-
-def _place(frame: Frame) -> str:
-    return f"{PurePath(frame.file).name}:{frame.line}"
 
 
 def _module(frame: Frame) -> str:

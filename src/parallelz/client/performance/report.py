@@ -11,7 +11,6 @@ import platform
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
-from itertools import groupby
 from pathlib import Path
 
 from parallelz.client.performance.files import file_for, html_page
@@ -173,14 +172,16 @@ def _ticks(span_s: float) -> list[tuple[float, str]]:
     return [(n * step_s, f"{n * step_s / unit_s:g} {unit}") for n in range(count)]
 
 
-def _function_rows(run: PastRun) -> list[dict[str, object]]:
-    rows: list[tuple[float, dict[str, object]]] = []
-    tasks = sorted(run.tasks, key=lambda task: task.function)
-    for name, group in groupby(tasks, key=lambda task: task.function):
-        found = list(group)
+def _function_rows(run: PastRun) -> Iterator[dict[str, object]]:
+    groups: dict[str, list[PastTask]] = {}
+    for task in run.tasks:
+        groups.setdefault(task.function, []).append(task)
+    total_s = {name: sum(task.ran_s for task in found) for name, found in groups.items()}
+    for name in sorted(groups, key=lambda name: (-total_s[name], name)):
+        found = groups[name]
         spans_s = sorted(task.ran_s for task in found)
         waited_s = sum(task.started_s - task.submitted_s for task in found) / len(found)
-        row = {
+        yield {
             "function": name,
             "tasks": f"{len(found):,}",
             "failed": f"{sum(is_failure(task.status) for task in found):,}",
@@ -191,8 +192,6 @@ def _function_rows(run: PastRun) -> list[dict[str, object]]:
             "arguments": size_text(sum(task.argument_bytes for task in found)),
             "results": size_text(sum(task.result_bytes for task in found)),
         }
-        rows.append((sum(spans_s), row))
-    return [row for _, row in sorted(rows, key=lambda each: -each[0])]
 
 
 def _task_row(task: PastTask) -> dict[str, object]:

@@ -63,32 +63,12 @@ def _ran(overview: Overview) -> int:
     return sum(overview.ended_counts.get(how, 0) for how in RAN)
 
 
-class Meter:
-    """Reports the CPU and memory of engines, and measures those on this host itself."""
-
-    def __init__(self) -> None:
-        self._host_id = host_id()
-        self._meter = UsageMeter()
-
-    def measure(self, overview: Overview) -> dict[EngineId, Usage]:
-        """Return the usage of engines; for other hosts, as their supervisors reported it."""
-        local = [each for each in overview.engines if each.host_id == self._host_id]
-        measured = self._meter.measure({each.pid for each in local})
-        found = dict(overview.usage)
-        for each in local:
-            if each.pid in measured:
-                cpu, memory = measured[each.pid]
-                reported = found.get(each.engine_id, NO_USAGE)
-                found[each.engine_id] = reported._replace(cpu_percent=cpu, memory_bytes=memory)
-        return found
-
-
 class Sampler:
     """Keeps the last two samples of a cluster, `before` and `now`."""
 
     def __init__(self, connection: Connection) -> None:
         self._poller = OverviewPoller(connection)
-        self._meter = Meter()
+        self._meter, self._host_id = UsageMeter(), host_id()
         self._silent_since_s: float | None = None
         self.before: Moment | None = None
         self.now: Moment | None = None
@@ -106,9 +86,18 @@ class Sampler:
             self._silent_since_s = self._silent_since_s or asked_s
             return None
         self._silent_since_s = None
-        usage = self._meter.measure(overview)
+        usage = self._usage(overview)
         self.before, self.now = self.now, Moment(time.monotonic(), overview, usage)
         return self.now
+
+    def _usage(self, overview: Overview) -> dict[EngineId, Usage]:
+        """Return the usage of engines: measured on this host, and as reported for others."""
+        local = {e.pid: e.engine_id for e in overview.engines if e.host_id == self._host_id}
+        found = dict(overview.usage)
+        for pid, (cpu, memory) in self._meter.measure(set(local)).items():
+            reported = found.get(local[pid], NO_USAGE)
+            found[local[pid]] = reported._replace(cpu_percent=cpu, memory_bytes=memory)
+        return found
 
 
 def as_dict(before: Moment | None, now: Moment) -> dict[str, Any]:

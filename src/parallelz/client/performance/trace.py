@@ -46,7 +46,8 @@ def _pieces(run: PastRun) -> Iterator[str]:
 
 def trace_events(run: PastRun) -> Iterator[Event]:
     """Yield the events of the trace."""
-    hosts = {host: number for number, host in enumerate(_hosts(run), start=1)}
+    names = dict.fromkeys(engine.host for engine in run.engines)
+    hosts = {host: number for number, host in enumerate(names, start=1)}
     tracks = {engine: number for number, engine in enumerate(run.engines, start=THREADS_START)}
     yield _name("process_name", "tasks of the cluster", CLUSTER)
     for host, number in hosts.items():
@@ -62,12 +63,8 @@ def trace_events(run: PastRun) -> Iterator[Event]:
     placed = {task.id: task for task in run.tasks if task.id in needed}
 
     def place(task: PastTask, at_s: float) -> Event:
-        where = task.engine
-        return {
-            "pid": hosts[where.host],
-            "tid": tracks[where],
-            "ts": _microseconds(at_s - run.start_s),
-        }
+        at_us = _microseconds(at_s - run.start_s)
+        return {"pid": hosts[task.engine.host], "tid": tracks[task.engine], "ts": at_us}
 
     number = 0
     for task in run.tasks:
@@ -90,10 +87,6 @@ def trace_events(run: PastRun) -> Iterator[Event]:
                 begin_s = before.completed_s - min(before.ran_s / 2, 1e-6)
                 yield place(before, begin_s) | arrow | {"ph": "s"}
                 yield place(task, task.started_s) | arrow | {"ph": "f", "bp": "e"}
-
-
-def _hosts(run: PastRun) -> list[str]:
-    return list(dict.fromkeys(engine.host for engine in run.engines))
 
 
 def _name(kind: str, name: str, process: int, thread: int = 0) -> Event:

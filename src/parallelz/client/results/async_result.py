@@ -2,7 +2,7 @@
 
 It represents one or more tasks. It keeps their answers as they arrived, and the thread that
 asks for a value unpickles it. Longer functions that work on its tasks are in `task_group`
-and `summary`.
+and `failure_table`.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager
@@ -19,6 +20,12 @@ from typing import Any, Self, cast, overload
 
 from parallelz.client.results.debugger import debug_first, wait_or_debug
 from parallelz.client.results.detached import DetachedResult, Shape
+from parallelz.client.results.failure_table import (
+    Summary,
+    failure_rows,
+    function_names,
+    note_on,
+)
 from parallelz.client.results.held import (
     JOINED_HERE,
     NO_INPUTS,
@@ -41,13 +48,6 @@ from parallelz.client.results.output.display import GroupBy, show_outputs
 from parallelz.client.results.output.echo import echo_outputs
 from parallelz.client.results.output.live_bars import live_bars
 from parallelz.client.results.output.streaming import OutputStream
-from parallelz.client.results.progress.estimate import Estimate
-from parallelz.client.results.progress.summary import (
-    Summary,
-    count_states,
-    failed_tasks,
-    function_names,
-)
 from parallelz.client.results.slice_values import SliceValues, pick
 from parallelz.client.results.task_group import (
     CANCEL_GRACE_S,
@@ -92,6 +92,7 @@ from parallelz.former_names import advice_on
 from parallelz.ids import TaskId
 from parallelz.ipython_shell import is_notebook
 from parallelz.protocol.messages import AbortTasks
+from parallelz.protocol.states import state_of
 from parallelz.serialize.inputs import How
 
 __tracebackhide__ = is_parallelz_error
@@ -160,16 +161,17 @@ class AsyncResult(Future[Any]):
         return f"<{type(self).__name__}({self._name}): {text}>"
 
     def _repr_html_(self) -> str:
-        failures = failed_tasks(self._notable_places(), self._failed_items)
-        where = whereabouts(self._connection, self._notable_places())
-        return self._summary().html(
-            type(self).__name__, self._name, self._elapsed_s(), failures, where
-        )
+        summary, where = self._summary(), whereabouts(self._connection, self._notable_places())
+        text = f"{self._name}: {summary.text()}{where}, {self._elapsed_s():.1f} s"
+        rows = failure_rows(self._notable_places(), self._failed_items)
+        return summary.html(type(self).__name__, text, rows)
 
     def _summary(self) -> Summary:
         waiting = "ready() looks for it" if self._looks_for_tasks else "pending"
         why = "" if self._is_done() else self._connection.end or waiting
-        return Summary(len(self), self._done_count(), count_states(self._notable_places()), why)
+        answers = (each.answers[index] for _, (each, index) in self._notable_places())
+        states = Counter(state_of(answer.status) for answer in answers if answer is not None)
+        return Summary(len(self), self._done_count(), states, why)
 
     @property
     def _places(self) -> Sequence[Place]:
@@ -301,11 +303,11 @@ class AsyncResult(Future[Any]):
         return_when
             As in `wait`.
         """
-        from parallelz.client.results.progress.bars import Bar, follow
+        from parallelz.client.results.progress import Bar, Estimate, follow
 
         limit_s = limit_of(timeout)
         wait_briefly = partial(self._wait_for_first, return_when, limit_of(interval))
-        estimate = Estimate(self._connection, self._places, self._task_lengths())
+        estimate = Estimate(self._connection, self._places, self._chunk_lengths)
         with (
             contextlib.closing(estimate),
             Bar(len(self), "task", self._names(), done=self.progress, is_estimated=True) as bar,
@@ -315,10 +317,6 @@ class AsyncResult(Future[Any]):
 
     def _bars_of_tasks(self) -> AbstractContextManager[object]:
         return live_bars(self._submissions, has_headings=not self._is_single)
-
-    def _task_lengths(self) -> Sequence[int] | None:
-        """Return how many items each task has; None: one."""
-        return None
 
     def successful(self) -> bool:
         """Return whether every task has a result.
@@ -513,8 +511,9 @@ class AsyncResult(Future[Any]):
                 value = outcome_of(ledger, self._submission, number, self._name)
             else:
                 value = outcome_of(ledger, *self._places[number])
-            if type(value) is Failed:
-                self._locate(value, number)
+            if type(value) is Failed and (items := self._failed_items(number)) is not None:
+                value.items = items
+                value.error.add_note(note_on(items))
             value = self._values.setdefault(number, value)
         return value
 
@@ -937,6 +936,7 @@ class AsyncResult(Future[Any]):
     # -- what other kinds of results change ------------------------------------------------
 
     _looks_for_tasks = False  # True: it asks the database whether its tasks have ended
+    _chunk_lengths: Sequence[int] | None = None  # how many items each task has; None: one
 
     def _regrouped(self, places: list[Place], *, is_single: bool) -> AsyncResult:
         """Return a result for these tasks that learns of their ends in the same way."""
@@ -971,9 +971,6 @@ class AsyncResult(Future[Any]):
     def _failed_items(self, number: int) -> range | None:
         """Return the items of a map that the failure of a task concerns; None: it is no map."""
         return None
-
-    def _locate(self, failure: Failed, number: int) -> None:
-        """Add a note to the failure of a task that says which item it concerns."""
 
     def _detached(self) -> DetachedResult:
         """Return the object that replaces it in a pickle."""

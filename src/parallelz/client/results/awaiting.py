@@ -8,7 +8,7 @@ import itertools
 from collections.abc import AsyncIterator, Callable, Generator, Sequence
 from typing import Any
 
-from parallelz.client.results.task_group import Arrival
+from parallelz.client.results.task_group import Arrival, watching
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Submission
 
@@ -28,14 +28,12 @@ class Alarm:
         self._connection = connection
         connection.pump.end_watchers.add(self)
 
-    def ring(self) -> None:
+    def ring(self, *_: object) -> None:
         """Wake the coroutine. Any thread may call this."""
         with contextlib.suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._event.set)
 
-    def take_end(self, reason: str) -> None:
-        """Wake the coroutine, because nothing can arrive any more."""
-        self.ring()
+    take_end = ring  # nothing can arrive any more
 
     async def wait_until(self, is_so: Callable[[], bool]) -> None:
         """Wait until `is_so` returns True. It is called after each `ring`.
@@ -59,21 +57,11 @@ async def stream(
     # Start `arrivals` first: it must have recorded an end before the alarm rings.
     first = list(itertools.islice(arrivals, 1))
     alarm = Alarm(connection)
-
-    def ring(_: int) -> None:
-        alarm.ring()
-
-    for submission in submissions:
-        submission.watch(ring)
-    try:
+    with contextlib.closing(arrivals), watching(submissions, alarm.ring):
         for is_there, items in itertools.chain(first, arrivals):
             await alarm.wait_until(is_there)
             for item in items():
                 yield item
-    finally:
-        arrivals.close()
-        for submission in submissions:
-            submission.unwatch(ring)
 
 
 async def until_done(

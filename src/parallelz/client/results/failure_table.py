@@ -1,49 +1,56 @@
-"""The failures of a result as a table, grouped by cause as in the dashboard and reports."""
+"""Describes a result: its state, and its failures grouped by cause as in reports."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from parallelz.client.results.html_table import html_table
+from parallelz.client.results.task_group import Numbered, Place
 from parallelz.client.wire.pending.submission import Answer
-from parallelz.protocol.safe_strings import clip
-from parallelz.protocol.states import Cause, cause_of, group_failures
+from parallelz.protocol.messages import ErrorInfo
+from parallelz.protocol.safe_strings import clip, counted
+from parallelz.protocol.states import (
+    ABORTED,
+    FAILED,
+    cause_of,
+    group_failures,
+    is_failure,
+)
 
 ERROR_LENGTH_MAX = 300  # characters of an error in a table
 NUMBERS_SHOWN_MAX = 10
 
 _ITEMS_NOTE = re.compile(r"It was items? (\d+)(?: to (\d+))? of the map;")
 
-
-class FailedPlace(NamedTuple):
-    """A task that has failed, and the items of a map that it concerns, if any."""
-
-    function: str
-    answer: Answer
-    items: range | None
-
-    def error(self) -> tuple[str, str]:
-        """Return the name of the error and its message."""
-        error = self.answer.error
-        return (error.ename, error.evalue) if error else (self.answer.status, "")
-
-    def cause(self) -> Cause:
-        """Return the key that it shares with similar failures."""
-        return cause_of(self.function, *self.error())
+NAMES_COUNT_MAX = 3
 
 
-def failure_rows(failures: Iterable[FailedPlace]) -> list[dict[str, object]]:
-    """Return a row for each cause, with its items, its engines and its first error."""
+def failure_rows(
+    tasks: Numbered, items_of: Callable[[int], range | None]
+) -> list[dict[str, object]]:
+    """Return a row for each cause, with its items, its engines and its first error.
+
+    An aborted task is no failure. `items_of` returns the items of a map that a task concerns.
+    """
+    failures = []
+    for number, (submission, index) in tasks:
+        if (answer := submission.answers[index]) is not None and is_failure(answer.status):
+            error = answer.error or ErrorInfo(answer.status, "")
+            failures.append(
+                (submission.name, (error.ename, error.evalue), answer.engine_id, number)
+            )
     rows: list[dict[str, object]] = []
-    for group in group_failures(failures, FailedPlace.cause).values():
-        engines = sorted({each.answer.engine_id for each in group} - {-1})
-        text = ": ".join(filter(None, group[0].error())).partition("\n")[0]
-        is_alike = all(each.error() == group[0].error() for each in group)
+    for group in group_failures(failures, lambda each: cause_of(each[0], *each[1])).values():
+        _, errors, engine_ids, numbers = zip(*group, strict=True)
+        engines, is_alike = sorted({*engine_ids} - {-1}), len({*errors}) == 1
+        text = ": ".join(filter(None, errors[0])).partition("\n")[0]
         rows.append(
             {
                 "failures": len(group),
-                "items": numbers_text(each.items for each in group if each.items),
+                "items": numbers_text(filter(None, map(items_of, numbers))),
                 "engines": numbers_text(range(each, each + 1) for each in engines),
                 "error": clip(text, ERROR_LENGTH_MAX) + ("" if is_alike else " (and similar)"),
             }
@@ -82,3 +89,41 @@ def items_in(note: str) -> range | None:
     """Return the items that a note of `note_on` names; None for any other note."""
     found = _ITEMS_NOTE.match(note)
     return range(int(found[1]), int(found[2] or found[1]) + 1) if found else None
+
+
+# -- the state of a result -------------------------------------------------------------
+
+
+class Summary(NamedTuple):
+    """The state of a result, as far as its client knows without asking."""
+
+    total: int
+    done_count: int
+    states: Counter[str]  # of the tasks that have finished
+    pending_text: str  # why the result is not ready; "": it is
+
+    def setbacks(self) -> list[str]:
+        """Return phrases for the failed and the aborted tasks."""
+        failed, aborted = self.states[FAILED], self.states[ABORTED]
+        phrases = ((failed, counted(failed, "failure")), (aborted, f"{aborted} aborted"))
+        return [phrase for count, phrase in phrases if count]
+
+    def text(self) -> str:
+        """Return a phrase such as ``"pending, 3 of 8 done, 1 failure"``."""
+        end = FAILED if self.states[FAILED] else "finished"
+        if self.total <= 1:
+            return self.pending_text or (ABORTED if self.states[ABORTED] else end)
+        pending = [self.pending_text, f"{self.done_count} of {self.total} done"]
+        return ", ".join((pending if self.pending_text else [end]) + self.setbacks())
+
+    def html(self, kind: str, text: str, rows: Sequence[Mapping[str, object]]) -> str:
+        """Return what notebooks show: a heading, a progress bar, and the `failure_rows`."""
+        amounts = f'value="{self.done_count}" max="{max(self.total, 1)}"'
+        colour = ' style="accent-color:#d32f2f"' if rows else ""
+        return html_table(kind, text, rows, extra=f" <progress {amounts}{colour}></progress>")
+
+
+def function_names(places: Iterable[Place]) -> str:
+    """Return the names of the first few functions that the tasks call."""
+    names = list(dict.fromkeys(submission.name for submission, _ in places))
+    return ", ".join(names[:NAMES_COUNT_MAX]) + ", ..." * (len(names) > NAMES_COUNT_MAX)

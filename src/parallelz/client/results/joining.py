@@ -1,4 +1,4 @@
-"""Joins the parts of a sequence that `views.partition` has split. Does no I/O.
+"""Joins the parts of a sequence that `views.partition` has split.
 
 There are two ways to distribute a sequence. ``"b"`` (blocks) gives each part consecutive items,
 and the first parts one item more if the items do not divide evenly. ``"r"`` (round-robin) deals
@@ -11,17 +11,28 @@ from __future__ import annotations
 
 import array
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import chain, islice
-from typing import Any, NamedTuple, TypeGuard, TypeVar
+from itertools import accumulate, chain, islice, pairwise, starmap, zip_longest
+from typing import Any, NamedTuple, TypeGuard, TypeVar, cast
+
+from parallelz.client.results.async_result import AsyncResult, ResultValue
+from parallelz.client.results.detached import DetachedResult
+from parallelz.client.results.outcomes import is_parallelz_error
+from parallelz.client.results.task_group import Arrival, Place
+from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.pending.submission import Submission
+from parallelz.serialize.inputs import How
 
 T = TypeVar("T")
+_END = object()
 
 Item = Any
 """An item of a user's sequence."""
 Table = Any
 """The objects that are split and joined here. Their libraries' types cannot be imported."""
+
+__tracebackhide__ = is_parallelz_error
 
 
 def check_dist(dist: str) -> None:
@@ -42,7 +53,8 @@ def join(parts: Sequence[object], dist: str = "b") -> object:
         return _join_arrays(parts, dist)
     kind = kind_of(parts[0]) if parts else None
     if kind is not None and all(kind_of(part) is kind for part in parts):
-        return kind.join(parts) if dist == "b" else join_dealt(parts, kind)
+        joined, order = kind.join(parts), _dealt_order(parts) if dist == "r" else []
+        return kind.pick(joined, order) if order else joined  # pyarrow has no type for no order
     sequences = [part for part in parts if is_part(part)]
     if len(sequences) < len(parts):
         return list(parts)
@@ -74,13 +86,8 @@ def items_of(parts: Iterable[Iterable[T]], dist: str = "b") -> Iterator[T]:
     for part in parts:
         iterators.append(iter(part))
         yield from islice(iterators[-1], 1)
-    while iterators:
-        remaining = []
-        for iterator in iterators:
-            for item in islice(iterator, 1):
-                remaining.append(iterator)
-                yield item
-        iterators = remaining
+    for turn in zip_longest(*iterators, fillvalue=_END):
+        yield from (cast("T", item) for item in turn if item is not _END)
 
 
 def _join_arrays(parts: Sequence[object], dist: str) -> object:
@@ -141,17 +148,10 @@ def kind_of(candidate: object) -> Kind | None:
     return None
 
 
-def join_dealt(parts: Sequence[Table], kind: Kind) -> Table:
-    """Join parts that were dealt out like cards."""
-    order: list[int] = []
-    lengths = [len(part) for part in parts]
-    starts = [sum(lengths[:number]) for number in range(len(parts))]
-    for turn in range(max(lengths)):
-        order += [
-            start + turn for start, length in zip(starts, lengths, strict=True) if turn < length
-        ]
-    joined = kind.join(parts)
-    return kind.pick(joined, order) if order else joined  # pyarrow has no type for no order
+def _dealt_order(parts: Sequence[Table]) -> list[int]:
+    """Return where the items of the sequence are in its joined parts, which were dealt out."""
+    ends = accumulate(map(len, parts), initial=0)
+    return [*items_of(starmap(range, pairwise(ends)), "r")]
 
 
 def _filled(parts: Sequence[Table]) -> Sequence[Table]:
@@ -210,3 +210,44 @@ _KINDS = {
         lambda joined, order: array.array(joined.typecode, map(joined.__getitem__, order)),
     ),
 }
+
+
+# -- the result of a gather or a parallel function -------------------------------------
+
+
+class AsyncJoinedResult(AsyncResult):
+    """The result of a gather or of a parallel function: the engines' parts, joined."""
+
+    __slots__ = ("_dist",)
+
+    def __init__(
+        self,
+        connection: Connection,
+        tasks: Submission | list[Place],
+        name: str = "",
+        *,
+        dist: str = "b",
+    ) -> None:
+        super().__init__(connection, tasks, name, is_single=False)
+        self._dist = dist
+
+    def __iter__(self) -> Iterator[ResultValue]:
+        """Yield the items of the engines' parts in order, as soon as the parts arrive."""
+        return items_of(map(self._part, range(len(self._places))), self._dist)
+
+    def _detached(self) -> DetachedResult:
+        return DetachedResult(tuple(self.msg_ids), self._name, "joined", dist=self._dist)
+
+    def _arrivals(self) -> Generator[Arrival]:
+        """Yield everything together, because the items may be interleaved across all parts."""
+        yield self.ready, lambda: iter(self)
+
+    def _part(self, index: int) -> Iterable[ResultValue]:
+        part = self._value_or_raise(index)
+        return part if is_part(part) else [part]
+
+    def _input_form(self) -> How | None:
+        return None
+
+    def _composed(self, values: list[object]) -> object:
+        return join(values, self._dist)

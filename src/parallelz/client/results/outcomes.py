@@ -8,7 +8,7 @@ import functools
 import itertools
 import operator
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NoReturn, cast
 
 import msgspec
@@ -179,7 +179,8 @@ def value_of(ledger: Ledger, submission: Submission, index: int, method: str = "
                 f" {text_of(error)}"
             ) from error
         if type(value) is list and any(type(item) is FailedItem for item in value):
-            return _with_exceptions(ledger, answer, value, method)
+            where = _where(ledger, answer, method)
+            return [k.rebuild(**where) if type(k) is FailedItem else k for k in value]
         if type(value) is ExecuteReply:
             metadata = metadata_of(ledger, submission, index)
             return ExecuteReply(
@@ -239,30 +240,14 @@ def _failure_of(ledger: Ledger, answer: Answer, task_id: TaskId, method: str) ->
             return errors.ImpossibleDependency(error.evalue)
         case "ok" | "error":
             pass
+    return rebuild(error, answer.data, answer.buffers, **_where(ledger, answer, method))
+
+
+def _where(ledger: Ledger, answer: Answer, method: str) -> dict[str, Any]:
+    """Return the keywords of `rebuild` that say where an error was raised."""
     info = engine_of(ledger, answer.engine_id, answer.engine_uuid)
-    return rebuild(
-        error,
-        answer.data,
-        answer.buffers,
-        answer.engine_id,
-        method=method,
-        host="" if info is None else info.peer.host,
-        pid=0 if info is None else info.peer.pid,
-    )
-
-
-def _with_exceptions(
-    ledger: Ledger, answer: Answer, values: Sequence[object], method: str
-) -> list[object]:
-    engine_id = answer.engine_id
-    info = engine_of(ledger, engine_id, answer.engine_uuid)
     host, pid = ("", 0) if info is None else (info.peer.host, info.peer.pid)
-    return [
-        value.rebuild(engine_id, method=method, host=host, pid=pid)
-        if isinstance(value, FailedItem)
-        else value
-        for value in values
-    ]
+    return {"engine": answer.engine_id, "method": method, "host": host, "pid": pid}
 
 
 def metadata_of(ledger: Ledger, submission: Submission, index: int) -> Metadata:

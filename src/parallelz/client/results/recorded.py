@@ -16,7 +16,7 @@ import msgspec
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.detached import DetachedResult
 from parallelz.client.results.held import held_among
-from parallelz.client.results.joined_results import AsyncJoinedResult
+from parallelz.client.results.joining import AsyncJoinedResult
 from parallelz.client.results.map_results import AsyncMapResult
 from parallelz.client.results.outcomes import Metadata
 from parallelz.client.results.task_group import Place, deadline_of

@@ -33,6 +33,9 @@ CONTINUING_NOTE = (
 
 Place = tuple[Submission, int]
 
+Numbered = Iterable[tuple[int, Place]]
+"""Tasks with their numbers in a result."""
+
 Arrival = tuple[Callable[[], bool], Callable[[], Iterable[Any]]]
 """A function that checks whether something has arrived, and one that then returns it."""
 ReturnWhen = Literal["FIRST_COMPLETED", "FIRST_EXCEPTION", "ALL_COMPLETED"]
@@ -149,6 +152,30 @@ def not_ready(pending_count: int, count: int) -> TimeoutError:
 
 
 @contextlib.contextmanager
+def watching(
+    submissions: Iterable[Submission],
+    note: Callable[[Submission, int], None],
+    *,
+    is_live: bool = False,
+) -> Iterator[None]:
+    """Call `note` with each task that ends in the block; if `is_live`, also when it prints."""
+    watchers = [(each, partial(note, each)) for each in submissions]
+    try:
+        for each, watcher in watchers:
+            if is_live:
+                each.live_watchers = (*each.live_watchers, watcher)
+            else:
+                each.watch(watcher)
+        yield
+    finally:
+        for each, watcher in watchers:
+            if is_live:
+                each.live_watchers = tuple(k for k in each.live_watchers if k is not watcher)
+            else:
+                each.unwatch(watcher)
+
+
+@contextlib.contextmanager
 def noted_ends(places: Sequence[Place]) -> Iterator[deque[int]]:
     """Yield the numbers of the tasks that have ended; append those that end in the block."""
     numbers = {place: number for number, place in enumerate(places)}
@@ -159,17 +186,11 @@ def noted_ends(places: Sequence[Place]) -> Iterator[deque[int]]:
         if number is not None:
             ended.append(number)
 
-    watchers = [(each, partial(note, each)) for each in submissions_of(places)]
-    try:
-        for submission, watcher in watchers:
-            submission.watch(watcher)
+    with watching(submissions_of(places), note):
         for submission, index in places:
             if submission.has_ended(index):
                 note(submission, index)
         yield ended
-    finally:
-        for submission, watcher in watchers:
-            submission.unwatch(watcher)
 
 
 class CallWhenDone:

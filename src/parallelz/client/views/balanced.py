@@ -17,9 +17,8 @@ from parallelz.client.results.task_group import places_of
 from parallelz.client.suggestions import OF_BALANCED_VIEWS, explaining
 from parallelz.client.views.caching import CachedCalls, refuse_cache
 from parallelz.client.views.dependencies import depends_on
-from parallelz.client.views.flags import TaskOption
-from parallelz.client.views.graphs import Graph, as_call, order_of, predecessors_of
-from parallelz.client.views.option_checks import (
+from parallelz.client.views.flags import (
+    TaskOption,
     checked_count,
     checked_count_or_none,
     checked_integer,
@@ -29,6 +28,7 @@ from parallelz.client.views.option_checks import (
     checked_seconds_or_none,
     checked_size_or_none,
 )
+from parallelz.client.views.graphs import Graph, as_call, order_of, predecessors_of
 from parallelz.client.views.partition import (
     Columns,
     check_chunksize,

@@ -27,6 +27,7 @@ from parallelz.client.results.cached import (
     not_kept_text,
     submission_of_hits,
 )
+from parallelz.client.results.output.display import write_safely
 from parallelz.client.results.task_group import Place, cancel_soon, places_of
 from parallelz.client.views.cache_entries import Entries, FormerEntries
 from parallelz.client.views.imap import Feed, LazyMapIterator
@@ -53,7 +54,6 @@ from parallelz.serialize.functions.definitions import observed
 from parallelz.serialize.payload import PLAIN, Call
 from parallelz.serialize.references import Reference
 from parallelz.store.result_cache import Cache, Stored, name_of
-from parallelz.system import streams as standard_streams
 from parallelz.system.gc_pause import collection_paused
 
 GROUP_MAX = 1024
@@ -171,7 +171,10 @@ class CachedCalls:
         places = [self._place(call)]
         if self._found_count and self._keys.digest not in self._use.said:
             self._use.said.add(self._keys.digest)  # once, because a loop may make many calls
-            _say(f"Found results of {self._name} in the cache, {len(self._shelf):,} in all")
+            write_safely(
+                "stderr",
+                f"Found results of {self._name} in the cache, {len(self._shelf):,} in all\n",
+            )
         return CachedResult(self._connection, places, self._name, self._keeper, is_single=True)
 
     def map(self, sequences: Sequence[Iterable[object]], **options: bool) -> CachedMapResult:
@@ -224,9 +227,9 @@ class CachedCalls:
         share = f"{self._found_count:,} of {self._count:,}"
         text = f"Found {share} results of {self._name} in the cache"
         if self._found_count:
-            _say(text)
+            write_safely("stderr", f"{text}\n")
         elif self._count and (changes := self._reasons.changes or self._first_change):
-            _say(f"{text}: {changes}")
+            write_safely("stderr", f"{text}: {changes}\n")
         self._found_count = self._count = 0
 
     def _place(self, call: Call) -> Place:
@@ -351,11 +354,6 @@ def _differences(before: Mapping[str, str], now: Mapping[str, str]) -> list[str]
         *(f"{k} is new" for k in now if k not in before),
         *(f"{k} is no longer used" for k in before if k not in now),
     ]
-
-
-def _say(text: str) -> None:
-    with contextlib.suppress(OSError, ValueError):  # the results are worth more
-        standard_streams.write("stderr", f"{text}\n")
 
 
 # -- what cannot be cached ----------------------------------------------------------------

@@ -14,8 +14,7 @@ from parallelz.client import engines
 from parallelz.client.engines import Targets
 from parallelz.client.initializers import add_step
 from parallelz.client.results.async_result import AsyncResult, ResultValue
-from parallelz.client.results.joined_results import AsyncJoinedResult
-from parallelz.client.results.joining import check_dist, cut
+from parallelz.client.results.joining import AsyncJoinedResult, check_dist, cut
 from parallelz.client.results.map_results import AsyncMapResult, MapOptions, as_arguments
 from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.suggestions import OF_VIEWS, explaining

@@ -16,7 +16,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, Generic, TypeVar, cast
 
 from parallelz.client.results.outcomes import Failed, is_parallelz_error
-from parallelz.client.results.output.headings import KINDS
+from parallelz.client.results.output.display import KINDS, write_safely
 from parallelz.client.results.output.reader import OutputReader
 from parallelz.client.results.task_group import cancel_soon, deadline_of, places_of, time_left
 from parallelz.client.views.imap import OUTSTANDING_PER_ENGINE, Feed, Group
@@ -24,7 +24,6 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import ClientClosed, ClusterError, RemoteError, as_original
 from parallelz.serialize.writable_arrays import with_writable_arrays
-from parallelz.system import streams
 
 __tracebackhide__ = is_parallelz_error
 
@@ -165,12 +164,11 @@ class _Tasks:
 
     def show(self, _: Submission, index: int) -> None:
         """Print the new output of a task."""
-        # The stream may be closed or unable to encode the text, but the results matter more.
-        with _printing, contextlib.suppress(OSError, ValueError):
+        with _printing:
             new = self._reader(index).read()
             for kind, text in zip(KINDS, () if new is None else new.texts, strict=False):
                 if text:
-                    streams.write(kind, text)
+                    write_safely(kind, text)
 
 
 class PoolResult(Generic[T]):

@@ -17,7 +17,7 @@ from typing import ClassVar, Literal, Never, Protocol, Self, SupportsIndex, over
 from parallelz.client import engines, history, tasks
 from parallelz.client.engines import Targets, is_all
 from parallelz.client.results.async_result import AsyncResult, ResultValue
-from parallelz.client.results.joined_results import AsyncJoinedResult
+from parallelz.client.results.joining import AsyncJoinedResult
 from parallelz.client.results.map_results import (
     AsyncMapResult,
     MapOptions,
@@ -37,6 +37,9 @@ from parallelz.client.views.flags import (
     TemporaryFlags,
     change_flags,
     check_attribute,
+    checked_flag,
+    checked_label,
+    checked_tags,
     flags_set,
     lasting_options,
     refuse,
@@ -49,7 +52,6 @@ from parallelz.client.views.imap import (
     limit_of,
     submitter_of,
 )
-from parallelz.client.views.option_checks import checked_flag, checked_label, checked_tags
 from parallelz.client.views.partition import Columns, Sliceable, check_sequences, partition
 from parallelz.client.views.reduction import Runs, reduced
 from parallelz.client.views.remote import (

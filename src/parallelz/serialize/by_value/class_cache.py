@@ -10,6 +10,7 @@ from __future__ import annotations
 import io
 import pickle
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from typing import NamedTuple
 from weakref import WeakSet, WeakValueDictionary
 
@@ -130,11 +131,11 @@ class _Arrived(NamedTuple):
 _arrived: LRU[str, _Arrived] = LRU(KEPT_COUNT_MAX)  # by the ids of the classes
 
 
+@dataclass
 class BroughtClass:
     """A pickled class that came with a function, for the arguments of its calls."""
 
-    def __init__(self, data: bytes) -> None:
-        self.data = data
+    data: bytes
 
 
 _brought: WeakValueDictionary[Digest, BroughtClass] = WeakValueDictionary()
@@ -142,10 +143,7 @@ _brought: WeakValueDictionary[Digest, BroughtClass] = WeakValueDictionary()
 
 def bring(digest: Digest, data: bytes) -> BroughtClass:
     """Register a class that arguments may need, while the returned object is alive."""
-    brought = _brought.get(digest)
-    if brought is None:
-        brought = _brought[digest] = BroughtClass(data)
-    return brought
+    return _brought.setdefault(digest, BroughtClass(data))
 
 
 def head_of(classes: Classes) -> bytes:

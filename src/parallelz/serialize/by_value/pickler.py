@@ -49,7 +49,7 @@ from parallelz.serialize.inspection import (
 )
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.namespace.injected import MISSING, Globals, current_injected_globals
-from parallelz.serialize.namespace.variables import Variable, note_shipped, plain
+from parallelz.serialize.namespace.variables import Variable, observers, plain
 from parallelz.serialize.reducers import unsendable
 from parallelz.serialize.reducers.annotations import (
     IN_CLASSES,
@@ -206,8 +206,8 @@ def _reduce_function(
         copied = (name for name, sent in injected.items() if type(sent) is not StandIn)
         values = _values_of(function, cells) | {k: function.__globals__.get(k) for k in copied}
         warn_of_generators(function.__name__, values, function)
-    if home in MAIN_HOMES:
-        note_shipped(function, names)
+    for observer in list(observers) if home in MAIN_HOMES else ():
+        observer.note_reader(function, names)
     if found:
         return found.reduced(Globals(injected, withheld))
     state = FunctionState(

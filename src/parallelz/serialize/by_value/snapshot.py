@@ -66,6 +66,8 @@ class Snapshot:
         Names of modules that the functions import when they run.
     members
         The members of its data.
+    nbytes
+        The memory that this object needs for comparing.
     """
 
     def __init__(self, watched: object, nbytes_max: int = VALUE_BYTES_MAX) -> None:
@@ -75,8 +77,8 @@ class Snapshot:
         self._globals: list[tuple[dict[str, object], str, object]] = []
         # How to read the parts of an object, the object, and the parts that it had.
         self._parts: list[tuple[Callable[[Any], Any], Any, list[object]]] = []
-        self._data: list[_Snapshot | _Items] = []
-        self._nbytes_max = self._data_bytes_left = nbytes_max
+        self._data: list[_Snapshot] = []
+        self.nbytes, self._nbytes_max = 0, nbytes_max
         self._module_count: int | None = None  # matters for functions that use a package
         self._abc_token: object = None  # changes with each `register` of an abstract class
         survey = Survey(nbytes_max)
@@ -86,11 +88,6 @@ class Snapshot:
             self._add(each, is_root=each is watched)
         if self.is_complete:
             self._add_members(survey.members())
-
-    @property
-    def nbytes(self) -> int:
-        """The memory that this object needs for comparing."""
-        return self._nbytes_max - self._data_bytes_left
 
     @functools.cached_property
     def reads_data(self) -> bool:
@@ -137,27 +134,24 @@ class Snapshot:
                 self._abc_token = abc.get_cache_token()
 
     def _add_parts(self, read: Callable[[Any], Any], owner: object) -> None:
-        self._parts.append((read, owner, read(owner)))
+        self._parts.append((read, owner, [*read(owner)]))
 
-    def _add_data(self, survey: Survey, value: object) -> Iterable[object]:
+    def _add_data(self, survey: Survey, value: Any) -> Iterable[object]:  # noqa: ANN401 - any object
         """Add a mutable object; return the code in it."""
         if not self.is_complete or is_constant(value):
             return ()
         code: Iterable[object] = ()
         try:
-            if _Items.suffice_for(value):
-                self._data.append(_Items(value))  # type: ignore[arg-type]
+            if type(value) in (list, dict) and ATOMS.issuperset(map(type, _items_of(value))):
+                self._add_parts(_items_of, value)
                 self.members[id(value)] = value
+                self.nbytes += len(self._parts[-1][2]) * _REFERENCE_BYTES
             elif by_name(value) is None:
                 code = survey.code_in(value)
-                if not survey.is_complete:
-                    self.is_complete = False
-                    return code
-                self._data.append(_Snapshot(value))
-            else:
-                return ()
-            self._data_bytes_left -= self._data[-1].nbytes
-            self.is_complete = self._data_bytes_left >= 0
+                if survey.is_complete:
+                    self._data.append(_Snapshot(value))
+                    self.nbytes += self._data[-1].nbytes
+            self.is_complete = survey.is_complete and self.nbytes <= self._nbytes_max
         except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
             pass_on_signal_error(error)
             self.is_complete = False
@@ -195,32 +189,6 @@ def _attributes_of(owner: type) -> list[object]:
 def are_same(now: list[object], before: list[object]) -> bool:
     """Return whether two lists have the same objects in the same order."""
     return len(now) == len(before) and all(map(operator.is_, now, before))
-
-
-class _Items:
-    """The items of a list or dictionary that contains only immutable objects."""
-
-    __slots__ = ("_items", "_value")
-
-    def __init__(self, value: list[object] | dict[object, object]) -> None:
-        self._value = value
-        self._items = list(_items_of(value))
-
-    @staticmethod
-    def suffice_for(value: object) -> bool:
-        """Return whether the object is a list or dictionary without other objects."""
-        if type(value) is not list and type(value) is not dict:
-            return False
-        return ATOMS.issuperset(map(type, _items_of(value)))
-
-    @property
-    def nbytes(self) -> int:
-        """The size of this object; it shares the items."""
-        return len(self._items) * _REFERENCE_BYTES
-
-    def is_unchanged(self) -> bool:
-        """Return whether it still has the same items, in the same order."""
-        return are_same(_items_of(self._value), self._items)
 
 
 def _items_of(value: list[object] | dict[object, object]) -> list[object]:

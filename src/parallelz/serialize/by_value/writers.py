@@ -6,7 +6,6 @@ stale as soon as the user redefines one of them.
 
 from __future__ import annotations
 
-import functools
 import re
 import warnings
 from collections.abc import Collection, Iterable, Iterator
@@ -36,10 +35,6 @@ class Assigned(NamedTuple):
     bound: frozenset[str] = frozenset()  # as in ``x = 1``
     changed: frozenset[str] = frozenset()  # as in ``x["a"] = 1``
 
-    def union(self, other: Assigned) -> Assigned:
-        """Return the names of both."""
-        return Assigned(self.bound | other.bound, self.changed | other.changed)
-
 
 def assigned_by_cell(text: str) -> Assigned:
     """Return the names that a cell sets, except by imports. It may contain magics."""
@@ -60,13 +55,15 @@ def assigned_by_function(function: FunctionType) -> Assigned:
         named = map(home.get, facts_of(code.__code__).global_names)
         return [f for f in named if type(f) is FunctionType and f.__globals__ is home]
 
-    found = (assigned_by_code(each.__code__) for each in functions_in(function, inside))
-    return functools.reduce(Assigned.union, found, Assigned())
+    return assigned_by_code(*(each.__code__ for each in functions_in(function, inside)))
 
 
-def assigned_by_code(code: CodeType) -> Assigned:
-    """Return the names that the code of a function or cell sets itself."""
-    return Assigned(facts_of(code).bound, facts_of(code).changed)
+def assigned_by_code(*codes: CodeType) -> Assigned:
+    """Return the names that the code of functions or cells sets itself."""
+    bound, changed = frozenset[str](), frozenset[str]()
+    for facts in map(facts_of, codes):
+        bound, changed = bound | facts.bound, changed | facts.changed
+    return Assigned(bound, changed)
 
 
 def assigned_in_namespace(code: CodeType, arguments: Iterable[object]) -> Assigned:

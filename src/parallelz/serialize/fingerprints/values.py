@@ -3,14 +3,19 @@
 Objects are taken apart as for pickling, so a digest covers what an engine would get. Types
 count (``1``, ``1.0`` and ``True`` differ), and so do the order of a dict and whether two
 references lead to the same mutable object. The order of a set does not.
+
+The pickles of some libraries' objects are corrected. Some contain addresses, random ids or the
+order of a set, so equal objects would get different keys. Others hide the files that they read.
 """
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import marshal
 import os
 import pickle
+import re
 import sys
 import weakref
 from collections.abc import Callable, Collection, Mapping
@@ -24,7 +29,6 @@ from parallelz.protocol.safe_strings import text_of
 from parallelz.serialize.by_value.type_forms import values_of
 from parallelz.serialize.by_value.walk import PARTS_OF
 from parallelz.serialize.conditions import dependent
-from parallelz.serialize.fingerprints import library_objects
 from parallelz.serialize.modules.uploads import Upload
 from parallelz.serialize.reducers import unsendable
 from parallelz.serialize.reducers.annotations import reduce_forward_ref
@@ -145,7 +149,7 @@ class ValueHasher:
             self._add_items("tuple", value)
         elif kind is bytes:
             self._add_memory(value)
-        elif not self._is_former and library_objects.is_generated_hash(value):
+        elif not self._is_former and is_generated_hash(value):
             self._mark("hash", value.__code__.co_names)
         elif issubclass(kind, FunctionType | ModuleType | ModuleName) or (
             issubclass(kind, type) and kind not in self._reducers
@@ -166,7 +170,7 @@ class ValueHasher:
                 del self.seen[id(value)]  # nobody can tell it from an equal copy
 
     def _has_identity(self, value: object) -> bool:
-        is_special = not self._is_former and library_objects.has_identity(type(value))
+        is_special = not self._is_former and has_identity(type(value))
         return is_special or _has_attributes(value)
 
     def _mark(self, *marks: object) -> None:
@@ -271,7 +275,7 @@ class ValueHasher:
             return [kind.__name__, getattr(value, "__name__", ""), *PARTS_OF[kind](value)]
         if (meaning := values_of(value)) is not None:
             return [kind, meaning]
-        is_corrected = not self._is_former and library_objects.is_unsteady(kind)
+        is_corrected = not self._is_former and is_unsteady(kind)
         reduce = None if is_corrected else self._reducers.get(kind)
         made: Any = value.__reduce_ex__(5) if reduce is None else reduce(value)
         if made[0] is attach_array:
@@ -283,8 +287,8 @@ class ValueHasher:
         if kind.__reduce__ in (set.__reduce__, frozenset.__reduce__) and made[1] == ([*value],):
             return [made[0], {*value}, *made[2:]]  # a subclass, whose order does not count
         if len(made) > 2 and not self._is_former:
-            self.texts.update(library_objects.files_behind(kind, made[2]))
-            made = (*made[:2], library_objects.steady_state(kind, made[2]), *made[3:])
+            self.texts.update(files_behind(kind, made[2]))
+            made = (*made[:2], steady_state(kind, made[2]), *made[3:])
         # The fourth and fifth are iterators over the items of a list and of a dict.
         return [
             [*part] if place in (3, 4) and part is not None else part
@@ -324,3 +328,77 @@ def _order_of(value: Any, depth: int = _ORDER_DEPTH) -> str:  # noqa: ANN401 - a
         return repr(value)
     parts = getattr(value, "__dict__", {}).values()
     return f"{kind.__name__}{[_order_of(each, depth - 1) for each in parts]}"
+
+
+# -- objects of libraries --------------------------------------------------------------
+
+
+def _in_order(state: Mapping[str, object]) -> dict[str, object]:
+    return dict(sorted(state.items()))
+
+
+_STATES: dict[str, Callable[[Any], object]] = {
+    "functools.partial": lambda state: (*state[:3], state[3] or None),  # `vars` creates it
+    "scipy.cKDTree": lambda state: state[1:],  # without the nodes, which have pointers
+    "xarray.CachingFileManager": lambda state: state[:-1],  # without its random id
+    "xarray.SerializableLock": lambda _: None,
+    "sklearn.BaseEstimator": lambda state: {
+        name: each for name, each in state.items() if name != "_stop_words_id"
+    },
+    "lmfit.Parameters": lambda state: {
+        **state,
+        "unique_symbols": _in_order(state["unique_symbols"]),
+    },
+    "uncertainties.AffineScalarFunc": _in_order,
+}
+"""Returns the part of a pickled state that counts, by the package and name of a base class."""
+
+
+@functools.lru_cache(maxsize=1024)
+def _bases_of(kind: type) -> list[str]:
+    return [
+        f"{str(each.__module__).partition('.')[0]}.{each.__name__}" for each in kind.__mro__
+    ]
+
+
+def is_unsteady(kind: Any) -> bool:  # noqa: ANN401 - any class
+    """Return whether `steady_state` corrects the states that a class itself pickles."""
+    return not _STATES.keys().isdisjoint(_bases_of(kind))
+
+
+def steady_state(kind: Any, state: Any) -> object:  # noqa: ANN401 - any class and state
+    """Return the state of an object without what differs between equal ones."""
+    for base in _bases_of(kind):
+        if base in _STATES:
+            try:
+                return _STATES[base](state)
+            except (AttributeError, KeyError, TypeError):  # of another version
+                break
+    return state
+
+
+def has_identity(kind: Any) -> bool:  # noqa: ANN401 - any class
+    """Return whether equal objects of a class differ in effect, although they cannot change."""
+    return "uncertainties.AffineScalarFunc" in _bases_of(kind)  # only one is correlated
+
+
+def is_generated_hash(function: Any) -> bool:  # noqa: ANN401 - any object
+    """Return whether attrs has made this ``__hash__``, whose code differs in each process."""
+    code = function.__code__ if type(function) is FunctionType else None
+    return code is not None and code.co_name == "__hash__" and code.co_filename[:6] == "<attrs"
+
+
+_SCANNED = re.compile(rb"\xa5inner(?:([\xa0-\xbf])|\xd9(.)|\xda(..))", re.DOTALL)  # msgpack
+
+
+def files_behind(kind: Any, state: Any) -> list[str]:  # noqa: ANN401 - any class and state
+    """Return the paths and patterns that a lazy table of polars will scan."""
+    if "polars.LazyFrame" not in _bases_of(kind) or type(state) is not bytes:
+        return []
+    names = []
+    for found in _SCANNED.finditer(state):
+        length = found[1][0] - 0xA0 if found[1] else int.from_bytes(found[2] or found[3])
+        names.append(state[found.end() : found.end() + length].decode(errors="replace"))
+    if not names and b"Paths" in state:
+        raise CannotCache("a lazy table hides its files. Create it inside the function")
+    return names

@@ -16,6 +16,8 @@ from inspect import CO_COROUTINE
 from types import FunctionType, MethodType, ModuleType
 from typing import NamedTuple
 
+from cloudpickle import list_registry_pickle_by_value
+
 from parallelz.errors import SerializationError
 from parallelz.ids import Digest
 from parallelz.lru import LRU
@@ -43,7 +45,7 @@ from parallelz.serialize.functions.definitions import (
     with_modules,
 )
 from parallelz.serialize.functions.object_graph import Graph, Splitter
-from parallelz.serialize.inspection import goes_by_value, is_any_by_value, is_importable
+from parallelz.serialize.inspection import goes_by_value, is_importable
 from parallelz.serialize.lint.module_values import (
     FunctionName,
     ModuleConstant,
@@ -101,7 +103,7 @@ class DefinitionCache:
         self._user_modules = user_modules.current()
         self._latest_ids: tuple[object, Set[int]] = (None, set())  # see `ids_reached_by`
         self._run_on_engines: set[FunctionName] = set()
-        self._with_modules: dict[tuple[Digest, int], Definition] = {}
+        self._with_modules: LRU[tuple[Digest, int], Definition] = LRU(DEFINITIONS_MAX)
         self._modules_alone: dict[int, Definition] = {}  # by the id of `Modules`
 
     def known(self, function: object) -> Definition | None:
@@ -140,9 +142,7 @@ class DefinitionCache:
         TypeError
             If it is a coroutine function.
         """
-        own = user_modules.current()
-        if own is not self._user_modules:
-            self._forget_all(own)
+        self._follow_modules()
         if (known := self.known(function)) is not None:
             return known
         if isinstance(function, Reference):
@@ -150,7 +150,12 @@ class DefinitionCache:
         if not isinstance(function, FunctionType):
             return self._of_object(function)
         if function.__code__.co_flags & CO_COROUTINE:
-            raise TypeError(_coroutine_text(name_of(function)))
+            name = name_of(function)
+            raise TypeError(
+                f"{name} is a coroutine function (async def), and engines only call ordinary"
+                " functions. Write one that runs it, such as:"
+                f" lambda *args: asyncio.run({name}(*args))"
+            )
         values = list(values_read_by(function))
         warn_of_seeded_rng(function.__name__, values)
         constants = self._checked(function, values)
@@ -226,10 +231,7 @@ class DefinitionCache:
 
     def with_modules(self, definition: Definition) -> Definition:
         """Return a definition that includes the user's modules that it may need."""
-        own = user_modules.current()
-        if own is not self._user_modules:
-            self._forget_all(own)
-        pickled = definition.payload
+        own, pickled = self._follow_modules(), definition.payload
         modules = own.needed_by(pickled.data or bytes(view_of(pickled.buffers[0])))
         if modules is NO_MODULES:
             return definition
@@ -238,9 +240,7 @@ class DefinitionCache:
         key = (definition.digest, id(modules))
         found = self._with_modules.get(key)
         if found is None:
-            if len(self._with_modules) >= DEFINITIONS_MAX:
-                self._with_modules.clear()
-            found = self._with_modules[key] = self._together(definition, modules)
+            self._with_modules.put(key, found := self._together(definition, modules))
         return found
 
     def _together(self, definition: Definition, modules: Modules) -> Definition:
@@ -254,14 +254,13 @@ class DefinitionCache:
             brought, parts = Part(alone.digest), (*parts, alone)
         return with_modules(definition, brought, parts)
 
-    def _forget_all(self, own: user_modules.UserModules) -> None:
-        """Forget all definitions, because the user's own modules have changed."""
-        self._user_modules = own
-        self._kept.clear()
-        self._kept_bytes = 0
-        self._objects.clear()
-        self._with_modules.clear()
-        self._modules_alone.clear()
+    def _follow_modules(self) -> user_modules.UserModules:
+        """Return the user's own modules; forget all definitions if these have changed."""
+        if (own := user_modules.current()) is not self._user_modules:
+            self._user_modules, self._kept_bytes = own, 0
+            for cached in (self._kept, self._objects, self._with_modules, self._modules_alone):
+                cached.clear()
+        return own
 
     def _forget(self, key: int) -> None:
         if (before := self._kept.pop(key, None)) is not None:
@@ -314,13 +313,6 @@ def name_of(function: Callable[..., object] | Reference) -> str:
     return f"{kind.__name__}.{name}"
 
 
-def _coroutine_text(name: str) -> str:
-    return (
-        f"{name} is a coroutine function (async def), and engines only call ordinary functions."
-        f" Write one that runs it, such as: lambda *args: asyncio.run({name}(*args))"
-    )
-
-
 class _ByName:
     """The definition of a function that can be imported."""
 
@@ -344,7 +336,7 @@ class _ByName:
         is_unchanged = (
             getattr(self._module, function.__qualname__, None) is function
             and sys.modules.get(function.__module__) is self._module
-            and not is_any_by_value()
+            and not list_registry_pickle_by_value()
         )
         return is_unchanged or is_importable(function)
 

@@ -14,8 +14,7 @@ import itertools
 import weakref
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from types import FunctionType
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from parallelz.lru import LRU
 from parallelz.serialize.mutable_members import Members, overlap
@@ -177,20 +176,5 @@ class SentTogether(NamedTuple):
         return not self.variables or all(map(self.among.is_latest, self.variables))
 
 
-# -- which of them functions read; clients compare that with the names set on engines --
-
-
-class Observer(Protocol):
-    """Is notified of each function of ``__main__`` that is pickled."""
-
-    def note_reader(self, function: FunctionType, names: Sequence[str]) -> None:
-        """Record that this function reads these global names."""
-
-
-observers: weakref.WeakSet[Observer] = weakref.WeakSet()
-
-
-def note_shipped(function: FunctionType, names: Sequence[str]) -> None:
-    """Report that a function of ``__main__`` that reads these globals is being pickled."""
-    for observer in list(observers):
-        observer.note_reader(function, names)
+observers: weakref.WeakSet[Any] = weakref.WeakSet()
+"""Their `note_reader` gets each function of ``__main__`` that is pickled, and its globals."""

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import Literal
+import contextlib
+from collections.abc import Mapping, Sequence
+from typing import Any, Literal
 
-from parallelz.client.results.outcomes import Metadata
 from parallelz.client.wire.widgets import is_open
 from parallelz.ipython_shell import is_notebook, running_shell
 from parallelz.system import streams
@@ -15,44 +15,32 @@ WIDGET_VIEW = "application/vnd.jupyter.widget-view+json"
 
 GroupBy = Literal["type", "engine", "order"]
 
+KINDS = ("stdout", "stderr")
 
-def show_outputs(tasks: Sequence[Metadata], groupby: GroupBy, *, result_only: bool) -> None:
+
+def show_outputs(
+    tasks: Sequence[Mapping[str, Any]], groupby: GroupBy, *, result_only: bool
+) -> None:
     """Show the outputs of tasks, grouped by their type or by their engine."""
     if groupby not in ("type", "engine", "order"):
         raise ValueError(f"groupby must be 'type', 'engine' or 'order', not {groupby!r}")
-    has_headings = len(tasks) > 1
-    if groupby == "type" and not result_only:
-        for kind in ("stdout", "stderr"):
-            for task in tasks:
-                _show_stream(task, kind, has_headings)
-        for task in tasks:
-            _show_displays(task, has_headings)
-    elif not result_only:
-        for task in tasks:
-            _show_stream(task, "stdout", has_headings)
-            _show_stream(task, "stderr", has_headings)
-            _show_displays(task, has_headings)
+    kinds = () if result_only else ("stdout", "stderr", "outputs")
+    order = [(task, kind) for task in tasks for kind in kinds]
+    if groupby == "type":
+        order = [(task, kind) for kind in kinds for task in tasks]
+    for task, kind in order:
+        heading = f"[{kind.removesuffix('s')}:{task['engine_id']}] " if len(tasks) > 1 else ""
+        if kind == "outputs":
+            for display in task[kind]:
+                show_bundle(display.get("data", {}), heading)
+        elif text := as_shown(task[kind] or ""):
+            streams.write(kind, heading + text + ("" if text.endswith("\n") else "\n"))
     for task in tasks:
         result = task["execute_result"]
         if isinstance(result, dict):
             count = result.get("execution_count", "")
             prompt = _in_colour(f"Out[{task['engine_id']}:{count}]:")
             show_bundle(result.get("data", {}), f"{prompt} ")
-
-
-def _show_stream(task: Metadata, kind: str, has_headings: bool) -> None:  # noqa: FBT001
-    text = as_shown(str(task[kind] or ""))
-    if text:
-        heading = f"[{kind}:{task['engine_id']}] " if has_headings else ""
-        streams.write(kind, heading + text + ("" if text.endswith("\n") else "\n"))
-
-
-def _show_displays(task: Metadata, has_headings: bool) -> None:  # noqa: FBT001
-    displays = task["outputs"]
-    assert isinstance(displays, Iterable)
-    for display in displays:
-        heading = f"[output:{task['engine_id']}] " if has_headings else ""
-        show_bundle(display.get("data", {}), heading)
 
 
 def show_bundle(bundle: dict[str, object], heading: str) -> object:
@@ -80,6 +68,12 @@ def show_bundle(bundle: dict[str, object], heading: str) -> object:
     return None
 
 
+def write_safely(kind: str, text: str) -> None:
+    """Write to a stream unless it is closed or cannot encode the text; results matter more."""
+    with contextlib.suppress(OSError, ValueError):
+        streams.write(kind, text)
+
+
 def _can_show(bundle: dict[str, object]) -> bool:
     """Return whether IPython can show more of a display than its text."""
     shell = running_shell()
@@ -95,3 +89,74 @@ def _in_colour(prompt: str) -> str:
     shell = running_shell()
     has_colours = getattr(shell, "colors", "nocolor").lower() != "nocolor"
     return f"\x1b[31m{prompt}\x1b[0m" if has_colours else prompt
+
+
+class HeadedWriter:
+    """Writes to the current `sys.stdout` and `sys.stderr`.
+
+    Parameters
+    ----------
+    has_headings
+        Whether to write a line such as ``[stdout:0]`` above the output of an engine.
+    """
+
+    def __init__(self, *, has_headings: bool) -> None:
+        self.has_headings = has_headings
+        self._handles: dict[object, Any] = {}  # of IPython's displays, by place
+        self._heading = ""  # of what was written last
+        self._is_at_line_start = dict.fromkeys(KINDS, True)
+
+    @property
+    def is_at_line_start(self) -> bool:
+        """Whether both streams have ended their last line."""
+        return all(self._is_at_line_start.values())
+
+    def write(self, kind: str, engines: object, text: str) -> None:
+        """Write to a stream; `engines` is the id of one engine, or a label for several."""
+        if text:
+            self._begin(kind, kind, engines)
+            streams.write(kind, text)
+            self._is_at_line_start[kind] = text.endswith("\n")
+
+    def display(
+        self, engines: object, place: object, display: Mapping[str, dict[str, object]]
+    ) -> None:
+        """Show something that a task has displayed.
+
+        Parameters
+        ----------
+        place
+            Notebooks replace what was shown with the same place. Elsewhere, only the first is
+            shown.
+        """
+        bundle = display.get("data", {})
+        if place not in self._handles:
+            self._begin("output", "stdout", engines)
+            self._handles[place] = show_bundle(bundle, "")
+        elif (handle := self._handles[place]) is not None:
+            handle.update(bundle, raw=True)
+
+    def end_lines(self) -> None:
+        """End unfinished lines, so that something else can follow."""
+        # Both are often the same terminal, where a heading must not follow a progress bar.
+        for kind in KINDS:
+            if not self._is_at_line_start[kind]:
+                streams.write(kind, "\n")
+                self._is_at_line_start[kind] = True
+
+    def changing_lines(self, engines: object, changing: tuple[str, str]) -> list[str]:
+        """Return what may still change on both streams, each line with its own heading."""
+        return [
+            f"[{kind}:{engines}] {line}" if self.has_headings else line
+            for kind, text in zip(KINDS, changing, strict=True)
+            for line in text.splitlines()
+        ]
+
+    def _begin(self, kind: str, stream_kind: str, engines: object) -> None:
+        """Write the heading of the output that follows, unless it is the current one."""
+        heading = f"[{kind}:{engines}] "
+        if not self.has_headings or heading == self._heading:
+            return
+        self.end_lines()
+        streams.write(stream_kind, f"{heading}\n")
+        self._heading = heading

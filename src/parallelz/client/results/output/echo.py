@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Iterable
 
 import msgspec
 
-from parallelz.client.results.output.display import WIDGET_VIEW, show_bundle
+from parallelz.client.results.output.display import WIDGET_VIEW, show_bundle, write_safely
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import EngineId, TaskId
 from parallelz.ipython_shell import is_notebook
 from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.safe_strings import counted
-from parallelz.system import streams
 
 LINES_MAX = 20
 CHARACTERS_MAX = 10_000
@@ -107,17 +105,17 @@ class OutputEcho:
         part = "".join(lines[:lines_left])[:CHARACTERS_MAX]
         self._lines_left[kind] = max(lines_left - len(lines), 0)
         self._shown.add((kind, text))
-        _write(kind, heading + part + "\n" * (not part.endswith("\n")))
+        write_safely(kind, heading + part + "\n" * (not part.endswith("\n")))
         return len(part) == len(text)
 
     def finish(self) -> None:
         """Report how much was omitted, and reset for the next call."""
         if self._equal_count:
             tasks = counted(self._equal_count, "more task")
-            _write("stderr", f"(The output of {tasks} was the same.)\n")
+            write_safely("stderr", f"(The output of {tasks} was the same.)\n")
         for task_id, kind in self._cut.items():
             tasks = counted(self._cut_count, "task")
-            _write(
+            write_safely(
                 "stderr",
                 f"(Not all output of {tasks} is shown. To see all that a task has written, use"
                 f" its id: rc.get_result({task_id!r}).{kind})\n",
@@ -135,9 +133,3 @@ def echo_outputs(submissions: Iterable[Submission], *, has_headings: bool) -> No
                 echo.add(submission, index)
     if echo is not None:
         echo.finish()
-
-
-def _write(kind: str, text: str) -> None:
-    # The stream may be closed or unable to encode the text, but the results matter more.
-    with contextlib.suppress(OSError, ValueError):
-        streams.write(kind, text)

@@ -8,15 +8,15 @@ import sys
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
-from itertools import chain, islice
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from itertools import chain
 from operator import attrgetter
 from typing import Any
 
 import msgspec
 
-from parallelz.client.results.output.display import WIDGET_VIEW, show_bundle
-from parallelz.client.results.output.headings import HeadedWriter
+from parallelz.client.results.output.display import WIDGET_VIEW, HeadedWriter, show_bundle
+from parallelz.client.results.task_group import watching
 from parallelz.client.wire.pending.live_output import LiveTask
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ipython_shell import is_notebook
@@ -121,7 +121,7 @@ def live_bars(
     lines = live_lines()
     if lines is None:
         return nullcontext()
-    return _LiveBars(lines, submissions(), HeadedWriter(has_headings=has_headings))
+    return _LiveBars(lines, submissions(), HeadedWriter(has_headings=has_headings)).shown()
 
 
 class _LiveBars:
@@ -133,28 +133,31 @@ class _LiveBars:
         self._lines = lines
         self._submissions = submissions
         self._writer = writer
-        self._widgets = _Widgets() if isinstance(lines, NotebookLines) else None
+        self._looked: Counter[tuple[Submission, int]] = Counter()  # displays, by task
+        self._widget_count = 0
         self._thread: threading.Thread | None = None
         self._has_news = False
         self._is_over = threading.Event()
 
-    def __enter__(self) -> None:
-        for submission in self._submissions:
-            submission.live_watchers = (*submission.live_watchers, self._note)
+    @contextmanager
+    def shown(self) -> Iterator[None]:
+        try:
+            with watching(self._submissions, self._note, is_live=True):
+                yield
+        finally:
+            self._is_over.set()
+            if self._thread is not None:
+                self._thread.join()
+            self._lines.clear()
+            self._show_widgets()
+            if (left_out := self._widget_count - WIDGETS_COUNT_MAX) > 0:
+                streams.write(
+                    "stderr",
+                    f"({left_out} more widgets of these tasks are not shown. For progress bars"
+                    " in many tasks, use tqdm.auto: they take less space.)\n",
+                )
 
-    def __exit__(self, *exc_info: object) -> None:
-        for submission in self._submissions:
-            kept = tuple(each for each in submission.live_watchers if each != self._note)
-            submission.live_watchers = kept
-        self._is_over.set()
-        if self._thread is not None:
-            self._thread.join()
-        self._lines.clear()
-        if self._widgets is not None:
-            self._widgets.show(self._submissions)
-            self._widgets.finish()
-
-    def _note(self, _: int) -> None:
+    def _note(self, *_: object) -> None:
         """Have the lines drawn. The thread that drives the connection calls this."""
         self._has_news = True
         if self._thread is None and any(map(_shown_by, self._submissions)):
@@ -167,8 +170,7 @@ class _LiveBars:
         while not self._is_over.is_set():
             if self._has_news:
                 self._has_news = False
-                if self._widgets is not None:
-                    self._widgets.show(self._submissions)
+                self._show_widgets()
                 tasks = [task for each in self._submissions for task in _shown_by(each)]
                 tasks.sort(key=attrgetter("engine_id"))
                 lines = [
@@ -177,35 +179,16 @@ class _LiveBars:
                 self._lines.show(list(chain(*lines)))
             self._is_over.wait(PERIOD_S)
 
-
-class _Widgets:
-    """Displays the widgets of tasks once."""
-
-    def __init__(self) -> None:
-        self._looked: Counter[tuple[Submission, int]] = Counter()  # displays, by task
-        self._count = 0
-
-    def show(self, submissions: Sequence[Submission]) -> None:
-        """Display what is new."""
-        for submission in submissions:
+    def _show_widgets(self) -> None:
+        """Display the new widgets of tasks, in a notebook."""
+        for submission in self._submissions if isinstance(self._lines, NotebookLines) else ():
             for index, displays in _displays_of(submission):
-                new = islice(displays, self._looked[submission, index], None)
+                new = displays[self._looked[submission, index] :]
                 self._looked[submission, index] = len(displays)
-                for display in new:
-                    if WIDGET_VIEW in display["data"]:
-                        self._count += 1
-                        if self._count <= WIDGETS_COUNT_MAX:
-                            show_bundle(display["data"], "")
-
-    def finish(self) -> None:
-        """Report how many were omitted."""
-        left_out = self._count - WIDGETS_COUNT_MAX
-        if left_out > 0:
-            streams.write(
-                "stderr",
-                f"({left_out} more widgets of these tasks are not shown. For progress bars in"
-                " many tasks, use tqdm.auto: they take less space.)\n",
-            )
+                for display in (each for each in new if WIDGET_VIEW in each["data"]):
+                    self._widget_count += 1
+                    if self._widget_count <= WIDGETS_COUNT_MAX:
+                        show_bundle(display["data"], "")
 
 
 def _displays_of(submission: Submission) -> Iterator[tuple[int, list[dict[str, Any]]]]:

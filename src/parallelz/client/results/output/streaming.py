@@ -8,9 +8,10 @@ from functools import partial
 from itertools import chain
 from typing import Self
 
-from parallelz.client.results.output.headings import KINDS, HeadedWriter
+from parallelz.client.results.output.display import KINDS, HeadedWriter
 from parallelz.client.results.output.live_bars import live_lines
 from parallelz.client.results.output.reader import NewOutput, OutputReader
+from parallelz.client.results.task_group import submissions_of, watching
 from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.pending.submission import Submission
 
@@ -42,23 +43,18 @@ class OutputStream:
         self._readers = [OutputReader(place) for place in places]
         self._changing: dict[int, list[str]] = {}  # progress bars, by number of the task
         self._lines = live_lines()
-        self._watchers: list[tuple[Submission, Callable[[int], None]]] = []
+        note = partial(self._note, {place: number for number, place in enumerate(places)})
+        self._watching = watching(submissions_of(places), note, is_live=True)
         self._lock = threading.Lock()
 
     def __enter__(self) -> Self:
-        numbers = {place: number for number, place in enumerate(self._places)}
-        for submission in dict.fromkeys(submission for submission, _ in self._places):
-            watcher = partial(self._note, numbers, submission)
-            submission.live_watchers = (*submission.live_watchers, watcher)
-            self._watchers.append((submission, watcher))
+        self._watching.__enter__()
         for number in range(len(self._places)):
             self._show(number)
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        for submission, watcher in self._watchers:
-            kept = tuple(each for each in submission.live_watchers if each is not watcher)
-            submission.live_watchers = kept
+        self._watching.__exit__(None, None, None)
         self._look()
         for number in range(len(self._places)):
             self._show(number)

@@ -13,7 +13,7 @@ import operator
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NoReturn, TypeVar
+from typing import TypeVar
 
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Hold, Submission
@@ -175,9 +175,5 @@ def in_place(get: Callable[[], object]) -> tuple[object, ...]:
     try:
         value = get()
     except Exception as error:  # noqa: BLE001 - the task may raise anything
-        _fail(error)
+        raise _InputFailed(error) from None
     return (operator.getitem, ((value,), 0))
-
-
-def _fail(error: Exception) -> NoReturn:
-    raise _InputFailed(error)

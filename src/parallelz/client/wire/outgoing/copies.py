@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from parallelz.lru import LRU
 from parallelz.protocol.buffers import Buffer, size_of
 from parallelz.serialize.payload import are_equal
 
@@ -30,12 +31,12 @@ class Copies:
     """The copies that a client has made. Several threads may use it."""
 
     def __init__(self) -> None:
-        self._lock = threading.RLock()  # guards the next attribute and `_by_place`
+        self._lock = threading.RLock()  # guards the next attribute
         self._nbytes = 0
         self._freed: deque[int] = deque()  # sizes of copies that nobody needs any more
         self._latest: Sequence[Callable[[], Buffer | None]] = ()
         # The latest copy of each recently sent buffer, by its address.
-        self._by_place: dict[int, Callable[[], Buffer | None]] = {}
+        self._by_place: LRU[int, Callable[[], Buffer | None]] = LRU(PLACES_COUNT_MAX)
 
     def of(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
         """Return the buffers of a call as they are now.
@@ -58,7 +59,7 @@ class Copies:
         earlier = self._by_place.get(place)
         for known in (latest, earlier and earlier()):
             if known is not None and size_of(known) == nbytes and are_equal(buffer, known):
-                self._note(place, weakref.ref(known))
+                self._by_place.put(place, weakref.ref(known))
                 return known
         with self._lock:
             while self._freed:
@@ -66,19 +67,12 @@ class Copies:
             is_copied = self._nbytes + nbytes <= BYTES_MAX or earlier is not None
             self._nbytes += nbytes * is_copied
         if not is_copied:
-            self._note(place, _nothing)
+            self._by_place.put(place, _nothing)
             return buffer
         copy = memoryview(bytes(buffer))
-        self._note(place, weakref.ref(copy))
+        self._by_place.put(place, weakref.ref(copy))
         weakref.finalize(copy, self._freed.append, nbytes)
         return copy
-
-    def _note(self, place: int, found: Callable[[], Buffer | None]) -> None:
-        with self._lock:
-            self._by_place.pop(place, None)  # so that it moves to the end
-            self._by_place[place] = found
-            if len(self._by_place) > PLACES_COUNT_MAX:
-                del self._by_place[next(iter(self._by_place))]
 
 
 def _place_of(buffer: memoryview) -> int:

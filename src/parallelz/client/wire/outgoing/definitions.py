@@ -17,6 +17,7 @@ import msgspec
 
 from parallelz.client.wire.outgoing.initializers import Initializers
 from parallelz.ids import Digest
+from parallelz.lru import LRU
 from parallelz.protocol.buffers import SharedBuffer, view_of
 from parallelz.protocol.envelope import Buffer, Item
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX, SentDefinitions
@@ -108,7 +109,7 @@ class Definitions:
         # Reentrant, because pickling runs the user's code, which may submit tasks.
         self._cache_lock = threading.RLock()
         self._place = place
-        self._with_classes: dict[tuple[Digest, ...], Definition] = {}
+        self._with_classes: LRU[tuple[Digest, ...], Definition] = LRU(DEFINITIONS_MAX)
         self._sent = SentDefinitions(on_drop=self._drop)
         self._resent: dict[Digest, tuple[Definition]] = {}
         self._check_times_s: dict[Digest, float] = {}
@@ -180,12 +181,10 @@ class Definitions:
         key = (definition.digest, *sorted(by_digest))
         made = self._with_classes.get(key)
         if made is None:
-            if len(self._with_classes) >= DEFINITIONS_MAX:
-                self._with_classes.clear()
             made = with_classes(definition, map(by_digest.__getitem__, key[1:]))
             # Without the parts, which keep the user's large data alive.
             made = msgspec.structs.replace(made, parts=())
-            self._with_classes[key] = made
+            self._with_classes.put(key, made)
         if not definition.parts:
             return made
         return msgspec.structs.replace(made, parts=definition.parts)

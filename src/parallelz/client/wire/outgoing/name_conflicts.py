@@ -178,7 +178,7 @@ class NameConflicts:
         self._settings.clear()
 
     def note_reader(self, function: FunctionType, names: Sequence[str]) -> None:
-        """See `variables.Observer`."""
+        """Record that a shipped function reads these globals; see `variables.observers`."""
         own = assigned_by_code(function.__code__)
         # A function that sets what it reads keeps a cache or a counter, on any engine.
         read = [name for name in names if name not in own.bound and name not in own.changed]

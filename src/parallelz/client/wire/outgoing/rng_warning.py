@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pickle
-from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from parallelz.client.wire.outgoing.definitions import Fixed
+from parallelz.lru import LRU
 from parallelz.serialize.by_value.copied_rng import (
     Found,
     advice_for,
@@ -26,7 +26,7 @@ class SentGenerators:
 
     def __init__(self) -> None:
         # The latest ones and their states, by id. The reference keeps the id from being reused.
-        self._sent: OrderedDict[int, tuple[object, bytes]] = OrderedDict()
+        self._sent: LRU[int, tuple[object, bytes]] = LRU(_SENT_COUNT_MAX)
 
     def check(
         self,
@@ -78,11 +78,8 @@ class SentGenerators:
         is_again = False
         for key, (_, generator, source) in generators.items():
             state = _state_of(source, generator)
-            _, before = self._sent.pop(key, (None, b""))
-            self._sent[key] = (source, state)
-            is_again |= before == state
-        while len(self._sent) > _SENT_COUNT_MAX:
-            self._sent.popitem(last=False)
+            is_again |= self._sent.get(key, (None, b""))[1] == state
+            self._sent.put(key, (source, state))
         return is_again
 
 

@@ -13,8 +13,7 @@ from helpers_client import TIMEOUT_S
 from helpers_script import Said, scripted
 
 from parallelz import Client
-from parallelz.client.results.progress.bars import Bar
-from parallelz.client.results.progress.estimate import Estimate
+from parallelz.client.results.progress import Bar, Estimate
 from parallelz.client.results.task_group import places_of
 from parallelz.client.wire.pending.submission import Answer, Submission
 from parallelz.ids import EngineId

@@ -1,1 +1,0 @@
-"""Shows the progress of a result, and estimates when it will be complete."""
