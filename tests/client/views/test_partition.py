@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from parallelz.client.results.joining import join
 from parallelz.client.views.partition import (
     as_sliceable,
+    as_yielded,
     check_iterable,
     check_sequences,
     chunks_of_columns,
@@ -24,6 +25,22 @@ from parallelz.client.views.partition import (
 def test_blocks_are_runs_of_neighbours_and_the_first_are_longer() -> None:
     parts = [list(part) for part in partition(range(10), 4)]
     assert parts == [[0, 1, 2], [3, 4, 5], [6, 7], [8, 9]]
+
+
+@pytest.mark.parametrize("buffer", [np.zeros(1), [0], {0: 0}, bytearray(1)], ids=type)
+def test_a_generator_may_refill_one_buffer(buffer) -> None:
+    def filled():
+        for number in range(4):
+            buffer[0] = number
+            yield number, buffer
+
+    assert [each[0] for _, each in list(as_yielded(filled()))] == [0, 1, 2, 3]
+
+
+def test_what_a_generator_repeats_unchanged_is_not_copied() -> None:
+    table = np.full(3, np.nan)
+    assert all(each is table for each in as_yielded(table for _ in range(3)))
+    assert list(as_yielded(each for each in ())) == []
 
 
 def test_round_robin_deals_out() -> None:

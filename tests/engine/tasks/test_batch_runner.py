@@ -69,6 +69,21 @@ class Stage:
         return [payload.load(each.data, frames) for each, frames in finished]
 
 
+def test_a_further_turn_is_prepared_again_only_if_something_came_between(stage, monkeypatch):
+    prepared = []
+    call = stage.runner.call
+    monkeypatch.setattr(stage.runner, "call", lambda *args: prepared.append(1) or call(*args))
+    counts, defined = [], {}
+    for function in (abs, abs, float, abs):
+        batch = stage.begin(function, 3)
+        batch.function = defined.setdefault(function, batch.function)
+        while batch.left_count:
+            assert stage.batch_runner.run(batch) is None
+        counts.append(len(prepared))
+    assert counts == [1, 1, 2, 3]
+    assert stage.plain() == [0, 1, 2] * 4
+
+
 @pytest.fixture
 def stage() -> Iterator[Stage]:
     before = sys.modules["__main__"]

@@ -6,18 +6,23 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
-from itertools import islice
-from typing import Protocol, SupportsIndex, TypeVar, cast
+from itertools import chain, islice
+from types import GeneratorType
+from typing import Any, Protocol, SupportsIndex, TypeVar, cast
 
 from parallelz.client.results.joining import Item, check_dist, cut, kind_of
 from parallelz.errors import SerializationError
 from parallelz.options.values import integer_of
 from parallelz.protocol.safe_strings import brief_repr
 from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, Call, describe_unpicklable
+from parallelz.serialize.reducers.arrays import array_type
+
+WATCHED_BYTES_MAX = 64 * 1024 * 1024  # of an array that is copied to see whether it changes
 
 T = TypeVar("T")
 Columns = Sequence[Iterable[object]]
@@ -67,6 +72,54 @@ def check_sequences(method: str, sequences: Sequence[object]) -> None:
     if not sequences:
         raise ValueError(f"{method} needs at least one sequence")
     check_iterable(sequences)
+
+
+def as_yielded(sequence: Iterable[object]) -> Iterable[object]:
+    """Return a sequence whose items stay as they are when later ones are read.
+
+    A map reads many items before it pickles them. So if a generator's second step changes its
+    first item, as by refilling one array, all its items are copied.
+
+    >>> def rows(row):
+    ...     for number in range(3):
+    ...         row[0] = number
+    ...         yield row
+    >>> list(as_yielded(rows([0])))
+    [[0], [1], [2]]
+    """
+    is_generator = type(sequence) is GeneratorType
+    return chain.from_iterable(_stretches(sequence)) if is_generator else sequence
+
+
+def _stretches(generator: Iterable[object]) -> Iterator[Iterable[object]]:
+    first = tuple(islice(generator, 1))
+    before = _copied(first, WATCHED_BYTES_MAX)
+    rest = chain(tuple(islice(generator, 1)), generator)
+    if _is_equal(first, before):
+        del before
+        yield from (first, rest)
+    else:
+        yield from (before, map(_copied, rest))
+
+
+def _copied(item: Any, bytes_max: int = sys.maxsize) -> Any:  # noqa: ANN401 - any object
+    """Return a shallow copy of a list, dict or array, also inside tuples."""
+    if type(item) is tuple:
+        return tuple(_copied(each, bytes_max) for each in item)
+    if type(item) is array_type():
+        return item.copy("K") if item.nbytes <= bytes_max else item
+    return item.copy() if type(item) in (list, dict, bytearray) else item
+
+
+def _is_equal(item: Any, copy: Any) -> bool:  # noqa: ANN401 - any object
+    """Return whether an item is as `_copied` found it, without running the user's code."""
+    if item is copy:
+        return True
+    if type(item) is tuple:
+        return all(map(_is_equal, item, copy))
+    if type(item) in (list, dict):
+        return [*map(id, gc.get_referents(item))] == [*map(id, gc.get_referents(copy))]
+    return bool(item == copy if type(item) is bytearray else item.tobytes() == copy.tobytes())
 
 
 def slices(length: int, part_count: int, dist: str = "b") -> list[slice]:

@@ -52,7 +52,13 @@ from parallelz.client.views.imap import (
     limit_of,
     submitter_of,
 )
-from parallelz.client.views.partition import Columns, Sliceable, check_sequences, partition
+from parallelz.client.views.partition import (
+    Columns,
+    Sliceable,
+    as_yielded,
+    check_sequences,
+    partition,
+)
 from parallelz.client.views.reduction import Runs, reduced
 from parallelz.client.views.remote import (
     P,
@@ -442,6 +448,7 @@ class View(ABC):
         """Call `f` on each item without waiting; see `map`."""
         refuse("map_async", others)
         check_sequences("map", sequences)
+        sequences = tuple(map(as_yielded, sequences))
         size = self._checked_chunksize(chunksize) or 1
         kind = BOUND if (self.bound if bound is None else bound) else PLAIN
         view = self.marked(label, tags, seed=seed, keep=keep, cache=cache)
