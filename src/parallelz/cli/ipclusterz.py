@@ -6,12 +6,15 @@ import argparse
 import importlib
 import sys
 from collections.abc import Callable, Sequence
+from typing import TypeAlias
 
 from parallelz.cli import common, configured
 from parallelz.launch.names import ClusterOptions
 from parallelz.options.flags import add_flags, refusing
 from parallelz.options.values import to_count, to_port, to_seconds
 from parallelz.store.choice import to_store
+
+Commands: TypeAlias = "argparse._SubParsersAction[common.Parser]"
 
 MODULES = {
     **{name: name for name in ("demo", "metrics", "top")},
@@ -39,11 +42,12 @@ Run "ipclusterz demo" to see what parallelz can do, and "ipclusterz COMMAND --he
 a command.
 """
 
-START = """\
+# For each subcommand: its description and, after an empty line, what follows its options.
+HELP = {
+    "start": """\
 Start a controller and engines. They run until Ctrl-C, or with --daemonize in the background
 until "ipclusterz stop". If the controller dies, it is started again, and no task is lost.
-"""
-START_EPILOG = """\
+
 example: start four engines in the background, look at them, and stop them
 
   $ ipclusterz start -n 4 --daemonize
@@ -55,66 +59,69 @@ example: start 64 engines as Slurm jobs
   $ ipclusterz start --engines=slurm -n 64 --Slurm.queue=long --Slurm.walltime=4:00:00
 
 exit status: 0 success, 1 failure, 2 wrong option, 10 a cluster with this id is already running
-"""
-STOP = "Stop a cluster, even if another program has started it."
-STOP_EPILOG = """\
+""",
+    "stop": """\
+Stop a cluster, even if another program has started it.
+
 example: stop all clusters of the default profile
 
   $ ipclusterz stop --all
 
 exit status: 0 success, 1 failure, 2 wrong option, 11 no such cluster is running
-"""
-STATUS = "Show the processes of a cluster, and which engines answer."
-STATUS_EPILOG = """\
+""",
+    "status": """\
+Show the processes of a cluster, and which engines answer.
+
 example:
 
   $ ipclusterz status --cluster-id=big
 
 exit status: 0 all of it runs, 1 a part of it does not, 2 wrong option, 11 no such cluster is
 running
-"""
-LIST = "List the clusters of all profiles, or of one."
-LIST_EPILOG = """\
+""",
+    "list": """\
+List the clusters of all profiles, or of one.
+
 example: list them as JSON, for a script
 
   $ ipclusterz list -o json
 
 exit status: 0 success, even if there are no clusters, 1 a cluster file cannot be read, 2 wrong
 option
-"""
-ENGINES = """\
+""",
+    "engines": """\
 Add engines to a running cluster. They run until Ctrl-C, or with --daemonize until the cluster
 is stopped.
-"""
-ENGINES_EPILOG = """\
+
 example: add two engines in the background
 
   $ ipclusterz engines -n 2 --daemonize
 
 exit status: 0 success, 1 failure, for instance because no cluster is running, 2 wrong option
-"""
-CLEAN = """\
+""",
+    "clean": """\
 Remove the files of clusters that were killed. The files of running clusters stay, and so do
 files that cannot be read.
-"""
-CLEAN_EPILOG = """\
+
 example: also remove the files of clusters on other hosts if this host cannot check them
 
   $ ipclusterz clean --force
 
 exit status: 0 success, even if there was nothing to remove, 1 a cluster file cannot be read or
 --force found a running cluster, 2 wrong option
-"""
-LOGS = "Show the last log lines of each process of a cluster."
-LOGS_EPILOG = """\
+""",
+    "logs": """\
+Show the last log lines of each process of a cluster.
+
 example: show the last 100 lines of each log, and then new lines until Ctrl-C
 
   $ ipclusterz logs -n 100 --follow
 
 exit status: 0 success, 1 there are no logs, 2 wrong option
-"""
-TOP = "Watch what a cluster is doing: engines, queues, tasks per second, errors."
-TOP_EPILOG = """\
+""",
+    "top": """\
+Watch what a cluster is doing: engines, queues, tasks per second, errors.
+
 Press q or Ctrl-C to end it. CPU% and MEMORY are shown only for engines on this host.
 
 example: watch a cluster, or get its figures once as JSON, for a script
@@ -124,9 +131,10 @@ example: watch a cluster, or get its figures once as JSON, for a script
 
 exit status: 0 success, even if the cluster ended, 1 failure, 2 wrong option, 11 no such cluster
 is running
-"""
-TIMELINE = "Write what ran when to a file: a trace, or a report with a name that ends in .html."
-TIMELINE_EPILOG = """\
+""",
+    "timeline": """\
+Write what ran when to a file: a trace, or a report with a name that ends in .html.
+
 https://ui.perfetto.dev and Chrome (chrome://tracing) open the trace, and any browser shows the
 report. The cluster need not be running.
 
@@ -135,12 +143,11 @@ example: write a report about the run before the latest one
   $ ipclusterz timeline run.html --run 2
 
 exit status: 0 success, 1 failure, 2 wrong option, 11 there is no such cluster and no history
-"""
-DASHBOARD = """\
+""",
+    "dashboard": """\
 Show in a browser what a cluster does and did: engines, tasks, failures, logs. This also works
 for past runs, while no cluster is running.
-"""
-DASHBOARD_EPILOG = """\
+
 Ctrl-C ends it; the cluster goes on. Whoever knows the address can read all tasks and logs.
 
 example: look at a cluster on a login node from your own computer; then open the printed address
@@ -149,9 +156,10 @@ example: look at a cluster on a login node from your own computer; then open the
   laptop$ ssh -N -L 8790:127.0.0.1:8790 login1
 
 exit status: 0 success, 1 failure, 2 wrong option, 11 there is no cluster and no history
-"""
-METRICS = "Serve the metrics of a cluster to Prometheus, until Ctrl-C."
-METRICS_EPILOG = """\
+""",
+    "metrics": """\
+Serve the metrics of a cluster to Prometheus, until Ctrl-C.
+
 Only programs on this host can read them, unless you choose another address with --ip.
 
 example: serve them at http://127.0.0.1:8791/metrics
@@ -160,57 +168,59 @@ example: serve them at http://127.0.0.1:8791/metrics
 
 exit status: 0 success, even if the cluster ended, 1 failure, 2 wrong option, 11 no such cluster
 is running
-"""
-CREATE = """\
+""",
+    "create": """\
 Make a profile, which is a directory for the files of your clusters. The new configuration files
 explain each option. Existing files stay as they are.
-"""
-CREATE_EPILOG = """\
+
 example: make a profile, and start a cluster in it
 
   $ ipclusterz create -p mycluster
   $ ipclusterz start -p mycluster -n 4
 
 exit status: 0 success, 1 failure, 2 wrong option
-"""
-ADOPT = """\
+""",
+    "adopt": """\
 Sign your tasks that an earlier release recorded in PostgreSQL. Until then, their results do not
 open, because anybody who can write to the database could have stored code there. Adopt them
 only if you trust all those people.
-"""
-ADOPT_EPILOG = """\
+
 example: adopt the tasks of the default profile's cluster on this host, and list other clusters
 
   $ ipclusterz adopt --store postgresql://db.example.org/lab
 
 exit status: 0 success, even if there was nothing to sign, 1 failure, 2 wrong option
-"""
-CACHE = "List or clear the results that calls with cache=True have stored."
-CACHE_EPILOG = """\
+""",
+    "cache": """\
+List or clear the results that calls with cache=True have stored.
+
 example: list them, and delete those of the function simulate
 
   $ ipclusterz cache
   $ ipclusterz cache clear --function simulate
 
 exit status: 0 success, even if the cache is empty, 1 failure, 2 wrong option
-"""
-RESULTS = "List or delete the maps that were submitted with save_as."
-RESULTS_EPILOG = """\
+""",
+    "results": """\
+List or delete the maps that were submitted with save_as.
+
 example: list them with their progress, and delete one
 
   $ ipclusterz results
   $ ipclusterz results delete "night run"
 
 exit status: 0 success, even if there are none, 1 failure, 2 wrong option
-"""
-DEMO = "Show what a cluster can do, by analysing Python's own library."
-DEMO_EPILOG = """\
+""",
+    "demo": """\
+Show what a cluster can do, by analysing Python's own library.
+
 example: use two engines
 
   $ ipclusterz demo -n 2
 
 exit status: 0 success, 1 failure, 2 wrong option
-"""
+""",
+}
 
 
 def build_parser() -> common.Parser:
@@ -219,23 +229,23 @@ def build_parser() -> common.Parser:
     configured.add_help_all(parser, "ipclusterz")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 
-    command = _add(commands, "start", START, START_EPILOG)
+    command = _add(commands, "start")
     _add_engine_options(command)
     add_flags(command, ClusterOptions, ["controller", "n_max", "idle_timeout"])
     common.add_controller_options(command)
 
-    command = _add(commands, "stop", STOP, STOP_EPILOG)
+    command = _add(commands, "stop")
     command.add_argument(
         "-a", "--all", action="store_true", help="stop all clusters of the profile"
     )
 
-    _add_output(_add(commands, "status", STATUS, STATUS_EPILOG))
-    _add_output(_add(commands, "list", LIST, LIST_EPILOG))
+    _add_output(_add(commands, "status"))
+    _add_output(_add(commands, "list"))
 
     _add_top(commands)
     _add_dashboard(commands)
 
-    command = _add(commands, "timeline", TIMELINE, TIMELINE_EPILOG)
+    command = _add(commands, "timeline")
     command.add_argument("file", metavar="FILE", help="where to write it")
     command.add_argument(
         "--run",
@@ -247,15 +257,15 @@ def build_parser() -> common.Parser:
 
     _add_metrics(commands)
 
-    command = _add(commands, "engines", ENGINES, ENGINES_EPILOG)
+    command = _add(commands, "engines")
     _add_engine_options(command)
 
-    command = _add(commands, "clean", CLEAN, CLEAN_EPILOG)
+    command = _add(commands, "clean")
     command.add_argument(
         "-f", "--force", action="store_true", help="also if their state is unknown"
     )
 
-    command = _add(commands, "logs", LOGS, LOGS_EPILOG)
+    command = _add(commands, "logs")
     command.add_argument(
         "-n",
         "--lines",
@@ -268,7 +278,7 @@ def build_parser() -> common.Parser:
         "-f", "--follow", action="store_true", help="also show new lines, until Ctrl-C"
     )
 
-    _add(commands, "create", CREATE, CREATE_EPILOG)
+    _add(commands, "create")
 
     _add_stored_results(commands)
     _add_adopt(commands)
@@ -294,12 +304,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     return common.run_command("ipclusterz", run, args)
 
 
-def _add(
-    commands: argparse._SubParsersAction[common.Parser],
-    name: str,
-    description: str,
-    epilog: str,
-) -> common.Parser:
+def _add(commands: Commands, name: str) -> common.Parser:
+    description, _, epilog = HELP[name].partition("\n\n")
     command = commands.add_parser(
         name,
         help=description.partition(";")[0].partition(". ")[0].rstrip(".\n").replace("\n", " "),
@@ -313,9 +319,9 @@ def _add(
     return command
 
 
-def _add_stored_results(commands: argparse._SubParsersAction[common.Parser]) -> None:
-    cache = _add(commands, "cache", CACHE, CACHE_EPILOG)
-    results = _add(commands, "results", RESULTS, RESULTS_EPILOG)
+def _add_stored_results(commands: Commands) -> None:
+    cache = _add(commands, "cache")
+    results = _add(commands, "results")
     for command, action in ((cache, "clear"), (results, "delete")):
         command.add_argument(
             "action",
@@ -334,8 +340,8 @@ def _add_stored_results(commands: argparse._SubParsersAction[common.Parser]) -> 
     results.add_argument("names", nargs="*", metavar="NAME", help="only these maps")
 
 
-def _add_adopt(commands: argparse._SubParsersAction[common.Parser]) -> None:
-    command = _add(commands, "adopt", ADOPT, ADOPT_EPILOG)
+def _add_adopt(commands: Commands) -> None:
+    command = _add(commands, "adopt")
     command.add_argument(
         "--store",
         type=refusing(to_store),
@@ -361,8 +367,8 @@ def _add_output(command: argparse.ArgumentParser, more_help: str = "") -> None:
     )
 
 
-def _add_top(commands: argparse._SubParsersAction[common.Parser]) -> None:
-    command = _add(commands, "top", TOP, TOP_EPILOG)
+def _add_top(commands: Commands) -> None:
+    command = _add(commands, "top")
     command.add_argument(
         "--refresh",
         type=refusing(to_seconds),
@@ -374,8 +380,8 @@ def _add_top(commands: argparse._SubParsersAction[common.Parser]) -> None:
     _add_output(command, "; json implies --once")
 
 
-def _add_dashboard(commands: argparse._SubParsersAction[common.Parser]) -> None:
-    command = _add(commands, "dashboard", DASHBOARD, DASHBOARD_EPILOG)
+def _add_dashboard(commands: Commands) -> None:
+    command = _add(commands, "dashboard")
     command.add_argument(
         "--port",
         type=refusing(to_port),
@@ -408,8 +414,8 @@ def _add_dashboard(commands: argparse._SubParsersAction[common.Parser]) -> None:
     )
 
 
-def _add_metrics(commands: argparse._SubParsersAction[common.Parser]) -> None:
-    command = _add(commands, "metrics", METRICS, METRICS_EPILOG)
+def _add_metrics(commands: Commands) -> None:
+    command = _add(commands, "metrics")
     command.add_argument(
         "--port",
         type=refusing(to_port),
@@ -425,8 +431,8 @@ def _add_metrics(commands: argparse._SubParsersAction[common.Parser]) -> None:
     )
 
 
-def _add_demo(commands: argparse._SubParsersAction[common.Parser]) -> None:
-    command = _add(commands, "demo", DEMO, DEMO_EPILOG)
+def _add_demo(commands: Commands) -> None:
+    command = _add(commands, "demo")
     command.add_argument(
         "-n",
         type=refusing(to_count),

@@ -6,8 +6,6 @@ import argparse
 import socket
 import threading
 import warnings
-from collections.abc import Callable
-from functools import partial
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -23,37 +21,12 @@ READ_TIMEOUT_S = 5.0  # for a request to arrive
 PATH = "/metrics"
 
 
-class Scraper:
-    """Returns the metrics of a cluster. Several threads can use it."""
-
-    def __init__(self, client: Client) -> None:
-        self._sampler = Sampler(client.connection)
-        self._lock = threading.Lock()
-
-    def scrape(self) -> str:
-        """Return the metrics.
-
-        Raises
-        ------
-        ClusterError
-            If the cluster was stopped.
-        """
-        with self._lock, warnings.catch_warnings(action="ignore"):  # about a controller outage
-            now = self._sampler.sample(ANSWER_TIMEOUT_S)
-        if now is None:
-            return metrics_text(None, {})
-        return metrics_text(now.overview, memory_by_role(now.overview, now.usage))
-
-
 class MetricsHandler(BaseHTTPRequestHandler):
     """Answers ``GET /metrics``."""
 
     timeout = READ_TIMEOUT_S
     protocol_version = "HTTP/1.1"
-
-    def __init__(self, scraper: Scraper, *args: object) -> None:
-        self._scraper = scraper
-        super().__init__(*args)  # type: ignore[arg-type]
+    server: _Server
 
     def do_GET(self) -> None:
         """Send the metrics. If the cluster has ended, the server ends, too."""
@@ -61,7 +34,7 @@ class MetricsHandler(BaseHTTPRequestHandler):
             self.send_error(HTTPStatus.NOT_FOUND, explain=f"The metrics are at {PATH}")
             return
         try:
-            body = self._scraper.scrape().encode()
+            body = self.server.scrape().encode()
         except ClusterError as error:
             self.send_error(HTTPStatus.SERVICE_UNAVAILABLE, explain=str(error))
             threading.Thread(target=self.server.shutdown).start()
@@ -77,19 +50,26 @@ class MetricsHandler(BaseHTTPRequestHandler):
 
 
 class _Server(ThreadingHTTPServer):
-    def __init__(
-        self, address: tuple[str, int], handler: Callable[..., MetricsHandler]
-    ) -> None:
+    def __init__(self, address: tuple[str, int], client: Client) -> None:
         self.address_family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
-        super().__init__(address, handler)
+        super().__init__(address, MetricsHandler)
+        self._sampler = Sampler(client.connection)
+        self._lock = threading.Lock()
+
+    def scrape(self) -> str:
+        """Return the metrics; raise ClusterError if the cluster was stopped."""
+        with self._lock, warnings.catch_warnings(action="ignore"):  # about a controller outage
+            now = self._sampler.sample(ANSWER_TIMEOUT_S)
+        if now is None:
+            return metrics_text(None, {})
+        return metrics_text(now.overview, memory_by_role(now.overview, now.usage))
 
 
 def metrics(args: argparse.Namespace) -> int:
     """Serve until Ctrl-C or until the cluster ends."""
     with watching_client(args) as client:
-        handler = partial(MetricsHandler, Scraper(client))
         try:
-            server = _Server((args.ip, args.port), handler)
+            server = _Server((args.ip, args.port), client)
         except OSError as error:
             raise ClusterError(
                 f"cannot listen on {args.ip}:{args.port}: {error.strerror}. Choose another port"

@@ -7,6 +7,7 @@ still be met: a task with an impossible dependency ends at once, and so do its o
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from parallelz.core.batch import Batch
@@ -28,6 +29,7 @@ class News(NamedTuple):
     root: str  # the original cause, such as "'a' (client-3) failed"
 
 
+@dataclass(slots=True, eq=False)
 class Wait:
     """One dependency of one task, counting down.
 
@@ -37,32 +39,16 @@ class Wait:
         True: it is satisfied. False: it can never be. None: not decided yet.
     """
 
-    __slots__ = (
-        "dependency",
-        "engines",
-        "is_place",
-        "is_place_lost",
-        "last",
-        "left",
-        "met",
-        "task",
-        "unmet",
-        "verdict",
-    )
-
-    def __init__(
-        self, task: Batch, dependency: Dependency, count: int, *, is_place: bool
-    ) -> None:
-        self.task = task
-        self.dependency = dependency
-        self.is_place = is_place  # from `follow`: it also determines the engine
-        self.is_place_lost = False  # a followed task ran on an engine that is gone
-        self.left = count
-        self.met = 0
-        self.engines: dict[EngineId, None] = {}  # where the followed tasks ran
-        self.unmet: News | None = None  # the first task whose end does not satisfy it
-        self.last: News | None = None
-        self.verdict: bool | None = None
+    task: Batch
+    dependency: Dependency
+    left: int
+    is_place: bool  # from `follow`: it also determines the engine
+    is_place_lost: bool = False  # a followed task ran on an engine that is gone
+    met: int = 0
+    engines: dict[EngineId, None] = field(default_factory=dict)  # where followed tasks ran
+    unmet: News | None = None  # the first task whose end does not satisfy it
+    last: News | None = None
+    verdict: bool | None = None
 
     def count(self, news: News) -> None:
         """Count one of the awaited tasks that has ended."""

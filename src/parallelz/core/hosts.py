@@ -228,9 +228,7 @@ class Hosts:
             )
         )
         owed = others[: host.owed_count([*host.booked, task] if task else host.booked)]
-        is_short = any(
-            engine.placed.count for engine in owed
-        )  # then the first to finish stay idle
+        is_short = any(each.placed.count for each in owed)  # then the first to finish stay idle
         held.update(engine.id for engine in (others if is_short else owed))
         for engine in host.engines.values():
             self._set_held(engine, is_held=engine.id in held)

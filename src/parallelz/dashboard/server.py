@@ -90,7 +90,7 @@ class DashboardServer:
 
     def run(self) -> None:
         """Serve until `stop` or a signal, which is raised again at the end."""
-        with contextlib.suppress(OSError, AttributeError):  # Windows has no os.nice
+        with contextlib.suppress(OSError):
             os.nice(NICENESS)
         # The pages show what is wrong; here it would only clutter the terminal.
         warnings.simplefilter("ignore")

@@ -18,8 +18,6 @@ _USUAL_MAPPINGS_COUNT_MAX = 65530
 
 def open_files_max() -> float:
     """Return how many files this process may have open now."""
-    if sys.platform == "win32":
-        return math.inf
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return math.inf if soft == resource.RLIM_INFINITY else soft
 

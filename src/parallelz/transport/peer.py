@@ -183,9 +183,7 @@ class PeerPoller:
     def __init__(self, *sources: PeerLink[Any] | Waker | WatchedFd) -> None:
         links = [source for source in sources if isinstance(source, PeerLink)]
         self._dealers = [link.line for link in links if isinstance(link.line, ZmqClient)]
-        # That of the system is faster, but Windows has none.
-        uses_zmq = self._dealers or not hasattr(select, "poll")
-        self._poller: Any = zmq.Poller() if uses_zmq else select.poll()
+        self._poller: Any = zmq.Poller() if self._dealers else select.poll()  # which is faster
         self._pollables: dict[PeerLink[Any], Sequence[object]] = dict.fromkeys(links, ())
         self._sources: dict[object, PeerLink[Any] | Waker | WatchedFd] = {}
         for source in sources:

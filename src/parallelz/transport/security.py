@@ -260,16 +260,15 @@ def read_private(path: Path) -> bytes:
     with path.open("rb") as file:
         # Check the opened file, because another one may have this name now.
         status = os.fstat(file.fileno())
-        if hasattr(os, "geteuid"):
-            if status.st_uid not in (os.geteuid(), 0):
-                raise ConnectionFileError(
-                    f"{path} belongs to another user (uid {status.st_uid}), who could let this"
-                    " process run anything: use a copy of your own"
-                )
-            mode = stat.S_IMODE(status.st_mode)
-            if mode & 0o077:
-                raise ConnectionFileError(
-                    f"{path} is open to others (mode {mode:04o}), and who reads it can run code"
-                    f" as you: run `chmod 600 {path}`"
-                )
+        if status.st_uid not in (os.geteuid(), 0):
+            raise ConnectionFileError(
+                f"{path} belongs to another user (uid {status.st_uid}), who could let this"
+                " process run anything: use a copy of your own"
+            )
+        mode = stat.S_IMODE(status.st_mode)
+        if mode & 0o077:
+            raise ConnectionFileError(
+                f"{path} is open to others (mode {mode:04o}), and who reads it can run code"
+                f" as you: run `chmod 600 {path}`"
+            )
         return file.read()

@@ -17,8 +17,6 @@ from __future__ import annotations
 
 import functools
 import os
-import select
-import socket
 from pathlib import Path
 
 from parallelz.system.calls import open_pidfd
@@ -35,10 +33,6 @@ def is_supported() -> bool:
         os.close(open_pidfd(os.getpid()))
     except OSError:  # another system, an old kernel, or a container that forbids it
         return False
-    return hasattr(select, "epoll") and hasattr(socket, "SO_PEERCRED") and _has_proc()
-
-
-def _has_proc() -> bool:
     return Path(f"/proc/{os.getpid()}/stat").exists()
 
 

@@ -28,7 +28,7 @@ from parallelz.launch.local.controller import (
     SHORT_LIFE_S,
     SHORT_LIVES_MAX,
     LocalController,
-    RestartLimit,
+    short_lives_after,
 )
 
 TIMEOUT_S = 10
@@ -120,20 +120,16 @@ def begin(
 def test_who_keeps_dying_right_after_its_start_is_not_started_again(
     was_killed: bool, life_s: float
 ) -> None:
-    limit = RestartLimit()
-    allowed = [
-        limit.allows_one_more(n * life_s / 2, was_killed=was_killed)
-        for n in range(SHORT_LIVES_MAX + 2)
-    ]
-    assert allowed == [*[True] * SHORT_LIVES_MAX, False, False]
+    code = -signal.SIGKILL if was_killed else 1
+    assert short_lives_after(SHORT_LIVES_MAX - 1, code, life_s / 2) == SHORT_LIVES_MAX
+    assert short_lives_after(SHORT_LIVES_MAX - 1, code, life_s) == 0
 
 
 def test_who_was_of_use_in_between_is_always_started_again() -> None:
-    limit = RestartLimit()
-    now_s = 0.0
+    count = 0
     for n in range(1000):
-        now_s += 2 * SHORT_LIFE_S if n % SHORT_LIVES_MAX == 0 else 0.0
-        assert limit.allows_one_more(now_s, was_killed=False)
+        count = short_lives_after(count, 1, 0.0 if n % SHORT_LIVES_MAX else 2 * SHORT_LIFE_S)
+        assert count < SHORT_LIVES_MAX
 
 
 @pytest.mark.process

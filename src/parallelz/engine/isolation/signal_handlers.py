@@ -20,9 +20,8 @@ logger = logging.getLogger(__name__)
 
 Handler = Callable[[int, FrameType | None], object]
 
-HAS_ALARMS = hasattr(signal, "SIGALRM")
 # Without the enums of the module `signal`, which make `getsignal` ten times slower.
-SIGALRM = int(signal.SIGALRM) if HAS_ALARMS else 0
+SIGALRM = int(getattr(signal, "SIGALRM", 0))  # Windows imports this module, too
 
 
 class _Guarded:
@@ -76,7 +75,7 @@ def stop_alarm() -> None:
     the call fails, many programs forget to stop the timer. Periodic timers keep running,
     because their handlers are meant to outlast the task.
     """
-    if HAS_ALARMS and callable(getsignal(SIGALRM)):
+    if callable(getsignal(SIGALRM)):
         left_s, period_s = signal.getitimer(signal.ITIMER_REAL)
         if left_s and not period_s:
             signal.setitimer(signal.ITIMER_REAL, 0.0)
@@ -85,7 +84,7 @@ def stop_alarm() -> None:
 @contextlib.contextmanager
 def without_alarm() -> Iterator[None]:
     """Stop the timer of the running task while others run in the block."""
-    if not (HAS_ALARMS and callable(getsignal(SIGALRM))):
+    if not callable(getsignal(SIGALRM)):
         yield
         return
     left_s, period_s = signal.setitimer(signal.ITIMER_REAL, 0.0)

@@ -20,12 +20,11 @@ import msgspec
 
 from parallelz.engine.isolation import inheriting
 from parallelz.engine.runtime.descriptors import CapturedDescriptor, quote, unbuffer_c_stdout
-from parallelz.engine.runtime.truncated_text import TruncatedText
 from parallelz.engine.runtime.user_frames import is_below_task
 from parallelz.ids import TaskId
 from parallelz.protocol.buffers import view_of
 from parallelz.protocol.messages import LiveOutput
-from parallelz.protocol.outputs import Outputs, Published, cut_mark
+from parallelz.protocol.outputs import STREAM_LENGTH_MAX, Outputs, Published, cut_mark
 from parallelz.protocol.safe_strings import sendable_text, text_of
 from parallelz.serialize import payload
 from parallelz.serialize.reducers.shared import warners
@@ -42,6 +41,34 @@ PUBLISHED_BYTES_MAX = 1024 * 1024  # per task
 _PICKLERS = {"cloudpickle", "dill", "pickle"}
 
 _returned: list[object] = []
+
+
+class TruncatedText:
+    """At most `STREAM_LENGTH_MAX` characters of a stream: its head and its tail."""
+
+    def __init__(self) -> None:
+        self._kept = io.StringIO()
+        self.cut_length = 0  # as of the last `text`; add text that was never read
+
+    def text(self) -> str:
+        """Return the string, with a marker in place of the part that was cut."""
+        head, tail = self._cut()
+        return head + (cut_mark(self.cut_length) if self.cut_length else "") + tail
+
+    def add(self, text: str) -> None:
+        """Append text."""
+        self._kept.write(text)
+        if self._kept.tell() > 2 * STREAM_LENGTH_MAX:  # rarely, because it copies all
+            self._cut()
+
+    def _cut(self) -> tuple[str, str]:
+        text, half = self._kept.getvalue(), STREAM_LENGTH_MAX // 2
+        head, tail = text[:half], text[half:][-half:]
+        if surplus := len(text) - len(head) - len(tail):
+            self.cut_length += surplus
+            self._kept = io.StringIO()
+            self._kept.write(head + tail)
+        return head, tail
 
 
 class TaskStream(io.TextIOBase):
@@ -154,8 +181,8 @@ class TaskStream(io.TextIOBase):
                 self.write_idle(head + (cut_mark(skipped) if skipped else "") + rest)
         elif head:
             self._add(head)
-            self._written.skip(skipped)
-            self._shown.skip(skipped)
+            self._written.cut_length += skipped
+            self._shown.cut_length += skipped
             self._live_cut_length += skipped
             self.length += skipped
             self._add(rest)
@@ -223,10 +250,7 @@ class TaskStream(io.TextIOBase):
             self._sort_in()
             self._keep(self._changing.finish())
             texts = self._written.text(), self._shown.text(), self._shown.cut_length
-            self._written, self._shown = TruncatedText(), TruncatedText()
-            self._live.clear()
-            self._live_length = self._live_cut_length = self.length = 0
-            self.is_used = False
+            self._begin()
         return texts
 
 
@@ -585,13 +609,9 @@ class TaskOutput:
             if self._displays_cut:
                 text = f"... {self._displays_cut} more displays ..."
                 self.displays.append(_encode_note(text, {}))
-            displays, self.displays = self.displays, []
-            published, self._published = self._published, []
-            self._displays_cut = 0
-            self._forget_displays()
-            self._published_shown = self._published_bytes = 0
-            result, self.execute_result = self.execute_result, None
-            facts, self._facts = self._facts, {}
+            displays, result = self.displays, self.execute_result
+            published, facts = self._published, self._facts
+            self._begin()
             out, out_shown, out_cut = stdout.take()
             err, err_shown, err_cut = stderr.take()
         has_changed = (out, err) != (out_shown, err_shown)

@@ -53,6 +53,9 @@ class HTCondor(BatchSystem):
     submit = ("condor_submit", "-terse")
     submitted = r"(\d+)\.\d+ - \d+\.\d+"
     cancel = ("condor_rm",)
+    describe = "condor_q {id} -autoformat Out Arguments"
+    show_end = "condor_history {id} -limit 1 " + " ".join(_SHOW)
+    show_why = "condor_q -better-analyze {id}"
     sets_threads = True
     numbers_by_host = True
     cancelled = ("via condor_rm",)
@@ -109,16 +112,8 @@ class HTCondor(BatchSystem):
         """Return the states of jobs from the output of that command."""
         return {str(facts.cluster_id): _job(facts) for facts in _listed(output)}
 
-    def describe_command(self, job_id: str) -> list[str]:
-        """Return the command that shows the files of a job."""
-        return ["condor_q", job_id, "-autoformat", "Out", "Arguments"]
-
-    def end_commands(self, job_id: str) -> list[list[str]]:
-        """Return the command that shows how a job ended."""
-        return [["condor_history", job_id, "-limit", "1", *_SHOW]]
-
     def end(self, output: str) -> Job | None:
-        """Return the end of a job from the output of that command, or None if unknown."""
+        """Return the end of a job from the output of `show_end`, or None if unknown."""
         for facts in _listed(output):
             if facts.job_status == _REMOVED:  # in the queue it would still be on its way out
                 return Job("ended", facts.remove_reason or "removed", -signal.SIGTERM)
@@ -126,12 +121,8 @@ class HTCondor(BatchSystem):
             return job if job.state == "ended" else None
         return None
 
-    def why_commands(self, job_id: str) -> list[list[str]]:
-        """Return the command that explains why a job waits."""
-        return [["condor_q", "-better-analyze", job_id]]
-
     def why(self, output: str) -> str:
-        """Return from its output the requirements that no machine meets, and machine states."""
+        """Return the requirements that no machine meets, and the states of the machines."""
         wanted = attributes(output)
         conditions = [
             re.sub(r"\bRequest\w+", lambda name: _amount(wanted, name[0]), condition)

@@ -26,6 +26,7 @@ class LSF(BatchSystem):
     reads_stdin = True
     submitted = r"Job <(\d+)> is submitted .*"
     cancel = ("bkill",)
+    describe = "bjobs -l {id}"
     passes_signals = "all"
     gone = ("is not found",)
     cancelled = ("TERM_OWNER", "TERM_ADMIN", "TERM_FORCE_", "TERM_BUCKET_KILL")
@@ -76,10 +77,6 @@ class LSF(BatchSystem):
             exit_code = int(code) if code.isdecimal() else unstated
             found[job_id] = job_in(_STATES, state, why, exit_code)
         return found
-
-    def describe_command(self, job_id: str) -> list[str]:
-        """Return the command that shows the files of a job."""
-        return ["bjobs", "-l", job_id]
 
     def signal_command(self, job_ids: Sequence[str], signame: str) -> list[str]:
         """Return the command that sends a signal, such as ``INT``, to all processes."""

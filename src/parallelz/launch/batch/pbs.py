@@ -37,6 +37,8 @@ class PBS(BatchSystem):
     submit = ("qsub",)
     submitted = r"(\d+(?:\.\S+)?)"
     cancel = ("qdel",)
+    describe = "qstat -f {id}"
+    show_end = "qstat -x -f {id}"  # if the server keeps a history
     sets_threads = True
     gone = ("Unknown Job", "has finished")
 
@@ -86,16 +88,8 @@ class PBS(BatchSystem):
             found[job_id.strip()] = _job(facts)
         return found
 
-    def describe_command(self, job_id: str) -> list[str]:
-        """Return the command that shows the files of a job."""
-        return ["qstat", "-f", job_id]
-
-    def end_commands(self, job_id: str) -> list[list[str]]:
-        """Return the command that shows how a job ended, if the server keeps a history."""
-        return [["qstat", "-x", "-f", job_id]]
-
     def end(self, output: str) -> Job | None:
-        """Return the end of a job from the output of that command, or None if unknown."""
+        """Return the end of a job from the output of `show_end`, or None if unknown."""
         try:
             found = list(self.states(output).values())
         except (ValueError, KeyError):

@@ -37,6 +37,9 @@ class SGE(BatchSystem):
     submit = ("qsub", "-terse")
     submitted = r"(\d+)"
     cancel = ("qdel",)
+    describe = "qstat -j {id}"
+    show_end = "qacct -j {id}"  # which knows it a few seconds after the end
+    show_why = "qstat -j {id}"
 
     def directives(self, request: Request) -> list[str]:
         """Return the lines of a script that request resources."""
@@ -81,16 +84,8 @@ class SGE(BatchSystem):
             found[job_id] = Job(_state(state), "in the state " + state)
         return found
 
-    def describe_command(self, job_id: str) -> list[str]:
-        """Return the command that shows the files of a job."""
-        return ["qstat", "-j", job_id]
-
-    def end_commands(self, job_id: str) -> list[list[str]]:
-        """Return the command that shows how a job ended, a few seconds after its end."""
-        return [["qacct", "-j", job_id]]
-
     def end(self, output: str) -> Job | None:
-        """Return the end of a job from the output of that command, or None if unknown."""
+        """Return the end of a job from the output of `show_end`, or None if unknown."""
         facts = {
             name: value
             for name, _, value in (line.partition(" ") for line in output.splitlines())
@@ -101,12 +96,8 @@ class SGE(BatchSystem):
         failed = facts.get("failed", "").strip()
         return Job("ended", "" if failed == "0" else failed, int(code))
 
-    def why_commands(self, job_id: str) -> list[list[str]]:
-        """Return the command that explains why a job waits."""
-        return [["qstat", "-j", job_id]]
-
     def why(self, output: str) -> str:
-        """Return the reason from the output of that command."""
+        """Return the reason from the output of `show_why`."""
         found = re.search(r"(?ms)^scheduling info:(.*?)(?=^\S|\Z)", output)
         lines = [line.strip() for line in (found[1] if found else "").splitlines()]
         errors = re.findall(r"(?m)^error reason.*?:\s*(.*)$", output)

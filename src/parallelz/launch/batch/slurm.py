@@ -145,14 +145,8 @@ class Slurm(BatchSystem):
 
     def describe_command(self, job_id: str) -> list[str]:
         """Return the command that shows the files of a job."""
-        return [
-            "scontrol",
-            *_cluster_of(job_id),
-            "show",
-            "job",
-            "--oneliner",
-            self.listed_id(job_id),
-        ]
+        which = ["--oneliner", self.listed_id(job_id)]
+        return ["scontrol", *_cluster_of(job_id), "show", "job", *which]
 
     def end_commands(self, job_id: str) -> list[list[str]]:
         """Return commands that show how a job ended; later ones are fallbacks."""

@@ -56,6 +56,12 @@ class JobSystem(ABC):
     """Pattern of the output line with the job id, which is the first group."""
     cancel: tuple[str, ...]
     """The command that cancels jobs. Their ids are appended."""
+    describe = ""
+    """The command that shows the files of the job ``{id}``; "": ids are unique everywhere."""
+    show_end = ""
+    """The command that shows how the job ``{id}`` ended, for `end`."""
+    show_why = ""
+    """The command that explains why the job ``{id}`` waits, for `why`."""
     copies_environment = True
     """Whether a job may get the variables of the command that submits it."""
     credentials: tuple[str, ...] = ()
@@ -124,7 +130,7 @@ class JobSystem(ABC):
 
     def end_commands(self, job_id: str) -> list[list[str]]:
         """Return commands that show how a job ended; later ones are fallbacks."""
-        return []
+        return [_for_job(self.show_end, job_id)] if self.show_end else []
 
     def end(self, output: str) -> Job | None:
         """Return the end of a job from the output of such a command, or None if unknown.
@@ -134,12 +140,12 @@ class JobSystem(ABC):
         return None
 
     def describe_command(self, job_id: str) -> list[str]:
-        """Return the command that shows the files of a job; []: ids are unique everywhere."""
-        return []
+        """Return the command that shows the files of a job, or []."""
+        return _for_job(self.describe, job_id)
 
     def why_commands(self, job_id: str) -> list[list[str]]:
         """Return commands that explain why a job waits; later ones are fallbacks."""
-        return []
+        return [_for_job(self.show_why, job_id)] if self.show_why else []
 
     def why(self, output: str) -> str:
         """Return the reason from the output of such a command, or "" if it has none."""
@@ -192,6 +198,10 @@ class BatchSystem(JobSystem):
                 " backslashes and control characters"
             )
         return f"{quote}{path}{quote}"
+
+
+def _for_job(command: str, job_id: str) -> list[str]:
+    return [word.format(id=job_id) for word in command.split()]
 
 
 def job_in(

@@ -11,12 +11,9 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import math
 import os
 import select
 import signal
-import time
-from functools import partial
 
 from parallelz import settings
 from parallelz.controller.options import controller_command
@@ -38,28 +35,13 @@ ENDS_WHEN_ASKED = (0, -signal.SIGTERM, -signal.SIGINT)
 """Exit codes of a controller that was told to end, perhaps before it could handle that."""
 
 
-class RestartLimit:
-    """Stops restarts when several controllers in a row have died immediately.
+def short_lives_after(count: int, returncode: int, lasted_s: float) -> int:
+    """Return how many controllers in a row have died immediately, after one more death.
 
     The total number of deaths does not matter, as long as each controller lives for a while.
     """
-
-    def __init__(self) -> None:
-        self._started_s = -math.inf
-        self._short_lives_count = 0
-
-    def allows_one_more(self, now_s: float, *, was_killed: bool) -> bool:
-        """Return whether to restart now; if so, count the restart."""
-        if now_s - self._started_s < (KILLED_LIFE_S if was_killed else SHORT_LIFE_S):
-            self._short_lives_count += 1
-        else:
-            self._short_lives_count = 0
-        self._started_s = now_s
-        return self._short_lives_count < SHORT_LIVES_MAX
-
-    def forget_latest(self) -> None:
-        """Undo the record of the last restart, which did not take place."""
-        self._started_s = -math.inf
+    life_min_s = KILLED_LIFE_S if returncode == -signal.SIGKILL else SHORT_LIFE_S
+    return count + 1 if lasted_s < life_min_s else 0
 
 
 class LocalController(LaunchedController, LocalProcess):
@@ -73,7 +55,7 @@ class LocalController(LaunchedController, LocalProcess):
 
     def _configure(self) -> None:
         self._ready_fd: int | None = None
-        self._limit = RestartLimit()
+        self._short_lives_count = -1  # only replacements count
         self._verdict = ""  # why it was not restarted
         self._tombstone: Tombstone | None = None
 
@@ -156,9 +138,11 @@ class LocalController(LaunchedController, LocalProcess):
     def _start_again(self, returncode: int, lasted_s: float) -> bool:
         if returncode in ENDS_WHEN_ASKED or not self._was_ready or self._changing_facts is None:
             return False
-        start = partial(self._open_successor, was_killed=returncode == -signal.SIGKILL)
+        self._short_lives_count = short_lives_after(
+            self._short_lives_count, returncode, lasted_s
+        )
         how = describe_code(returncode)
-        if self._replace(self._changing_facts, start, how):
+        if self._replace(self._changing_facts, how):
             return True
         if self._verdict:
             logger.error(
@@ -170,8 +154,8 @@ class LocalController(LaunchedController, LocalProcess):
                 self._tombstone = Tombstone(secrets, f"it {how}. {self._verdict}")
         return False
 
-    def _open_successor(self, facts: ClusterFacts, heading: str, *, was_killed: bool) -> bool:
-        if not self._limit.allows_one_more(time.monotonic(), was_killed=was_killed):
+    def _open_successor(self, facts: ClusterFacts, heading: str) -> bool:
+        if self._short_lives_count >= SHORT_LIVES_MAX:
             self._verdict = (
                 f"It ended {SHORT_LIVES_MAX} times in a row just after its start, so it is not"
                 " started again."
@@ -182,8 +166,5 @@ class LocalController(LaunchedController, LocalProcess):
         except (FileNotFoundError, PermissionError) as error:
             self._verdict = f"It cannot be started again: {error}."
             return False
-        except OSError:
-            self._limit.forget_latest()
-            raise
         facts.controller = self.to_facts()
         return True

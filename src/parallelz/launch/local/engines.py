@@ -52,9 +52,6 @@ RETRY_PAUSE_MAX_S = 10.0
 POLL_PERIOD_S = 0.1  # for a process whose exit the system does not announce
 ANOTHER_BEGINS = "another one begins here"  # in a log that several processes have written
 
-Restart = Callable[[ClusterFacts, str], bool]
-"""Starts a process with this heading for its log, and records it; False: it has given up."""
-
 
 class LocalProcess(Launcher):
     """One process and its group; the base of local controllers and sets of engines.
@@ -183,7 +180,11 @@ class LocalProcess(Launcher):
         """Call `_replace` if this end was not meant; return whether another process runs."""
         return False
 
-    def _replace(self, changing: ChangingFacts, start: Restart, how: str) -> bool:
+    def _open_successor(self, facts: ClusterFacts, heading: str) -> bool:
+        """Call `_open` and record the new process; return False to give up instead."""
+        raise NotImplementedError
+
+    def _replace(self, changing: ChangingFacts, how: str) -> bool:
         """Start a replacement as soon as the system can; return False if none is wanted.
 
         Parameters
@@ -197,12 +198,13 @@ class LocalProcess(Launcher):
             Backoff(RETRY_PAUSE_MIN_S, RETRY_PAUSE_MAX_S),
             (self.pid, self._started),
         )
+        heading = f"= {self._name} {how}; {ANOTHER_BEGINS}\n"
         while True:
             is_started = False
             try:
                 with changing() as facts, self._may_start:
                     if not (facts.is_stopping or self._is_unwanted.is_set()):
-                        is_started = start(facts, f"= {self._name} {how}; {ANOTHER_BEGINS}\n")
+                        is_started = self._open_successor(facts, heading)
             except (ClusterError, OSError) as error:
                 trouble = error.__cause__ if isinstance(error, ClusterError) else error
                 if not isinstance(trouble, OSError) or isinstance(trouble, FileNotFoundError):
@@ -286,7 +288,7 @@ class LocalEngines(EngineSet, LocalProcess):
             timer.daemon = True
             timer.start()
             self._leftovers.append(timer)
-        if self._replace(self._changing_facts, self._open_successor, describe_code(returncode)):
+        if self._replace(self._changing_facts, describe_code(returncode)):
             return True
         self._kill_leftovers()  # the set was stopped
         return False
