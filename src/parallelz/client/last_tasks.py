@@ -25,7 +25,7 @@ HISTORY_NOTICE_S, HISTORY_TIMEOUT_S = 10.0, 60.0
 STEP_S = 0.5  # how often to check whether any engine is left
 
 
-class LastTasks:
+class LastTasks(msgspec.Struct):
     """Waits until the tasks of some clients have ended, or can no longer run.
 
     Parameters
@@ -36,12 +36,9 @@ class LastTasks:
         Returns whether engines may still join the cluster, given how many are present.
     """
 
-    def __init__(
-        self, connections: Sequence[Connection], may_get_engines: Callable[[int], bool]
-    ) -> None:
-        self._connections = connections
-        self._may_get_engines = may_get_engines
-        self._notice_s = time.monotonic() + NOTICE_S
+    connections: Sequence[Connection]
+    may_get_engines: Callable[[int], bool]
+    notice_s: float = msgspec.field(default_factory=lambda: time.monotonic() + NOTICE_S)
 
     def wait(self) -> None:
         """Wait for the tasks. After a while, tell the user why the program is still waiting."""
@@ -57,26 +54,26 @@ class LastTasks:
 
     def _have_ended(self) -> bool:
         """Wait for at most `STEP_S`; return whether there is nothing more to wait for."""
-        for connection in self._connections:
+        for connection in self.connections:
             # An error means that the controller has ended, and the tasks with it.
             with contextlib.suppress(ClientClosed, ClusterError):
                 if connection.wait(partial(not_, connection.ledger.awaited), STEP_S):
                     continue
                 connection.why_stuck = ask_state(connection, str, "stuck")
                 engine_count = len(connection.ledger.engines)
-                if self._may_get_engines(engine_count):
+                if self.may_get_engines(engine_count):
                     return False
                 if engine_count and not connection.why_stuck:
                     return False
         return True
 
     def _notify(self) -> None:
-        if time.monotonic() >= self._notice_s:
-            self._notice_s = math.inf
-            tasks = counted(unfinished_count(self._connections), "unfinished task")
+        if time.monotonic() >= self.notice_s:
+            self.notice_s = math.inf
+            tasks = counted(unfinished_count(self.connections), "unfinished task")
             warn_user(
                 f"the cluster waits for {tasks} before it stops; press Ctrl-C to stop it now"
-                + _cause(self._connections)
+                + _cause(self.connections)
             )
 
 

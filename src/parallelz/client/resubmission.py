@@ -23,7 +23,7 @@ from parallelz.client.wire.queries import (
     IDS_COUNT_MAX,
     Record,
     ask_recorder,
-    chunks,
+    chunked,
     records_of,
 )
 from parallelz.errors import NotRecorded
@@ -87,7 +87,7 @@ def _definitions_of(
             )
         digests.setdefault(record["digest"], task_id)
     found: dict[Digest, Definition] = {}
-    for some in chunks(list(digests), FUNCTIONS_COUNT_MAX):
+    for some in chunked(digests, FUNCTIONS_COUNT_MAX):
         what = NameFunctions(list(some))
         functions = ask_recorder(connection, "functions", what, list[RestoredFunction])
         for digest, name, data, frames in map(msgspec.structs.astuple, functions):
@@ -163,7 +163,7 @@ def _inputs_of(connection: Connection, task_ids: Iterable[TaskId]) -> dict[TaskI
             missing.append(task_id)
         else:
             held[task_id] = Hold(*place)
-    for some in chunks(missing, IDS_COUNT_MAX):
+    for some in chunked(missing, IDS_COUNT_MAX):
         tasks = recorded_tasks(connection, some)
         look_up(connection, tasks)
         for task_id, task in zip(some, tasks, strict=True):

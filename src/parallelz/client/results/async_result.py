@@ -60,8 +60,6 @@ from parallelz.client.results.task_group import (
     by_engine,
     cancel,
     cancel_soon,
-    check_index,
-    check_not_first,
     first_ended,
     has_failed,
     have_arrived,
@@ -478,7 +476,11 @@ class AsyncResult(Future[Any]):
         return self.get_dict()
 
     def _raise_first(self, return_when: ReturnWhen, timeout: float | None) -> None:
-        check_not_first(return_when)
+        if return_when == "FIRST_COMPLETED":
+            raise ValueError(
+                "get returns all results; for the first that is there use"
+                " wait(return_when=FIRST_COMPLETED)"
+            )
         self._wait_for_first(return_when, limit_of(timeout))
         index = self._first_failure()
         if index is not None:
@@ -553,7 +555,8 @@ class AsyncResult(Future[Any]):
             if key not in METADATA_KEYS:
                 raise KeyError(advice_on(key) or key)
             return self._known(key)
-        check_index(key, len(self))
+        if not isinstance(key, slice) and not -len(self) <= key < len(self):
+            raise IndexError(f"there is no result {key}, because there are {len(self)}")
         if not self.ready():
             raise self._not_ready()
         return pick(key, len(self), self._value_at, self._error_of)
@@ -579,12 +582,9 @@ class AsyncResult(Future[Any]):
         return CallWhenDone(self._submissions(), self.ready, function, pump).give_up
 
     def __await__(self) -> Generator[object, None, ResultValue]:
-        return self._awaited().__await__()
-
-    async def _awaited(self) -> ResultValue:
         from parallelz.client.results.awaiting import until_done  # asyncio is slow to import
 
-        await until_done(self._connection, self._when_done, self.ready)
+        yield from until_done(self._connection, self._when_done, self.ready).__await__()
         return self.get()
 
     def __aiter__(self) -> AsyncIterator[ResultValue]:

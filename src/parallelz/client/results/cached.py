@@ -90,11 +90,8 @@ class CacheUse:
     def note_miss(self, submission: Submission, reason_for: Callable[[int], str]) -> None:
         """Remember why these tasks had to run."""
         first, end = submission.first_number, submission.first_number + submission.count
-        if (
-            self.misses
-            and self.misses[-1][0].stop == first
-            and self.misses[-1][1] == reason_for
-        ):
+        last, last_reason_for = self.misses[-1] if self.misses else (range(0), None)
+        if last.stop == first and last_reason_for == reason_for:
             first = self.misses.pop()[0].start
         self.misses.append((range(first, end), reason_for))
 

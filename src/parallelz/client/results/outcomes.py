@@ -106,7 +106,7 @@ def engine_of(
     return None if is_other else info
 
 
-class Failed:
+class Failed(msgspec.Struct, eq=False):
     """Takes the place of a value if the task failed.
 
     Attributes
@@ -117,11 +117,8 @@ class Failed:
         The numbers of the items of a map that it concerns. None: it was no map.
     """
 
-    __slots__ = ("error", "items")
-
-    def __init__(self, error: Exception, items: range | None = None) -> None:
-        self.error = error
-        self.items = items
+    error: Exception
+    items: range | None = None
 
 
 def outcome_of(ledger: Ledger, submission: Submission, index: int, method: str = "") -> object:
@@ -170,9 +167,7 @@ def value_of(ledger: Ledger, submission: Submission, index: int, method: str = "
         try:
             value = load(data, buffers)
         except BaseException as error:  # it runs code of the user's classes, which may exit
-            if _is_by_the_user(error):
-                raise
-            pass_on_signal_error(error)
+            _pass_on_interrupt(error)
             raise SerializationError(
                 f"the result of task {submission.task_id(index)}, from engine"
                 f" {answer.engine_id}, cannot be made here: {type(error).__name__}:"
@@ -204,20 +199,20 @@ def values_of(answer: SliceAnswer) -> list[object]:
             values = (
                 load_items(inline) if inline else [load(*payload_of(item)) for item in items]
             )
-    except BaseException as error:  # it runs code of the user's classes, which may exit
-        if _is_by_the_user(error):
-            raise
-        pass_on_signal_error(error)
+    except BaseException as error:  # noqa: BLE001 - code of the user's classes may exit
+        _pass_on_interrupt(error)
         return []
     lists = (value for value in values if type(value) is list)
     kinds = set(map(type, itertools.chain(values, *lists)))
     return values if kinds.isdisjoint((FailedItem, ExecuteReply)) else []
 
 
-def _is_by_the_user(error: BaseException) -> bool:
-    """Return whether the user pressed Ctrl-C. Only the main thread gets that."""
+def _pass_on_interrupt(error: BaseException) -> None:
+    """Raise an error again if it comes from a signal. Only the main thread gets Ctrl-C."""
     is_main = threading.current_thread() is threading.main_thread()
-    return is_main and isinstance(error, KeyboardInterrupt)
+    if is_main and isinstance(error, KeyboardInterrupt):
+        raise error
+    pass_on_signal_error(error)
 
 
 def _failure_of(ledger: Ledger, answer: Answer, task_id: TaskId, method: str) -> Exception:
@@ -226,10 +221,10 @@ def _failure_of(ledger: Ledger, answer: Answer, task_id: TaskId, method: str) ->
     match answer.status:
         case "aborted":
             return errors.TaskAborted(task_id, error.evalue)
-        case "engine-lost":
-            return errors.EngineError(error.evalue)
         case "lost":
             return errors.TaskLost(f"task {task_id} got lost: {error.evalue}")
+        case "engine-lost":
+            return errors.EngineError(error.evalue)
         case "timeout" if error.ename == "DependencyTimeout":
             return errors.DependencyTimeout(error.evalue)
         case "timeout":

@@ -26,7 +26,7 @@ from parallelz.client.wire.queries import (
     IDS_COUNT_MAX,
     Record,
     ask_recorder,
-    chunks,
+    chunked,
     records_of,
 )
 from parallelz.errors import ClientClosed, ClusterError, RemoteError
@@ -196,7 +196,7 @@ class AsyncHubResult(AsyncResult):
             enough to wait for all results, or for one after the other.
         """
         self._missing = [task for task in self._missing if task.pending_count]
-        for some in chunks(self._missing, IDS_COUNT_MAX):
+        for some in chunked(self._missing, IDS_COUNT_MAX):
             if not look_up(self._connection, some) and not everything:
                 return
 

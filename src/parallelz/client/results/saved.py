@@ -16,7 +16,7 @@ from parallelz.client.results.task_group import Place
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Answer
-from parallelz.client.wire.queries import IDS_COUNT_MAX, chunks, known_statuses
+from parallelz.client.wire.queries import IDS_COUNT_MAX, chunked, known_statuses
 from parallelz.errors import CompositeError, RemoteError, SerializationError
 from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.answers import QueueStatus
@@ -142,7 +142,7 @@ class SavedHubResult(AsyncHubResult, SavedMapResult):
     def _poll(self, *, everything: bool) -> None:
         saved = self._saved
         self._unread = [task for task in self._unread if task.pending_count]
-        for some in chunks(self._unread, IDS_COUNT_MAX):
+        for some in chunked(self._unread, IDS_COUNT_MAX):
             # The history first, because the files have all that has ended there.
             statuses = statuses_of(self._connection, some)
             saved.results.shelf.refresh()

@@ -107,12 +107,6 @@ def have_arrived(connection: Connection, submissions: Iterable[Submission]) -> b
     )
 
 
-def check_index(key: int | slice, count: int) -> None:
-    """Raise IndexError if no result of `count` will ever have this index."""
-    if not isinstance(key, slice) and not -count <= key < count:
-        raise IndexError(f"there is no result {key}, because there are {count}")
-
-
 def was_aborted(place: Place) -> bool:
     """Return whether a task was aborted or cancelled."""
     submission, index = place
@@ -333,25 +327,16 @@ def wait_for_ranks(
     raises: bool,
 ) -> None:
     """Wait, but report the error of a rank early, because the others may wait for it."""
-    timeout_s = limit_of(timeout)
-    end_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
-    wait("FIRST_EXCEPTION", timeout_s)
-    wait("ALL_COMPLETED", min(max(end_s - time.monotonic(), 0), RANKS_WAIT_S))
+    until_s = deadline_of(limit_of(timeout))
+    wait("FIRST_EXCEPTION", time_left(until_s))
+    left_s = time_left(until_s)
+    wait("ALL_COMPLETED", RANKS_WAIT_S if left_s is None else min(left_s, RANKS_WAIT_S))
     error = error_so_far()
     if error is not None and pending_of(places) and not any(map(was_aborted, places)):
         if raises:
             error.add_note(RANKS_NOTE)
             raise error
         warn_user(f"{error}\n{RANKS_NOTE}")
-    if timeout_s is not None and not wait("ALL_COMPLETED", max(end_s - time.monotonic(), 0)):
+    if until_s is not None and not wait("ALL_COMPLETED", time_left(until_s)):
         connection.check_open()
         raise not_ready(len(pending_of(places)), len(places))
-
-
-def check_not_first(return_when: ReturnWhen) -> None:
-    """Refuse the one condition that makes no sense for `get`."""
-    if return_when == "FIRST_COMPLETED":
-        raise ValueError(
-            "get returns all results; for the first that is there use"
-            " wait(return_when=FIRST_COMPLETED)"
-        )

@@ -198,7 +198,7 @@ class DirectView(View):
         """
         if not isinstance(ns, Mapping):
             raise TypeError(f"Must push a dict by name, not a {type(ns)}")
-        values = {_assignable(name): value for name, value in ns.items()}
+        values = {_checked(name, is_assigned=True): value for name, value in ns.items()}
         view = self._at(targets)
         self._connection.engine_names.note_push(values, is_persistent=persist)
         result = view._persisted(values) if persist else view._builtin_task("push", values)
@@ -237,12 +237,14 @@ class DirectView(View):
         targets
             Use these engines instead of those of the view.
         """
-        wanted = _name_of(names) if isinstance(names, str) else _names_of(names)
+        if not isinstance(names, str | list | tuple | set | frozenset):
+            raise TypeError(f"give a name or a list of names, not {names!r}")
+        wanted = _checked(names) if isinstance(names, str) else [*map(_checked, names)]
         return self._finish(self._at(targets)._builtin_task("pull", wanted), block)
 
     def get(self, key: str) -> ResultValue:
         """Return the value of a name, or a list with the value of each engine."""
-        return self._finish(self._builtin_task("pull", _name_of(key)), block=True)
+        return self._finish(self._builtin_task("pull", _checked(key)), block=True)
 
     def update(self, ns: Mapping[str, object]) -> ResultValue:
         """Assign names; see `push`."""
@@ -291,7 +293,9 @@ class DirectView(View):
             cut(part, 0) if flatten and len(part) == 1 else part
             for part in partition(sequence, len(engine_ids), dist)
         ]
-        calls: list[Call] = [(BOUND, ({_assignable(key): part},), {}) for part in parts]
+        calls: list[Call] = [
+            (BOUND, ({_checked(key, is_assigned=True): part},), {}) for part in parts
+        ]
         self._connection.engine_names.note_push({key: parts})
         numbers = partition(range(len(sequence)), len(engine_ids), dist)
         with items_named(4, lambda call, place: numbers[call][place]):
@@ -327,7 +331,7 @@ class DirectView(View):
         """
         check_dist(dist)
         view, pull = self._at(targets), builtin_task("pull")
-        call: Call = (BOUND, (_name_of(key),), {})
+        call: Call = (BOUND, (_checked(key),), {})
         sent = self._connection.submit_direct(pull, call, view._engine_ids(), view._options())
         result = AsyncJoinedResult(self._connection, self._note(sent), "gather", dist=dist)
         return self._finish(result, block)
@@ -433,27 +437,17 @@ class DirectView(View):
         return result.get_or_cancel() if self._is_blocking(block) else result
 
 
-def _assignable(key: object) -> str:
-    return _checked(key, "{} = 0", "exec")
-
-
-def _name_of(key: object) -> str:
-    return _checked(key, "{}", "eval")
-
-
-def _names_of(names: object) -> list[str]:
-    if not isinstance(names, list | tuple | set | frozenset):
-        raise TypeError(f"give a name or a list of names, not {names!r}")
-    return [_name_of(name) for name in names]
-
-
-def _checked(key: object, statement: str, mode: str) -> str:
+def _checked(key: object, *, is_assigned: bool = False) -> str:
     """Return a name if it is valid on an engine; otherwise raise an error."""
     if not isinstance(key, str):
         raise TypeError(f"names of a namespace are str, not {key!r}")
     if not key.isidentifier() or iskeyword(key):
         try:
-            compile(statement.format(key), "<name>", mode)
+            compile(
+                f"{key} = 0" if is_assigned else key,
+                "<name>",
+                "exec" if is_assigned else "eval",
+            )
         except SyntaxError as error:
             if iskeyword(key):
                 raise ValueError(

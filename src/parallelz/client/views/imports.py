@@ -55,7 +55,7 @@ def recorded_imports(*, quiet: bool) -> Iterator[list[str]]:
         finally:
             depth -= 1
         if depth == 0:
-            absolute = resolve_name("." * level + name, _package_of(globals)) if level else name
+            absolute = resolve_name("." * level + name, str((globals or {}).get("__package__")))
             statement, what = _described(absolute, fromlist or (), sys._getframe(1))
             statements.append(statement)
             if not quiet:
@@ -67,11 +67,6 @@ def recorded_imports(*, quiet: bool) -> Iterator[list[str]]:
         yield statements
     finally:
         builtins.__import__ = original
-
-
-def _package_of(names: Mapping[str, object] | None) -> str:
-    # The import has succeeded, so there is a package.
-    return str((names or {})["__package__"])
 
 
 def _described(module: str, names: Sequence[str], frame: FrameType) -> tuple[str, str]:

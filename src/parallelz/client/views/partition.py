@@ -13,9 +13,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from itertools import chain, islice
 from types import GeneratorType
-from typing import Any, Protocol, SupportsIndex, TypeVar, cast
+from typing import Any, Protocol, SupportsIndex, cast
 
 from parallelz.client.results.joining import Item, check_dist, cut, kind_of
+from parallelz.client.wire.queries import chunked
 from parallelz.errors import SerializationError
 from parallelz.options.values import integer_of
 from parallelz.protocol.safe_strings import brief_repr
@@ -24,7 +25,6 @@ from parallelz.serialize.reducers.arrays import array_type
 
 WATCHED_BYTES_MAX = 64 * 1024 * 1024  # of an array that is copied to see whether it changes
 
-T = TypeVar("T")
 Columns = Sequence[Iterable[object]]
 """The sequences of a map: one for each argument of its function."""
 
@@ -143,16 +143,6 @@ def partition(sequence: Sliceable, part_count: int, dist: str = "b") -> list[Ite
     [range(0, 3), range(3, 5)]
     """
     return [cut(sequence, part) for part in slices(len(sequence), part_count, dist)]
-
-
-def chunked(items: Iterable[T], length: int) -> Iterator[tuple[T, ...]]:
-    """Divide `items` into parts of `length`; the last one may be shorter.
-
-    >>> list(chunked("abcde", 2))
-    [('a', 'b'), ('c', 'd'), ('e',)]
-    """
-    iterator = iter(items)
-    return iter(lambda: tuple(islice(iterator, length)), ())
 
 
 def chunks_of_columns(

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import math
-from bisect import bisect_right
+from bisect import bisect_left
 from collections import deque
-from collections.abc import Iterable, Iterator, MutableSequence
-from typing import Literal, NamedTuple, SupportsIndex
+from collections.abc import Iterable, MutableSequence
+from typing import Literal, SupportsIndex
 
 from parallelz.client.wire.outgoing.outbox import Unsent, numbers_in
 from parallelz.options.values import integer_of
@@ -76,21 +76,19 @@ class Backpressure:
         """Return, by number, why tasks have not been sent yet. Any thread may call this."""
         if self._link.has_room:
             return {}
-        waiting = self._waiting.copy()  # atomic, because other threads change it
-        spans = sorted(_spans(waiting))
-        firsts = [span.first for span in spans]
-        told: dict[int, str] = {}
-        for number in numbers:
-            place = bisect_right(firsts, number) - 1
-            if place < 0 or number >= spans[place].end:
-                continue
-            before = spans[place].count_before
-            if spans[place].is_map:
-                before += number - spans[place].first
-            order = _order(before)
-            told[number] = (
-                f"{self._cause()}, and accepts more when earlier tasks finish; {order}"
-            )
+        wanted, told, count = sorted(numbers), {}, 0
+        cause = f"{self._cause()}, and accepts more when earlier tasks finish"
+        for unsent in self._waiting.copy():  # atomic, because other threads change it
+            if span := numbers_in(unsent):
+                # Each task of a map is a separate call.
+                is_map = isinstance(unsent, tuple) and isinstance(unsent[0], SubmitMap)
+                for number in wanted[
+                    bisect_left(wanted, span.start) : bisect_left(wanted, span.stop)
+                ]:
+                    told[number] = (
+                        f"{cause}; {_order(count + (number - span.start if is_map else 0))}"
+                    )
+                count += len(span) if is_map else 1
         return told
 
     def _cause(self) -> str:
@@ -98,24 +96,6 @@ class Backpressure:
             f"the controller already holds {self._link.kept_bytes / 2**20:,.0f} MiB of this"
             " client's arguments, its limit (Limits.peer_bytes_max)"
         )
-
-
-class _Span(NamedTuple):
-    """The numbers of the tasks in one message."""
-
-    first: int
-    end: int
-    count_before: int  # calls that are sent earlier
-    is_map: bool  # whether each task is a separate call
-
-
-def _spans(waiting: Iterable[Unsent]) -> Iterator[_Span]:
-    count = 0
-    for unsent in waiting:
-        if numbers := numbers_in(unsent):
-            is_map = isinstance(unsent, tuple) and isinstance(unsent[0], SubmitMap)
-            yield _Span(numbers.start, numbers.stop, count, is_map)
-            count += len(numbers) if is_map else 1
 
 
 def _order(before: int) -> str:

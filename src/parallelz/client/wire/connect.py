@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import re
 import time
+from contextlib import ExitStack
 from pathlib import Path
-from typing import TypeGuard
 
 import msgspec
 
@@ -53,7 +53,9 @@ def connect(
     server = None if sshserver is None else SSHServer.of(sshserver, sshkey)
     if server is None and sshkey is not None:
         raise ClusterError("sshkey needs sshserver: name the host to log in to, too")
-    url = connection_info if _is_url(connection_info) else ""
+    url = (
+        connection_info if isinstance(connection_info, str) and "://" in connection_info else ""
+    )
     if isinstance(connection_info, ConnectionInfo):
         info, origin = connection_info, f"{connection_info.host}"
         check_role(info, "client")
@@ -68,27 +70,18 @@ def connect(
         info, origin = _read(path, until_s, timeout_s), url or str(path)
         if url:
             info = _at_address(info, url, path)
-    if server is None:
-        return _connect(info, until_s, origin, None)
-    tunnel = Tunnel(server, info, timeout_s)
-    try:
-        return _connect(tunnel.info, until_s, f"{origin} through {server.host}", tunnel)
-    except BaseException:
-        tunnel.close()
-        raise
-
-
-def _connect(
-    info: ConnectionInfo, until_s: float, origin: str, tunnel: Tunnel | None
-) -> Connection:
-    try:
-        return Connection(info, max(until_s - time.monotonic(), 0.1), origin, tunnel)
-    except ValueError as error:  # this host can reach none of its addresses
-        raise ConnectionFileError(f"{origin}: {error}") from error
-
-
-def _is_url(given: object) -> TypeGuard[str]:
-    return isinstance(given, str) and "://" in given
+    with ExitStack() as on_failure:
+        tunnel = None
+        if server is not None:
+            tunnel = Tunnel(server, info, timeout_s)
+            on_failure.callback(tunnel.close)
+            info, origin = tunnel.info, f"{origin} through {server.host}"
+        try:
+            connection = Connection(info, max(until_s - time.monotonic(), 0.1), origin, tunnel)
+        except ValueError as error:  # this host can reach none of its addresses
+            raise ConnectionFileError(f"{origin}: {error}") from error
+        on_failure.pop_all()
+    return connection
 
 
 def _at_address(info: ConnectionInfo, url: str, path: Path) -> ConnectionInfo:

@@ -7,6 +7,8 @@ import threading
 from collections import deque
 from collections.abc import Callable
 
+import msgspec
+
 from parallelz.client.wire.registration import Registration
 from parallelz.ids import EngineId, TaskId
 from parallelz.protocol.messages import DebuggerOrder, DebuggerSaid, Message, TellDebugger
@@ -16,7 +18,7 @@ NOTICE_DELAY_S = 0.2
 """If a thread waits for the task, it opens the debugger sooner, and no notice is needed."""
 
 
-class Debugged:
+class Debugged(msgspec.Struct, eq=False):
     """A task whose debugger is open, or that has stopped and waits for that.
 
     Attributes
@@ -27,11 +29,10 @@ class Debugged:
         The unread output of its debugger. It is short, because the debugger waits for answers.
     """
 
-    def __init__(self, task_id: TaskId, engine_id: EngineId) -> None:
-        self.task_id = task_id
-        self.engine_id = engine_id
-        self.place = ""
-        self.said: deque[DebuggerSaid] = deque()
+    task_id: TaskId
+    engine_id: EngineId
+    place: str = ""
+    said: deque[DebuggerSaid] = msgspec.field(default_factory=deque)
 
 
 class Debuggers:

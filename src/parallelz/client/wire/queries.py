@@ -7,6 +7,7 @@ after all earlier records. So clients always read their own writes.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any, TypeVar, cast
 
 import msgspec
@@ -58,7 +59,7 @@ def known_records(
 ) -> dict[TaskId, Record]:
     """Return records of tasks by id, without unknown tasks."""
     found: dict[TaskId, Record] = {}
-    for some in chunks(task_ids, IDS_COUNT_MAX):
+    for some in chunked(task_ids, IDS_COUNT_MAX):
         records = find_records(connection, {"msg_id": {"$in": list(some)}}, keys)
         found |= {record["msg_id"]: record for record in records}
     return found
@@ -81,7 +82,7 @@ def records_of(
 def known_statuses(connection: Connection, task_ids: Sequence[TaskId]) -> dict[TaskId, str]:
     """Return the status of tasks by id, without unknown ones; "pending": it has not ended."""
     found: dict[TaskId, str] = {}
-    for some in chunks(task_ids, IDS_COUNT_MAX):
+    for some in chunked(task_ids, IDS_COUNT_MAX):
         found |= ask_recorder(connection, "status", {"task_ids": some})
     return found
 
@@ -98,10 +99,14 @@ def _all_known(task_ids: Iterable[TaskId], found: dict[TaskId, T]) -> dict[TaskI
     return found
 
 
-def chunks(items: Sequence[T], length: int) -> Iterator[Sequence[T]]:
-    """Yield `items` in pieces of at most `length`."""
-    for start in range(0, len(items), length):
-        yield items[start : start + length]
+def chunked(items: Iterable[T], length: int) -> Iterator[tuple[T, ...]]:
+    """Divide `items` into parts of `length`; the last one may be shorter.
+
+    >>> list(chunked("abcde", 2))
+    [('a', 'b'), ('c', 'd'), ('e',)]
+    """
+    iterator = iter(items)
+    return iter(lambda: tuple(islice(iterator, length)), ())
 
 
 # -- the controller --------------------------------------------------------------------

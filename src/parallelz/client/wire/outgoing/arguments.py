@@ -101,30 +101,17 @@ class _InputFailed(BaseException):
         self.error = error
 
 
-class _Slot:
+class _Local(threading.local):
     """The call that a thread is pickling.
 
-    Until the first result is met, this holds only the ledger for a `OpenCall`, or `_Waiting`,
-    because most calls have no results among their arguments.
+    Until the first result is met, this holds only the ledger for an `OpenCall`, because most
+    calls have no results among their arguments.
     """
 
-    __slots__ = ("call",)
-
-    def __init__(self) -> None:
-        self.call: OpenCall | Ledger | _Waiting | None = None
-
-
-class _Local(threading.local):
-    def __init__(self) -> None:
-        self.slot = _Slot()  # this lookup is slow, so do it once per call
-
-
-class _Waiting:
-    """A stand-in for a call without a ledger, which waits for all results."""
+    call: OpenCall | Ledger | None = None
 
 
 _local = _Local()
-_waiting = _Waiting()
 
 
 def pickling(
@@ -144,15 +131,14 @@ def pickling(
     Exception
         If a result among the arguments has failed: its error.
     """
-    slot = _local.slot
-    before, slot.call = slot.call, _waiting if ledger is None else ledger
+    before, _local.call = _local.call, OpenCall(None) if ledger is None else ledger
     try:
         pickled = dump(*args)
-        found = slot.call
+        found = _local.call
     except _InputFailed as failed:
         raise failed.error from None
     finally:
-        slot.call = before
+        _local.call = before
     return pickled, found if isinstance(found, OpenCall) and found.inputs else None
 
 
@@ -163,11 +149,9 @@ def dump_waiting(call: payload.Call) -> payload.Payload:
 
 def current() -> OpenCall | None:
     """Return the call that this thread is pickling, or None."""
-    slot = _local.slot
-    if slot.call is None or isinstance(slot.call, OpenCall):
-        return slot.call
-    made = slot.call = OpenCall(slot.call if isinstance(slot.call, Ledger) else None)
-    return made
+    if isinstance(_local.call, Ledger):
+        _local.call = OpenCall(_local.call)
+    return _local.call
 
 
 def in_place(get: Callable[[], object]) -> tuple[object, ...]:

@@ -8,14 +8,14 @@ from typing import Any
 import msgspec
 
 from parallelz.errors import SerializationError
-from parallelz.ids import EngineId
+from parallelz.ids import NOWHERE, EngineId
 from parallelz.protocol.messages import LiveOutput
 from parallelz.protocol.outputs import STREAM_LENGTH_MAX, Published
 from parallelz.protocol.safe_strings import text_of
 from parallelz.serialize.payload import load
 
 
-class LiveTask:
+class LiveTask(msgspec.Struct):
     """The output of one running task that has arrived so far.
 
     Only the thread that receives messages writes to it.
@@ -23,7 +23,7 @@ class LiveTask:
     Attributes
     ----------
     run
-        The run of the task. A new run starts with empty output.
+        The run of the task. A new run gets a new object.
     stdout, stderr
         The last `STREAM_LENGTH_MAX` characters.
     lengths
@@ -32,37 +32,19 @@ class LiveTask:
         Progress bars and other lines that follow stdout and stderr, and may still change.
     """
 
-    __slots__ = (
-        "changing",
-        "data",
-        "displays",
-        "engine_id",
-        "lengths",
-        "run",
-        "stderr",
-        "stdout",
-    )
-
-    def __init__(self) -> None:
-        self.run = 0
-        self._begin()
-
-    def _begin(self) -> None:
-        self.engine_id = EngineId(-1)
-        self.stdout = ""
-        self.stderr = ""
-        self.lengths = (0, 0)
-        self.changing = ("", "")
-        self.displays: list[dict[str, Any]] = []
-        self.data: list[Published] = []
+    run: int
+    engine_id: EngineId = NOWHERE
+    stdout: str = ""
+    stderr: str = ""
+    lengths: tuple[int, int] = (0, 0)
+    changing: tuple[str, str] = ("", "")
+    displays: list[dict[str, Any]] = []
+    data: list[Published] = []
 
     def take(self, message: LiveOutput) -> None:
         """Add new output."""
         if message.run < self.run:
             return
-        if message.run > self.run:
-            self._begin()
-            self.run = message.run
         self.engine_id = message.engine_id
         self.lengths = message.lengths
         self.changing = message.changing

@@ -132,39 +132,6 @@ class Answers(Sequence[Answer | None]):
         return found
 
 
-class BufferTracker:
-    """Knows when the buffers of a call are not needed any more, so the user may modify them.
-
-    Buffers are not copied, and are kept until the controller has acknowledged them. Everything
-    that needs a buffer refers to the same object. So a weak reference shows when it is free.
-
-    Parameters
-    ----------
-    buffers
-        The buffers of a call. This object does not keep them alive.
-    on_free
-        Called whenever one of them becomes free, from any thread.
-    """
-
-    __slots__ = ("_refs",)
-
-    def __init__(self, buffers: Iterable[Buffer], on_free: Callable[[], object]) -> None:
-        self._refs = [
-            weakref.ref(buffer, lambda _: on_free())
-            for buffer in buffers
-            if isinstance(buffer, memoryview)  # anything else is a copy already
-        ]
-
-    def __bool__(self) -> bool:
-        """Return whether there are any buffers."""
-        return bool(self._refs)
-
-    @property
-    def is_sent(self) -> bool:
-        """Whether all buffers are free."""
-        return all(ref() is None for ref in self._refs)
-
-
 class Hold:
     """Keeps the result of one task while it lives; with the index None, those of all tasks.
 
@@ -216,7 +183,7 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         The functions that the tasks call, as they were sent. A new controller may need them
         until the tasks have ended.
     sending
-        Tracks when uncopied buffers of arguments may be modified.
+        The buffers among the arguments that were not copied; see `track_buffers`.
     failures
         Failures that may have to be logged. None: there were none.
     live
@@ -239,7 +206,7 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
     pending_count: int = 1
     inputs: dict[int, Sequence[Hold]] | None = None
     definitions: tuple[Definition, ...] = ()
-    sending: list[BufferTracker] | None = None
+    sending: list[weakref.ref[memoryview]] | None = None
     failures: UnretrievedFailures | None = None
     watchers: list[Callable[[int], None]] | None = None
     live: dict[int, LiveTask] | None = None
@@ -294,17 +261,20 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         return 1 if self.several is None else len(self.several)
 
     def track_buffers(self, buffers: Sequence[Buffer], on_free: Callable[[], object]) -> None:
-        """Add buffers to `sending`; see `BufferTracker`."""
-        watch = BufferTracker(buffers, on_free) if buffers else None
-        if watch:
-            if self.sending is None:
-                self.sending = []
-            self.sending.append(watch)
+        """Call `on_free`, from any thread, whenever the user may modify one of these again.
+
+        Buffers are kept until the controller has acknowledged them. Everything that needs a
+        buffer refers to the same object. So a weak reference shows when it is free.
+        """
+        for buffer in buffers:
+            if isinstance(buffer, memoryview):  # anything else is a copy already
+                self.sending = self.sending or []
+                self.sending.append(weakref.ref(buffer, lambda _: on_free()))
 
     @property
     def is_sent(self) -> bool:
         """Whether all buffers among the arguments may be changed."""
-        return all(watch.is_sent for watch in self.sending or ())
+        return all(buffer() is None for buffer in self.sending or ())
 
     @property
     def has_failed(self) -> bool:
@@ -421,14 +391,18 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         if answer.status == "impossible" and (needed.after or needed.follow or has_inputs):
             return  # the task that it depends on has failed and is logged itself
         if self.failures is None:
-            self.failures = UnretrievedFailures(self.name)
-        self.failures.add(answer.error)
+            self.failures = UnretrievedFailures(self.name or "a task")
+        failures = self.failures
+        if not (failures.count or failures.is_seen):
+            weakref.finalize(self, failures.log)
+        failures.count += 1
+        failures.first = failures.first or answer.error
 
     def mark_failures_seen(self) -> None:
         """Mark its failures, including later ones, as seen, so that they are not logged."""
         if self.failures is None:
-            self.failures = UnretrievedFailures(self.name)
-        self.failures.see()
+            self.failures = UnretrievedFailures(self.name or "a task")
+        self.failures.is_seen = True
 
     def show(self, index: int, message: LiveOutput) -> None:
         """Store new output of a running task."""
@@ -436,7 +410,11 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
             return
         if self.live is None:
             self.live = {}
-        self.live.setdefault(index, LiveTask()).take(message)
+        task = self.live.get(index)
+        if task is None or message.run > task.run:
+            task = LiveTask(message.run)
+        task.take(message)
+        self.live[index] = task
         for watcher in self.live_watchers:
             watcher(index)
 
@@ -457,41 +435,17 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
 # -- failures that were never retrieved ------------------------------------------------
 
 
-class UnretrievedFailures:
-    """Logs the failures of a call when it is deleted, unless they were retrieved.
+class UnretrievedFailures(msgspec.Struct):
+    """The failures of a call, which are logged when it is deleted, unless they were seen.
 
     The rest is logged when the program exits. Only calls with a failure have such an object, so
     all others cost nothing.
     """
 
-    __slots__ = ("__weakref__", "_report")
-
-    def __init__(self, name: str) -> None:
-        self._report = _Report(name)
-
-    def add(self, error: ErrorInfo | None) -> None:
-        """Record another failed task."""
-        report = self._report
-        if report.count == 0 and not report.is_seen:
-            weakref.finalize(self, report.log)
-        report.count += 1
-        report.first = report.first or error
-
-    def see(self) -> None:
-        """Record that the user has seen the failures or will be told in another way."""
-        self._report.is_seen = True
-
-
-class _Report:
-    """The failures of one call, for the log."""
-
-    __slots__ = ("count", "first", "is_seen", "name")
-
-    def __init__(self, name: str) -> None:
-        self.name = name or "a task"
-        self.count = 0
-        self.first: ErrorInfo | None = None
-        self.is_seen = False
+    name: str
+    count: int = 0
+    first: ErrorInfo | None = None
+    is_seen: bool = False
 
     def log(self) -> None:
         """Log the first failure. Of many results with equal failures, log only a few."""
