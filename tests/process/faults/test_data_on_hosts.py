@@ -270,6 +270,46 @@ tell(0); input()
     nothing_is_held(cluster.workers)
 
 
+def test_lazy_maps_pass_parts_on_and_free_them_as_they_come(cluster: Cluster) -> None:
+    cluster.start()
+    script = cluster.script("""
+import warnings
+warnings.simplefilter("error")
+kept = rc.load_balanced_view(keep=True)
+def after_its_predecessor(n):  # has been consumed
+    while n and not os.path.exists(os.path.join(SHARED, f"seen{n - 1}")):
+        time.sleep(0.01)
+    time.sleep(0.05)
+    return np.full(N, 1 / (n - 2))
+def consume(part, n):
+    open(os.path.join(SHARED, f"seen{n}"), "w").close()
+    return "failed" if isinstance(part, ZeroDivisionError) else total(part)
+tell(0); input()
+tell(list(lv.imap(total, kept.imap(np.negative, kept.imap(make, range(5))))))
+tell(lv.map_sync(total, kept.imap(make, range(3))))
+tell(lv.apply_sync(total, kept.reduce(np.add, kept.imap(make, range(14)), block=False)))
+parts = lambda: kept.map_async(after_its_predecessor, range(4), return_exceptions=True)
+tell(lv.map_sync(consume, parts(), range(4)))
+tell(0); input()
+with warnings.catch_warnings(record=True) as warned:
+    warnings.simplefilter("always")
+    tell(list(lv.imap(total, kept.imap(make, range(2), chunksize=2))))
+tell([str(each.message) for each in warned])
+""")
+    script.hear()
+    head = moved(cluster.head)
+    script.go_on()
+    assert script.hear() == [0.0, -1.0, -2.0, -3.0, -4.0]
+    assert (script.hear(), script.hear()) == ([0.0, 1.0, 2.0], 91.0)
+    assert script.hear() == [-0.5, -1.0, "failed", 1.0]
+    script.hear()
+    assert moved(cluster.head) - head < MB
+    nothing_is_held(cluster.workers)
+    script.go_on()
+    assert script.hear() == [0.0, 1.0]
+    assert "use one task per item" in script.hear()[0]
+
+
 def test_stopping_the_cluster_first_copies_the_results_that_are_held(cluster: Cluster) -> None:
     cluster.start(is_watched=True)
     script = cluster.script("""
@@ -301,8 +341,11 @@ import joblib
 table = np.full(N, 8.0)
 with joblib.parallel_config(backend="parallelz"):
     tell(joblib.Parallel()(joblib.delayed(slow)(table) for _ in range(12))); input()
+blob = bytes([9]) * 8 * N
+tell([lv.apply_sync(lambda data: time.sleep(0.05) or data[-1], blob) for _ in range(12)])
+input()
 """)
-    for step, expected in enumerate([[2.0] * 6, *([n] * 12 for n in (3, 4, 5, 7, 8))], 1):
+    for step, expected in enumerate([[2.0] * 6, *([n] * 12 for n in (3, 4, 5, 7, 8, 9))], 1):
         assert script.hear() == expected
         assert moved(cluster.head) < step * 10 * MB
         script.go_on()

@@ -26,6 +26,7 @@ Numbered = Iterable[tuple[int, Place]]
 NO_INPUTS = (
     "only tasks of the same client, without a cache or save_as, can take them from their hosts"
 )
+IN_CHUNKS = "this process must take their chunks apart; use one task per item"
 JOINED_HERE = "this process joins them; pass the results of split()"
 
 

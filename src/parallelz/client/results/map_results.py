@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import itertools
 import operator
+from abc import abstractmethod
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from functools import partial
-from typing import TypedDict
+from typing import TypedDict, TypeVar
 
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.detached import DetachedResult
 from parallelz.client.results.failure_table import failed_items, note_on, numbers_text
 from parallelz.client.results.held import (
+    IN_CHUNKS,
     NO_INPUTS,
     buffer_bytes,
     held_among,
@@ -32,6 +34,7 @@ from parallelz.client.results.task_group import (
 )
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing import arguments
+from parallelz.client.wire.outgoing.slicing import Arriving
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import failure_count
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
@@ -39,6 +42,8 @@ from parallelz.serialize.inputs import How
 from parallelz.settings import PAYLOAD_BYTES_MAX
 
 SPLIT_COUNT_MAX = 256  # tasks of a map that are passed on one by one, whatever their results
+
+T = TypeVar("T")
 
 __tracebackhide__ = is_parallelz_error
 
@@ -66,6 +71,16 @@ class ItemOf:
         if call is not None and self._chunk._goes_by_value(call):
             return arguments.in_place(self.get)
         return operator.getitem, (self._chunk, self._place)
+
+
+class ResultIterator(Iterator[ResultValue]):
+    """An iterator over the results of tasks."""
+
+    _detour = ""  # why kept results come here although the program has not asked for them
+
+    @abstractmethod
+    def _as_arguments(self) -> Iterable[object]:
+        """Return the remaining items for other tasks; see `AsyncMapResult.as_arguments`."""
 
 
 class AsyncMapResult(AsyncResult):
@@ -263,10 +278,19 @@ class AsyncMapResult(AsyncResult):
 
     def _split_arguments(self) -> Iterator[object]:
         # The first chunk decides for all, so that consumers are submitted while the map runs.
-        if self._returns_exceptions or (self._chunk_lengths and not self._has_large_items(0)):
-            return self._ended_arguments()
-        parts = itertools.starmap(self._arguments_of, enumerate(self.split()))
-        return _released(itertools.chain.from_iterable(parts))
+        lengths = self._chunk_lengths
+        is_open = self._returns_exceptions or (lengths and not self._has_large_items(0))
+        parts = enumerate(self.split())
+        if not is_open:
+            items = itertools.starmap(self._arguments_of, parts)
+            return _released(itertools.chain.from_iterable(items))
+        twin = AsyncMapResult(self._connection, [], self._name, chunk_lengths=lengths)
+        twin._picked = self._places  # unlike this object, it holds none of their results
+        twin._values, twin._slices = self._values, self._sliced
+        twin._returns_exceptions, twin._fails_fast = self._returns_exceptions, self._fails_fast
+        return Arriving.from_iterable(
+            itertools.starmap(twin._ended_arguments, _released(parts))
+        )
 
     def is_worth_splitting(self) -> bool:
         """Return whether the results are large, or may be.
@@ -309,19 +333,18 @@ class AsyncMapResult(AsyncResult):
             return self._item(number)  # type: ignore[return-value]
         return [ItemOf(part, at) for at in range(self._chunk_lengths[number])]
 
-    def _ended_arguments(self) -> Iterator[object]:
-        """Yield the arguments after the end of each task, which decides what they are."""
-        for number, (part, place) in enumerate(zip(self.split(), self._places, strict=True)):
-            part.wait()
-            is_held = held_among([(number, place)])
-            if self._chunk_lengths is None:
-                yield from self._arguments_of(number, part) if is_held else [self._item(number)]
-            elif is_held and not self._returns_exceptions and self._has_large_items(number):
-                yield from self._arguments_of(number, part)
-            else:
-                why = "this process must take their chunks apart; use one task per item"
-                warn_of_download([(number, place)], why)
-                yield from self._item(number)  # type: ignore[misc]
+    def _ended_arguments(self, number: int, part: AsyncResult) -> Iterable[object]:
+        """Return the arguments after the end of a task, which decides what they are."""
+        part.wait()
+        tasks = [(number, place := self._places[number])]
+        if self._chunk_lengths is None:
+            is_large = buffer_bytes(place) > PAYLOAD_BYTES_MAX and not has_failed(place)
+            is_passed = is_large or held_among(tasks)
+            return self._arguments_of(number, part) if is_passed else [self._item(number)]
+        if held_among(tasks) and not self._returns_exceptions and self._has_large_items(number):
+            return self._arguments_of(number, part)
+        warn_of_download(tasks, IN_CHUNKS)
+        return self._item(number)  # type: ignore[return-value]
 
     def __reduce__(self) -> tuple[object, ...]:
         """Return how to pickle it; among arguments, each item is judged by itself."""
@@ -389,13 +412,19 @@ def as_arguments(sequences: Iterable[Iterable[object]]) -> tuple[Iterable[object
 
     The results of those maps then need not come here first.
     """
-    return tuple(_as_arguments(s) if isinstance(s, AsyncResult) else s for s in sequences)
+    return tuple(map(_as_arguments, sequences))
 
 
-def _as_arguments(result: AsyncResult) -> Iterable[object]:
+def _as_arguments(result: Iterable[object]) -> Iterable[object]:
+    if isinstance(result, ResultIterator):
+        return result._as_arguments()
     if isinstance(result, AsyncMapResult):
         return result.as_arguments()
-    if result._is_single or result._input_form() != "list":
+    if (
+        not isinstance(result, AsyncResult)
+        or result._is_single
+        or result._input_form() != "list"
+    ):
         return result
     # Several tasks that are no map, such as those of a direct call or of `get_result`.
     if any(each.options and each.options.keep for each in result._submissions()):
@@ -408,17 +437,19 @@ def _as_arguments(result: AsyncResult) -> Iterable[object]:
 def warn_of_downloads(sequences: Iterable[Iterable[object]]) -> None:
     """Warn if a map that needs the values of its items is about to read kept results."""
     for each in sequences:
-        if isinstance(each, AsyncResult) and each._task_count:
+        if isinstance(each, ResultIterator):
+            each._detour = NO_INPUTS
+        elif isinstance(each, AsyncResult) and each._task_count:
             submission, index = first = each._places[0]
             if submission.options is not None and submission.options.keep:
                 each._wait_until(partial(submission.has_ended, index))
                 warn_of_download([(0, first)], NO_INPUTS)
 
 
-def _released(items: Iterable[object]) -> Iterator[object]:
+def _released(items: Iterable[T]) -> Iterator[T]:
     """Read all items now; return an iterator that holds none that it has yielded."""
     left = deque(items)
-    return (left.popleft() for _ in range(len(left)))
+    return map(deque.popleft, itertools.repeat(left, len(left)))
 
 
 def has_results(items: Iterable[object]) -> bool:

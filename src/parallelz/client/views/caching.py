@@ -210,7 +210,10 @@ class CachedCalls:
                 self._former.keys.look_again()
             return self._place(call)[0]
 
-        ledger, columns = self._connection.ledger, map(iter, sequences)
+        ledger, columns = (
+            self._connection.ledger,
+            map(itertools.chain, sequences),
+        )  # values, for the keys
         return LazyMapIterator(
             self._connection,
             Feed(

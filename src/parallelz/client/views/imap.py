@@ -8,16 +8,18 @@ tasks. The three fronts decide when, and what an error does: `LazyMapIterator` h
 from __future__ import annotations
 
 import math
+import operator
 import time
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import islice
+from itertools import islice, repeat
 from typing import Literal, Self, SupportsIndex, TypeVar
 
-from parallelz.client.results.async_result import ResultValue
+from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.failure_table import failed_items, note_on
-from parallelz.client.results.map_results import as_arguments
+from parallelz.client.results.held import IN_CHUNKS, held_among, warn_of_download
+from parallelz.client.results.map_results import ResultIterator, as_arguments
 from parallelz.client.results.outcomes import Failed, is_parallelz_error, outcome_of
 from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.results.slice_values import SliceValues
@@ -27,6 +29,7 @@ from parallelz.client.views.seeds import Streams
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import without_partial
 from parallelz.client.wire.outgoing.definitions import Fixed, Function
+from parallelz.client.wire.outgoing.slicing import Arriving
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.options.values import integer_of
@@ -160,7 +163,7 @@ class Feed:
         return call if self._streams is None else self._streams.seeded_by_last(call)
 
 
-class LazyMapIterator(Iterator[ResultValue]):
+class LazyMapIterator(ResultIterator):
     """An iterator over the results of an `imap`, which reads the input as results are taken.
 
     If a call failed, its error is raised in place of the result, and iteration can continue. If
@@ -208,19 +211,25 @@ class LazyMapIterator(Iterator[ResultValue]):
         if not self._pending:
             self._raise_error()
 
-    def __next__(self) -> ResultValue:
+    def __next__(self, *, is_argument: bool = False) -> ResultValue:
         """Wait for the next result and return it."""
         if self._items:
             return self._items.pop()
         self._read_ahead()
         while self._pending:
-            self._take_next()
+            self._take_next(is_argument=is_argument)
             if self._items:
                 return self._items.pop()
         self._echo.finish()
         self._at_end()
         self._raise_error()
         raise StopIteration
+
+    def _as_arguments(self) -> Iterable[object]:
+        options = (group.submission.options for group, _ in self._pending.values())
+        if not any(each and each.keep for each in options):
+            return self
+        return Arriving(map(operator.call, repeat(partial(self.__next__, is_argument=True))))
 
     def __enter__(self) -> Self:
         return self
@@ -299,10 +308,11 @@ class LazyMapIterator(Iterator[ResultValue]):
             return group.submission.has_ended(place)
         return False
 
-    def _take_next(self) -> None:
+    def _take_next(self, *, is_argument: bool) -> None:
         """Wait for the next result and unpack its items, or raise its error.
 
-        If Ctrl-C interrupts the unpickling, the result stays for the next call.
+        If Ctrl-C interrupts the unpickling, the result stays for the next call. As an argument,
+        a result stays on its host.
         """
         if not self._has_next():
             self._connection.wait(self._has_next)
@@ -312,7 +322,15 @@ class LazyMapIterator(Iterator[ResultValue]):
             self._at_result(group.submission, place)
         if self._may_group:
             self._note_pace(group.submission, place)
-        items = group.items(place, self._echo.add)
+        task = (group.submission, place)
+        items: list[ResultValue] | Failed
+        if is_argument and group.lengths[place] == 1 and held_among([(0, task)]):
+            self._echo.add(*task)
+            items = [AsyncResult(self._connection, [task], is_single=True)]
+        else:
+            if is_argument or self._detour:
+                warn_of_download([(0, task)], self._detour or IN_CHUNKS)
+            items = group.items(place, self._echo.add)
         del self._pending[number]
         if not isinstance(items, Failed):
             self._items = items[::-1]

@@ -61,6 +61,7 @@ def reduced(
             later += _combined(f, window, engine_count, lambda runs: [*map(submit, runs)])
         else:
             here = [functools.reduce(f, _combined(f, window, engine_count, call_each), *here)]
+        later = _narrowed(f, later, submit, FAN_IN)
         del window  # before the next one is read
     if not here and not later:
         raise TypeError("reduce() of an empty sequence needs an initial value")
@@ -79,9 +80,10 @@ def _windows(sequence: Iterable[object], engine_count: int) -> Iterator[list[Res
     if isinstance(sequence, Sized):
         yield from filter(None, [[*as_arguments([sequence])[0]]])
         return
-    items = iter(sequence)
+    items = iter(as_arguments([sequence])[0])
     for first in items:
-        count = max(WINDOW_BYTES // _bytes_of(first), 2 * engine_count)
+        count = FAN_IN if has_results([first]) else WINDOW_BYTES // _bytes_of(first)
+        count = max(count, 2 * engine_count)
         yield [first, *itertools.islice(items, count - 1)]
 
 

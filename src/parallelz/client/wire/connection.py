@@ -15,7 +15,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import islice, zip_longest
+from itertools import zip_longest
 from typing import Any, NamedTuple, NoReturn
 
 import msgspec
@@ -51,7 +51,7 @@ from parallelz.client.wire.outgoing.slicing import (
     Part,
     PreparedTask,
     Slicer,
-    calls_of,
+    groups_of,
     known_count,
     number_slices,
     slices_of,
@@ -426,7 +426,9 @@ class Connection:
     ) -> list[PreparedTask]:
         """Pickle calls. Errors have the index of the call."""
         made: list[PreparedTask] = []
-        pickler = CallPickler(self.definitions, function, calls)
+        pickler = CallPickler(
+            self.definitions, function, calls, self._seen, is_direct=is_direct
+        )
         try:
             for call in calls:
                 opened = OpenCall(self.ledger, is_direct=True) if is_direct else self.ledger
@@ -468,9 +470,9 @@ class Connection:
                     self.spin()  # the engines can begin
                 self._add_to_map(sent, [(definition, numbers)])
             if not 0 < sent.count == sent.expected_count:
-                calls = islice(calls_of(kind, sequences), sent.count, None)
-                for parts in self._sliced(function, definition, calls, sent.count):
-                    self._add_to_map(sent, parts)
+                for calls in groups_of(kind, sequences, sent.count):
+                    for parts in self._sliced(function, definition, calls, sent.count):
+                        self._add_to_map(sent, parts)
         return sent.submissions
 
     def submit_map(
@@ -581,7 +583,7 @@ class Connection:
     ) -> PreparedTask:
         if (simple := dump_simple_call(call)) is not None:
             return PreparedTask(definition, Payload(simple, ()), None)
-        pickler = CallPickler(self.definitions, function, [call])
+        pickler = CallPickler(self.definitions, function, [call], self._seen, is_direct=True)
         pickler.classes = None
         opened = OpenCall(self.ledger, is_direct=True)
         (definition, payload), found = pickling(opened, pickler.dump, definition, call)

@@ -68,6 +68,7 @@ class Stage:
             return
         if isinstance(message, DefineFunction):
             buffers = self.share(buffers)
+            self._transfers.linger(self._next.held)
         staged, self._next = self._next, _Staged(Message())
         staged.message, staged.buffers = message, buffers
         markers = filter(None, map(marker_in, buffers))

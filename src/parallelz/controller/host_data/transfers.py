@@ -45,6 +45,7 @@ from parallelz.settings import PAYLOAD_BYTES_MAX
 
 logger = logging.getLogger(__name__)
 
+LINGER_S = 3.0
 RETRY_PERIOD_S = 300.0  # after which unreachable and full depots are tried again
 
 TransferMessage = (
@@ -90,6 +91,7 @@ class Transfers:
         self._away_s: dict[str, float] = {}  # since when, by site
         self._shared: dict[int, tuple[Value, list[bytes]]] = {}  # by the id of the buffers
         self._downloads: dict[str, tuple[Download, memoryview]] = {}
+        self._lingering: dict[Value, float] = {}  # until when; 0: not timed yet
         self._recovered_s = self._retry_s = 0.0
 
     def share(
@@ -111,6 +113,19 @@ class Transfers:
         value = self.locations.hold(key, markers[0].value_bytes, holder, here)
         known = self._shared[id(buffers)] = value, [marker.encode() for marker in markers]
         return known
+
+    def linger(self, values: list[Value]) -> None:
+        """Keep shared values on their hosts for a while, where the next engine can get them."""
+        for value in values:
+            value.holders[self], self._lingering[value] = None, 0.0
+
+    def _release_lingering(self, now_s: float) -> None:
+        for value, until_s in list(self._lingering.items()):
+            if not until_s or value.arriving:
+                self._lingering[value] = now_s + LINGER_S
+            elif now_s >= until_s:
+                del self._lingering[value]
+                self.locations.release(value, self)
 
     def is_shared(self, key: str) -> bool:
         """Return whether a value was made by `share`."""
@@ -338,6 +353,7 @@ class Transfers:
         locations, grace_s = self.locations, self._limits.away_grace_s
         self.restore()
         self._forgive(now_s)
+        self._release_lingering(now_s)
         if is_restoring:
             self._recovered_s = now_s + grace_s
         elif locations.is_recovering and now_s >= self._recovered_s:

@@ -26,6 +26,7 @@ from parallelz.client.wire.outgoing.definitions import (
     distinct_name,
 )
 from parallelz.client.wire.pending.ledger import Ledger
+from parallelz.lru import LRU
 from parallelz.protocol.known_definitions import DEFINITIONS_BYTES_MAX
 from parallelz.serialize import payload
 from parallelz.serialize.by_value import inherited
@@ -48,6 +49,7 @@ from parallelz.serialize.functions.definitions import (
     parts_of,
     with_arguments,
 )
+from parallelz.serialize.functions.large_values import REMEMBERED_COUNT_MAX
 from parallelz.serialize.functions.loans import RATIO_MIN, Offer
 from parallelz.serialize.functions.object_graph import Graph, Splitter
 from parallelz.serialize.mutable_members import Members, Memo, overlap
@@ -61,6 +63,8 @@ from parallelz.transport.sockets import host_id
 COPIED_BYTES_MAX = 1024**3
 """Users are warned if the tasks of a map unpickle more than this, apart from arrays."""
 
+SAMPLE_LENGTH = 256
+
 _SMALL_TYPES = frozenset([type(None), bool, int, float])
 
 Dumped = tuple[Definition, Payload]
@@ -71,16 +75,32 @@ class Seen:
 
     Attributes
     ----------
-    arguments
-        Those of large calls by id, except those without weak references.
     varying
         The names of the functions whose last large call had large new data.
     """
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger, self._host_id = ledger, host_id()
-        self.arguments = weakref.WeakValueDictionary[int, object]()
+        self._arguments = weakref.WeakValueDictionary[int, object]()
+        self._samples: LRU[int, object] = LRU(REMEMBERED_COUNT_MAX)
         self.varying: set[str] = set()
+
+    def note(self, argument: object, *, takes_bytes: bool) -> bool | None:
+        """Remember an argument; return whether it is new, or None if that cannot be known."""
+        key = id(argument)
+        if isinstance(argument, bytes | bytearray | str):  # these have no weak references
+            if not takes_bytes or len(argument) <= VALUE_BYTES_MAX:
+                return None
+            sample = argument[:: len(argument) // SAMPLE_LENGTH]  # an id is soon used again
+            is_new = self._samples.get(key) != (type(argument), sample)
+            self._samples.put(key, (type(argument), sample))
+            return is_new
+        is_new = self._arguments.get(key) is not argument
+        try:
+            self._arguments[key] = argument
+        except TypeError:
+            return None
+        return is_new
 
     def has_other_hosts(self) -> bool:
         """Return whether arguments may have to cross a network."""
@@ -97,6 +117,8 @@ class CallPickler:
     ----------
     seen
         For a single call, which updates it. None: its large arguments are sent with it.
+    is_direct
+        Use `seen` only for other hosts, and wait for a repeat instead of expecting one.
 
     Attributes
     ----------
@@ -114,6 +136,8 @@ class CallPickler:
         function: Function,
         calls: Sequence[Call],
         seen: Seen | None = None,
+        *,
+        is_direct: bool = False,
     ) -> None:
         self.classes: Classes | None = {}
         self._definitions = definitions
@@ -121,7 +145,7 @@ class CallPickler:
         self.ids = definitions.ids_reached_by(function)
         self.comparison = definitions.comparison()
         self._calls = calls
-        self._seen = seen
+        self._seen, self._is_direct = seen, is_direct
         self._repeated: set[int] | None = None  # None: no call was large so far
         self._is_joint = False  # whether any call was
         self._offer: tuple[Offer, Definition] | None = None
@@ -275,17 +299,17 @@ class CallPickler:
             return {key for key, count in counts.items() if count > 1}
         if (seen := self._seen) is None:
             return set()
-        values, repeated = self._definitions.values, set()
+        values, repeated = self._definitions.values, set[int]()
         # Expecting a repeat in vain costs a digest and room in caches: little beside a network.
         may_expect = nbytes <= DEFINITIONS_BYTES_MAX and seen.has_other_hosts()
+        if self._is_direct and (not may_expect or isinstance(self._function, Definition)):
+            return repeated
         name = distinct_name(cast("Function", self._function)) if may_expect else ""
-        is_expected = may_expect and name not in seen.varying
+        is_expected = may_expect and not self._is_direct and name not in seen.varying
         for key, argument in _arguments_of(self._calls[0]).items():
-            if is_new := seen.arguments.get(key) is not argument:
-                try:
-                    seen.arguments[key] = argument
-                except TypeError:
-                    continue
+            if (is_new := seen.note(argument, takes_bytes=may_expect)) is None:
+                continue
+            if is_new:
                 values.forget_argument(argument)
             if (is_expected or not is_new) and self._is_worth_part(argument):
                 graph = self._splitter.graph_of(argument, is_copy=True)

@@ -44,10 +44,20 @@ ROW_LENGTH_MAX = 64  # of a tuple of numbers that is not pickled
 SLICE_BYTES = 2 * 1024 * 1024  # a slice of this size gets no more items
 
 
+class Arriving(chain[object]):
+    """Items that come as other tasks finish; a map submits them without waiting for all."""
+
+
 def calls_of(kind: int, sequences: Sequence[Iterable[object]]) -> Iterator[Call]:
     """Return the call for each item of a map, without reading the sequences yet."""
     kwargs: dict[str, object] = {}
     return zip(repeat(kind), zip(*sequences, strict=False), repeat(kwargs))
+
+
+def groups_of(kind: int, sequences: Sequence[Any], start: int) -> Iterable[Iterator[Call]]:
+    """Return a map's calls from an index on: together, or singly if they are `Arriving`."""
+    calls = islice(calls_of(kind, sequences), start, None)
+    return map(iter, zip(calls)) if Arriving in map(type, sequences) else [calls]
 
 
 def known_count(sequences: Sequence[Any]) -> int:
