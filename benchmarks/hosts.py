@@ -185,7 +185,7 @@ def run_jobs(
     """Run the jobs on the head; return the times, megabytes and the result of each."""
     jobs, found = Jobs(system, address, args.hosts, args.parts), {}
     for name in args.jobs:
-        time.sleep(1)  # until the results of the last job are freed
+        time.sleep(3)  # until the last job's memory is freed, or this job would reuse it unseen
         before_mb, began_s = moved_mb(), time.monotonic()
         value = getattr(jobs, name)()
         seconds, head_mb = time.monotonic() - began_s, moved_mb() - before_mb
