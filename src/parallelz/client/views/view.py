@@ -464,16 +464,6 @@ class View(ABC):
         sequences = as_arguments(sequences)
         return view._map(f, kind, sequences, size, how)
 
-    def _passed_on(
-        self, sequences: Columns, save_as: str | None
-    ) -> tuple[Iterable[object], ...]:
-        """Return sequences through which a caller's frame holds no result of another map."""
-        return (
-            as_arguments(sequences)
-            if save_as is None and self._cache is None
-            else (*sequences,)
-        )
-
     @abstractmethod
     def _checked_chunksize(self, chunksize: SupportsIndex | None) -> int | None:
         """Return how many items each task gets; None if the user has not chosen that."""
@@ -589,7 +579,8 @@ class View(ABC):
             how["save_as"] = save_as
         is_blocking = self._is_blocking(block)
         if max_outstanding is None:
-            sequences = view._passed_on(sequences, save_as)
+            if save_as is None and view._cache is None:  # or this frame holds a map among them
+                sequences = as_arguments(sequences)
             result = view.map_async(f, *sequences, **how, fail_fast=fail_fast, keep=keep)
             del sequences  # so that each result among them is freed after its task
             return result.get_or_cancel() if is_blocking else result
@@ -621,7 +612,8 @@ class View(ABC):
         """Call `f` on each item and return the list of results; see `map`."""
         refuse("map_sync", others)
         view = self.marked(label, tags, seed=seed, cache=cache)
-        sequences = view._passed_on(sequences, save_as)
+        if save_as is None and view._cache is None:
+            sequences = as_arguments(sequences)
         result = view.map(
             f,
             *sequences,
