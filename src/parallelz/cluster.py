@@ -23,6 +23,7 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
+from traceback import walk_stack
 from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
@@ -340,7 +341,7 @@ class Cluster:
             load_profile=load_profile,
         )
         cluster._socket_dir = facts.socket_dir
-        cluster._attach_to(facts)
+        cluster._attach_others(facts)
         return cluster
 
     @property
@@ -857,10 +858,6 @@ class Cluster:
         which = self.profile_dir, self.cluster_id
         return cluster_file.changing(*which, socket_dir=self._socket_dir)
 
-    def _attach_to(self, facts: cluster_file.ClusterFacts) -> None:
-        self._attach_controller(facts)
-        self._engine_sets.attach(facts, self._place())
-
     def _attach_controller(self, facts: cluster_file.ClusterFacts) -> None:
         known, launched = self._controller, facts.controller
         if launched is None:
@@ -869,11 +866,11 @@ class Cluster:
             launcher = controller_launcher(launched.launcher)
             self._controller = launcher.from_facts(launched, self._place())
 
-    def _attach_others(self) -> None:
-        """Read from the cluster file which processes others have started."""
-        facts = self._facts()
-        if facts is not None:
-            self._attach_to(facts)
+    def _attach_others(self, facts: cluster_file.ClusterFacts | None = None) -> None:
+        """Take up the processes that others have started, by default from the cluster file."""
+        if (facts := facts or self._facts()) is not None:
+            self._attach_controller(facts)
+            self._engine_sets.attach(facts, self._place())
 
     @contextlib.contextmanager
     def _stopped_on_failure(self) -> Iterator[None]:
@@ -902,20 +899,11 @@ class Cluster:
 
 def _refuse_in_imports() -> None:
     """Raise RuntimeError if this is an engine that is importing a module of the user."""
-    if lenders and (module := _module_in_import()):
-        raise RuntimeError(
-            f"this engine imports your module {module!r}, which starts a cluster. Each engine"
-            " would start another one. Start it in a function, or in the script that imports"
-            " the module"
-        )
-
-
-def _module_in_import() -> str:
-    """Return the name of the module whose import has led to this call; "" if there is none."""
-    frame = sys._getframe()
-    while frame.f_back is not None:
-        name = frame.f_globals.get("__name__", "")
-        if frame.f_code.co_name == "<module>" and name != "__main__":
-            return str(name)
-        frame = frame.f_back
-    return ""
+    for frame, _ in walk_stack(sys._getframe()) if lenders else ():
+        module = frame.f_globals.get("__name__") or "__main__"
+        if frame.f_code.co_name == "<module>" and module != "__main__" and frame.f_back:
+            raise RuntimeError(
+                f"this engine imports your module {module!r}, which starts a cluster. Each"
+                " engine would start another one. Start it in a function, or in the script"
+                " that imports the module"
+            )

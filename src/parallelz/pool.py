@@ -90,7 +90,7 @@ class Pool(ViewPool):
             call: Call = (PLAIN, (maxtasksperchild,), {})
             add_step(connection, builtin_task("retire_after"), call, [])
         # It runs before the hook of the cluster, which would wait for all tasks.
-        at_exit = _ExitHook(self._jobs)
+        at_exit = partial(_terminate_at_exit, self._jobs, os.getpid())
         atexit.register(at_exit)
         release.callback(atexit.unregister, at_exit)
         release.callback(_finish, self._jobs)
@@ -101,29 +101,19 @@ class Pool(ViewPool):
         return max(self._size, super().size)
 
 
-class _ExitHook:
-    """Terminates a pool when the program exits, as multiprocessing does."""
-
-    def __init__(self, jobs: Jobs) -> None:
-        self._jobs = jobs
-        self._pid = os.getpid()
-
-    def __call__(self) -> None:
-        if os.getpid() != self._pid:
-            return  # in a forked process
-        jobs = self._jobs
-        count = (
-            0
-            if jobs.is_terminated or jobs in _finishing
-            else len(jobs.connection.ledger.awaited)
+def _terminate_at_exit(jobs: Jobs, pid: int) -> None:
+    """Terminate a pool when the program exits, as multiprocessing does."""
+    if os.getpid() != pid:
+        return  # in a forked process
+    is_ending = jobs.is_terminated or jobs in _finishing
+    count = 0 if is_ending else len(jobs.connection.ledger.awaited)
+    jobs.terminate()
+    jobs.join()
+    if count:
+        warn_user(
+            f"the program exits before {counted(count, 'task')} of its pool finished. To wait"
+            " for them, call close() and join()"
         )
-        jobs.terminate()
-        jobs.join()
-        if count:
-            warn_user(
-                f"the program exits before {counted(count, 'task')} of its pool finished. To"
-                " wait for them, call close() and join()"
-            )
 
 
 def _finish(jobs: Jobs) -> None:

@@ -9,12 +9,13 @@ import sys
 import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cache, partial
-from types import FrameType
+from traceback import walk_stack
 
 from parallelz.cluster import Cluster
 from parallelz.errors import ClusterError
 from parallelz.ipython_shell import running_shell
 from parallelz.serialize.by_value.inherited import Heritage
+from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.modules import user_modules
 from parallelz.system.forks import fork_program, library_with_threads, open_descriptors
 from parallelz.system.lending import lenders
@@ -64,18 +65,12 @@ def _chosen_method(context: object) -> str | None:
         return method
     # The first Lock or Queue fixes the default, which then looks as if it had been chosen.
     word = "set_start_method"
-    frame: FrameType | None = sys._getframe()
-    while frame is not None:
-        if frame.f_globals.get("__name__") == "__main__" and _mentions(frame.f_code, word):
-            return method
-        frame = frame.f_back
+    frames = (frame for frame, _ in walk_stack(sys._getframe()))
+    scripts = (each.f_code for each in frames if each.f_globals.get("__name__") == "__main__")
+    if any(word in facts_of(code).words for code in scripts):
+        return method
     sources = user_modules.current().sources.values()
     return method if any(word in (each.text or "") for each in sources) else None
-
-
-def _mentions(code: object, word: str) -> bool:
-    inner = getattr(code, "co_consts", ())
-    return word in getattr(code, "co_names", ()) or any(_mentions(k, word) for k in inner)
 
 
 class Forks:

@@ -961,12 +961,8 @@ class AsyncResult(Future[Any]):
 
     def _error_of(self, failures: Sequence[Failed], count: int) -> Exception:
         """Return the exception to raise if some of `count` calls failed."""
-        message = self._failure_text(failures, count)
+        message = failure_count(len(failures), count, self._names())
         return CompositeError(message, [failure.error for failure in failures])
-
-    def _failure_text(self, failures: Sequence[Failed], count: int) -> str:
-        """Return how many of `count` calls failed, as a sentence."""
-        return failure_count(len(failures), count, self._names())
 
     def _failed_items(self, number: int) -> range | None:
         """Return the items of a map that the failure of a task concerns; None: it is no map."""

@@ -13,7 +13,7 @@ from typing import TypedDict, TypeVar
 
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.detached import DetachedResult
-from parallelz.client.results.failure_table import failed_items, note_on, numbers_text
+from parallelz.client.results.failure_table import failed_items, numbers_text
 from parallelz.client.results.held import (
     IN_CHUNKS,
     NO_INPUTS,
@@ -36,7 +36,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing import arguments
 from parallelz.client.wire.outgoing.slicing import Arriving
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.errors import failure_count
+from parallelz.errors import CompositeError, failure_count
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.serialize.inputs import How
 from parallelz.settings import PAYLOAD_BYTES_MAX
@@ -154,9 +154,6 @@ class AsyncMapResult(AsyncResult):
         have_ended = (submission.has_ended(index) for submission, index in self._places)
         return sum(itertools.compress(self._chunk_lengths, have_ended))
 
-    def _task_lengths(self) -> Sequence[int] | None:
-        return self._chunk_lengths
-
     def get(
         self,
         timeout: float | None = None,
@@ -217,11 +214,6 @@ class AsyncMapResult(AsyncResult):
                 index = first  # the reason why it was cancelled
         return super()._value_or_raise(index)
 
-    def _locate(self, failure: Failed, index: int) -> None:
-        """Add a note that says which items of the input failed."""
-        failure.items = self._failed_items(index)
-        failure.error.add_note(note_on(failure.items))
-
     def _failed_items(self, index: int) -> range:
         if self._chunk_lengths is None:
             return range(index, index + 1)
@@ -245,14 +237,11 @@ class AsyncMapResult(AsyncResult):
         """Return the exception to raise: the error itself if it is the only one."""
         if len(failures) == 1:
             return failures[0].error.with_traceback(None)
-        return super()._error_of(failures, count)
-
-    def _failure_text(self, failures: Sequence[Failed], count: int) -> str:
-        """Return how many items of how many failed, and the numbers of the first few."""
         items = [failure.items for failure in failures if failure.items]
-        failed_count = min(sum(map(len, items)), count)
-        text = failure_count(failed_count, count, self._names())
-        return f"{text}: items {numbers_text(items)}"
+        text = failure_count(min(sum(map(len, items)), count), count, self._names())
+        return CompositeError(
+            f"{text}: items {numbers_text(items)}", [k.error for k in failures]
+        )
 
     def _item(self, index: int) -> object:
         """Wait for a task and return its value: an item, or a list of those of a chunk."""

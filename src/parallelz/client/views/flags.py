@@ -16,6 +16,7 @@ import math
 import numbers
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractContextManager, ContextDecorator
+from functools import partial
 from types import MappingProxyType
 from typing import Any, Generic, Self, TypeVar, cast, overload
 
@@ -276,20 +277,11 @@ def checked_flag(name: str, value: object) -> bool:
     return value
 
 
-def checked_count(name: str, value: object) -> int:
-    """Return an integer of at least 0."""
-    count = integer_of(value)
-    if count is None or not 0 <= count < _INTEGER_MAX:
-        raise _wrong(name, "an int, 0 or more", value)
-    return count
-
-
-def checked_count_or_none(name: str, value: object) -> int | None:
-    """Return an integer of at least 1, or None."""
-    count = integer_of(value)
-    if value is not None and (count is None or not 0 < count < _INTEGER_MAX):
-        raise _wrong(name, "an int, 1 or more, or None", value)
-    return count
+def _checked_integer(least: int, wanted: str, name: str, value: object) -> int:
+    integer = integer_of(value)
+    if integer is None or not least <= integer < _INTEGER_MAX:
+        raise _wrong(name, wanted, value)
+    return integer
 
 
 def checked_size_or_none(name: str, value: object) -> int | str | None:
@@ -310,28 +302,23 @@ def checked_size_or_none(name: str, value: object) -> int | str | None:
     raise ValueError(f"{name} must be {wanted}, not {brief_repr(value)}")
 
 
-def checked_integer(name: str, value: object) -> int:
-    """Return an integer."""
-    integer = integer_of(value)
-    if integer is None or not -_INTEGER_MAX < integer < _INTEGER_MAX:
-        raise _wrong(name, "an int", value)
-    return integer
-
-
-def checked_seconds(name: str, value: object) -> float:
-    """Return a number of seconds."""
+def _checked_seconds(wanted: str, name: str, value: object) -> float:
     if not _is_number(value):
-        raise _wrong(name, "a number of seconds, 0 or more", value)
+        raise _wrong(name, wanted, value)
     return float(value)  # type: ignore[arg-type]
 
 
-def checked_seconds_or_none(name: str, value: object) -> float | None:
-    """Return a number of seconds, or None, which means never."""
-    if value is None:
-        return None
-    if not _is_number(value):
-        raise _wrong(name, "a number of seconds, or None or 0 for never", value)
-    return float(value)  # type: ignore[arg-type]
+def _or_none(check: Callable[[str, object], T]) -> Callable[[str, object], T | None]:
+    return lambda name, value: None if value is None else check(name, value)
+
+
+checked_integer = partial(_checked_integer, 1 - _INTEGER_MAX, "an int")
+checked_count = partial(_checked_integer, 0, "an int, 0 or more")
+checked_count_or_none = _or_none(partial(_checked_integer, 1, "an int, 1 or more, or None"))
+checked_seconds = partial(_checked_seconds, "a number of seconds, 0 or more")
+checked_seconds_or_none = _or_none(
+    partial(_checked_seconds, "a number of seconds, or None or 0 for never")
+)
 
 
 def checked_labels(name: str, value: object) -> tuple[str, ...]:
@@ -376,18 +363,19 @@ def checked_tags(name: str, value: object) -> Mapping[str, TagValue]:
         raise _wrong(name, "a dict, by names of letters, digits, - and _", value)
     if len(value) > COUNT_MAX:
         raise ValueError(f"a task has at most {COUNT_MAX} tags, not {len(value)}")
-    tags = {
-        str.__str__(name): plain(tag) if _is_text_or_number(tag) else tag
-        for name, tag in value.items()
-    }
-    for name, tag in tags.items():
-        if not is_value(tag):
+    tags: dict[str, TagValue] = {}
+    for key, given in value.items():
+        is_plain_kind = isinstance(given, str | numbers.Real) and not isinstance(given, bool)
+        if not is_value(tag := plain(given) if is_plain_kind else given):
             wanted = (
                 f"a text of at most {TAG_LENGTH_MAX} characters, a finite number or a whole"
                 f" one up to {INT_MAX}"
             )
-            raise ValueError(f"tag {name!r} must be {wanted}, not {brief_repr(tag)}")
-    return MappingProxyType(cast("dict[str, TagValue]", tags))
+            raise ValueError(
+                f"tag {str.__str__(key)!r} must be {wanted}, not {brief_repr(tag)}"
+            )
+        tags[str.__str__(key)] = tag
+    return MappingProxyType(tags)
 
 
 def _check_size(name: str, labels: Collection[object]) -> None:
@@ -395,10 +383,6 @@ def _check_size(name: str, labels: Collection[object]) -> None:
         check_labels(labels)
     except ClusterError as error:
         raise ValueError(f"{name}: {error}") from None
-
-
-def _is_text_or_number(value: object) -> bool:
-    return isinstance(value, str | numbers.Real) and not isinstance(value, bool)
 
 
 def _is_number(value: object) -> bool:

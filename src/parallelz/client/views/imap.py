@@ -2,7 +2,7 @@
 
 A `Feed` reads the input and submits it in groups, and each `Group` reads the results of its
 tasks. The three fronts decide when, and what an error does: `LazyMapIterator` here,
-`pool_jobs.PoolIterator`, and `executor_maps.ExecutorMaps`.
+`pool_jobs.PoolIterator`, and `executor.ExecutorMaps`.
 """
 
 from __future__ import annotations

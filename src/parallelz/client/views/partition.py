@@ -107,7 +107,7 @@ def _copied(item: Any, bytes_max: int = sys.maxsize) -> Any:  # noqa: ANN401 - a
     if type(item) is tuple:
         return tuple(_copied(each, bytes_max) for each in item)
     if type(item) is array_type():
-        return item.copy("K") if item.nbytes <= bytes_max else item
+        return item.copy("K") if item.nbytes <= bytes_max else item  # type: ignore[attr-defined]
     return item.copy() if type(item) in (list, dict, bytearray) else item
 
 

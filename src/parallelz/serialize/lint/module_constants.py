@@ -15,6 +15,7 @@ import itertools
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from types import SimpleNamespace
+from typing import NamedTuple
 
 from parallelz.serialize.bytecode import READING_METHODS
 from parallelz.serialize.modules.files import tree_of
@@ -28,76 +29,59 @@ CONTAINER_LENGTH_MAX = 100
 _ERRORS = (ValueError, TypeError, SyntaxError, MemoryError, RecursionError)
 
 
-class Literal:
-    """A number or text, or a container of these."""
+class Literal(NamedTuple):
+    """A number or text, or a container of these.
 
-    def __init__(self, value: object) -> None:
-        self.value = value
+    Attributes
+    ----------
+    setters
+        The functions of the module that change it if the program calls them, and their callers.
+    """
+
+    text: str
+    value: object
+    setters: frozenset[str] = frozenset()
 
     def fits(self, value: object) -> bool:
         """Return whether a value is equal to it."""
         return _are_equal(value, self.value)
 
-    def __str__(self) -> str:
-        return repr(self.value)
 
-
-class Setting(Literal):
-    """A value that functions of the module change, if the program calls them.
-
-    Attributes
-    ----------
-    setters
-        The names of these functions, and of those that call them.
-    """
-
-    def __init__(self, value: object, setters: frozenset[str]) -> None:
-        super().__init__(value)
-        self.setters = setters
-
-
-class _OwnFunction:
+class _OwnFunction(NamedTuple):
     """A function of the module itself."""
 
-    def __init__(self, name: str) -> None:
-        self._name = name
+    text: str
+    name: str
 
     def fits(self, value: object) -> bool:
-        return getattr(value, "__qualname__", None) == self._name
-
-    def __str__(self) -> str:
-        return f"its own function {self._name}"
+        return getattr(value, "__qualname__", None) == self.name
 
 
-class _Made:
+class _Made(NamedTuple):
     """An object that was made by calling its class with constants."""
 
-    def __init__(self, text: str, args: list[object], kwargs: dict[str, object]) -> None:
-        self._text = text
-        self._args = args
-        self._kwargs = kwargs
+    text: str
+    args: list[object]
+    kwargs: dict[str, object]
 
     def fits(self, value: object) -> bool:
         expected: Mapping[str, object] = {}
         if type(value) in (SimpleNamespace, argparse.Namespace):
-            expected = self._kwargs
+            expected = self.kwargs
         elif dataclasses.is_dataclass(value) and not hasattr(value, "__post_init__"):
             fields = [field for field in dataclasses.fields(value) if field.init]
             defaults = {field.name: field.default for field in fields}
-            given = zip(defaults, self._args, strict=False)
-            expected = defaults | dict(given) | self._kwargs
+            given = zip(defaults, self.args, strict=False)
+            expected = defaults | dict(given) | self.kwargs
         return all(
             _are_equal(getattr(value, name, None), each)
             for name, each in expected.items()
             if isinstance(each, _ATOMS)
         )
 
-    def __str__(self) -> str:
-        return self._text
-
 
 Constant = Literal | _OwnFunction | _Made
-"""What the source says about a variable. `fits` tells whether a value is so, or may be."""
+"""What the source says about a variable, as `text`. `fits` tells if a value may be so."""
 
 
 def _are_equal(value: object, constant: object) -> bool:
@@ -146,7 +130,7 @@ def _constants_of(
                 if constant is not None:
                     yield prefix + name, constant
             case ast.FunctionDef(name, decorator_list=[]) if counts[name] == 1 and not prefix:
-                yield name, _OwnFunction(name)
+                yield name, _OwnFunction(f"its own function {name}", name)
             case ast.ClassDef(name) if not prefix:
                 yield from _constants_of(node.body, counts, f"{name}.")
             case _:
@@ -163,11 +147,11 @@ def _constant(node: ast.expr) -> Constant | None:
     except _ERRORS:
         return None
     is_small = isinstance(value, _ATOMS) or len(value) <= CONTAINER_LENGTH_MAX
-    return Literal(value) if is_small else None
+    return Literal(repr(value), value) if is_small else None
 
 
 @functools.lru_cache(maxsize=1024)
-def settings_in(text: str) -> Mapping[str, Setting]:
+def settings_in(text: str) -> Mapping[str, Literal]:
     """Return the variables of a module that are set once, and then only by its functions."""
     tree = tree_of(text)
     functions = {each.name: each for each in tree.body if isinstance(each, ast.FunctionDef)}
@@ -183,7 +167,7 @@ def settings_in(text: str) -> Mapping[str, Setting]:
         # It is impossible to know whether a task calls a decorated function.
         is_hidden = any(functions[each].decorator_list for each in setters)
         if isinstance(constant, Literal) and setters and name not in changed and not is_hidden:
-            found[name] = Setting(constant.value, setters)
+            found[name] = constant._replace(setters=setters)
     return found
 
 

@@ -27,7 +27,6 @@ from parallelz.serialize.inspection import goes_by_value, is_importable
 from parallelz.serialize.lint.module_constants import (
     Constant,
     Literal,
-    Setting,
     changed_in,
     constants_in,
     settings_in,
@@ -166,7 +165,7 @@ def constants_among(
     changes = functools.cache(functools.partial(changes_of_script, run_there))
     for each in map(_at_home, values):
         constant = _constants_of(each.module).get(each.name)
-        setters = constant.setters if isinstance(constant, Setting) else ()
+        setters = constant.setters if isinstance(constant, Literal) else ()
         is_set_there = any((each.module, setter) in run_there for setter in setters)
         if is_set_there or each.module not in user_modules.current().sources:
             continue
@@ -212,7 +211,7 @@ def warn_of_assignments(function_name: str, constants: Iterable[ModuleConstant])
     is_forked = bool(inherited.receiver())
     before = "as it was when the pool started" if is_forked else "as the import sets it"
     facts = (
-        f"{read.module}.{read.name} is {before if is_forked else constant or before}"
+        f"{read.module}.{read.name} is {before if is_forked or not constant else constant.text}"
         for read, constant, *_ in changed
     )
     there = ", ".join(dict.fromkeys(facts))

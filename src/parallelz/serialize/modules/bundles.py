@@ -13,6 +13,7 @@ import pickle
 import weakref
 import zlib
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from types import MappingProxyType, ModuleType
 from typing import NamedTuple, Protocol
 
@@ -41,6 +42,7 @@ class Source(NamedTuple):
         return digest_of([text.encode()]) == self.digest
 
 
+@dataclass(eq=False, repr=False)
 class Bundle:
     """A top-level module or package of a client in one state.
 
@@ -55,21 +57,13 @@ class Bundle:
         `sys.modules`. None: none yet, or they were dropped.
     """
 
-    def __init__(
-        self,
-        name: str,
-        digest: Digest,
-        uses: Sequence[str],
-        sources: Mapping[str, Source],
-        upload: Upload | None = None,
-    ) -> None:
-        self.name = name
-        self.digest = digest
-        self.uses = uses
-        self.sources = sources
-        self.upload = upload
-        self.imported: Imported | None = None
-        self.users: weakref.WeakSet[Modules] = weakref.WeakSet()
+    name: str
+    digest: Digest
+    uses: Sequence[str]
+    sources: Mapping[str, Source]
+    upload: Upload | None = None
+    imported: Imported | None = None
+    users: weakref.WeakSet[Modules] = field(default_factory=weakref.WeakSet)
 
     def drop(self) -> None:
         """Forget its imported modules, and the functions that use them."""

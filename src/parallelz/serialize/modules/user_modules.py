@@ -18,7 +18,8 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from importlib.machinery import ModuleSpec
 from pathlib import Path
-from types import FrameType, FunctionType, ModuleType
+from traceback import walk_stack
+from types import FunctionType, ModuleType
 from typing import NamedTuple
 
 from parallelz.ids import digest_of
@@ -104,12 +105,9 @@ class UserModules:
 
     def _calling(self) -> set[str]:
         """Return the user module that is making the current call, if there is one."""
-        frame: FrameType | None = sys._getframe()
-        while frame is not None:
-            name = _top(frame.f_globals.get("__name__") or "")
-            if name in self._inside:
+        for frame, _ in walk_stack(sys._getframe()):
+            if (name := _top(frame.f_globals.get("__name__") or "")) in self._inside:
                 return {name}
-            frame = frame.f_back
         return set()
 
     def _mentioned_by(self, module: ModuleType) -> set[str]:
