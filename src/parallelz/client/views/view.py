@@ -12,7 +12,7 @@ from contextlib import AbstractContextManager
 from itertools import chain
 from pathlib import Path
 from types import MappingProxyType
-from typing import ClassVar, Literal, Never, Protocol, Self, SupportsIndex, overload
+from typing import ClassVar, Literal, Never, Protocol, Self, SupportsIndex, cast, overload
 
 from parallelz.client import engines, history, tasks
 from parallelz.client.engines import Targets, is_all
@@ -28,7 +28,6 @@ from parallelz.client.results.outcomes import ResultRegistry, is_parallelz_error
 from parallelz.client.results.task_group import CANCEL_GRACE_S
 from parallelz.client.showing import view_html
 from parallelz.client.tasks import Awaited, Jobs
-from parallelz.client.views import saving
 from parallelz.client.views.caching import CacheChoice, CachedCalls, cache_of, refuse_cache
 from parallelz.client.views.executor import ViewExecutor
 from parallelz.client.views.flags import (
@@ -73,7 +72,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import EngineId, TaskId, task_id_of
-from parallelz.protocol.messages import DrainEngines, TaskOptions
+from parallelz.protocol.messages import TaskOptions
 from parallelz.serialize.functions.definitions import Definition, builtin_task, named_definition
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.files import imports_in
@@ -743,16 +742,15 @@ class View(ABC):
         refuse("reduce", others)
         refuse_cache(self._cache, "reduce")
         definition = named_definition("functools", "reduce")
-        call_each = functools.partial(self._call_each, definition) if block else None
-        submit = functools.partial(self._submit_waiting, definition)
-        finish = reduced(f, sequence, initial, max(1, len(self)), call_each, submit)
+
+        def call_each(arguments: Runs) -> ResultValue:
+            submission = self._submit_each(definition, [(PLAIN, k, {}) for k in arguments])
+            return AsyncResult(self._connection, submission, is_single=False).get_or_cancel()
+
+        submit, count = functools.partial(self._submit_waiting, definition), max(1, len(self))
+        finish = reduced(f, sequence, initial, count, call_each if block else None, submit)
         del sequence  # as in `map`
         return finish()  # type: ignore[no-any-return]
-
-    def _call_each(self, function: Definition, arguments: Runs) -> ResultValue:
-        """Call the function with each of these arguments; return the list of results."""
-        submission = self._submit_each(function, [(PLAIN, args, {}) for args in arguments])
-        return AsyncResult(self._connection, submission, is_single=False).get_or_cancel()
 
     @abstractmethod
     def _submit_waiting(self, function: Definition, args: tuple[object, ...]) -> AsyncResult:
@@ -849,7 +847,7 @@ class View(ABC):
 
     def drain(self, targets: Targets = None) -> None:
         """End the engines of the view when they are idle; see `Client.drain`."""
-        engines.order(self._connection, DrainEngines, self._own(targets))
+        self.client.drain(self._own(targets))
 
     def queue_status(
         self,
@@ -873,10 +871,7 @@ class View(ABC):
             if not self._runs:
                 raise IndexError("this view has submitted nothing yet")
             ids = task_id_of(self._connection.session_id, self._runs[-1] - 1)
-        result = saving.get_result(self._connection, ids)
-        if self._is_blocking(block):
-            result.wait()
-        return result
+        return cast("AsyncResult", self.client.get_result(ids, self._is_blocking(block)))
 
     def purge_results(self, jobs: Jobs = None, targets: Targets = None) -> None:
         """Delete finished tasks; see `Client.purge_results`.
@@ -898,11 +893,8 @@ class View(ABC):
         block: object = None,
     ) -> None:
         """End the engines of the view; see `Client.shutdown`."""
-        waits = bool(self._client.block if block is None else block)
-        targets = self._own(targets)
-        engines.shutdown(self._connection, targets, restart=restart, hub=hub, waits=waits)
+        self.client.shutdown(self._own(targets), restart, hub, block)
 
     def _own(self, targets: Targets) -> Targets:
-        if targets is not None:
-            return targets
-        return "all" if self._targets is None else self._targets
+        chosen = self._targets if targets is None else targets
+        return "all" if chosen is None else chosen
