@@ -32,11 +32,6 @@ class Tally:
         For a map, the tally of its function.
     """
 
-    __slots__ = (
-        *("began_s", "ended", "first_id", "function", "label", "last_s", "left_count"),
-        *("mark", "next_mark", "parent", "total"),
-    )
-
     def __init__(self, function: str, parent: Tally | None = None) -> None:
         self.function = function
         self.parent = parent

@@ -44,35 +44,6 @@ EMPTY_LANES_MAX = 8  # kept for the next task with the same needs
 class Engine:
     """What the core knows about an engine."""
 
-    __slots__ = (
-        "adopted_count",
-        "credit_s",
-        "direct",
-        "ended_count",
-        "failed_for",
-        "has_limits",
-        "id",
-        "info",
-        "is_away",
-        "is_dismissed",
-        "is_draining",
-        "is_held",
-        "is_late",
-        "kept_id",
-        "lanes",
-        "load_s",
-        "may_be_needed",
-        "placed",
-        "placed_number",
-        "rank",
-        "recall_count",
-        "seen_count",
-        "since_s",
-        "site",
-        "takes_direct",
-        "task_s",
-    )
-
     def __init__(self, info: EngineInfo, shares: Shares, site: str = "") -> None:
         self.id = info.engine_id
         self.info = info

@@ -152,7 +152,7 @@ class Launcher(ABC):
                 self._ended.result(timeout_s)
         return self.state != "running"
 
-    def on_stop(self, callback: Callable[[], None]) -> None:
+    def on_stop(self, callback: Callable[[], object]) -> None:
         """Call `callback` after its end: in another thread, or now if it has ended."""
         self._ended.add_done_callback(lambda _: callback())
 

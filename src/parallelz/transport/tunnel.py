@@ -22,7 +22,7 @@ import subprocess
 import tempfile
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -198,6 +198,90 @@ def through(info: ConnectionInfo, socket_path: str | os.PathLike[str]) -> Connec
     return msgspec.structs.replace(made, server_key="", public_key="", secret_key="")
 
 
+class KeptCommand:
+    """Runs a command that ends with its standard input; `keep_alive` starts it again.
+
+    Parameters
+    ----------
+    name
+        Of the program, for warnings.
+    command
+        Returns the command line for each start.
+    log
+        Receives its errors.
+    """
+
+    def __init__(self, name: str, command: Callable[[], Sequence[str]], log: Path) -> None:
+        self._name, self._command, self._log = name, command, log
+        self._is_closing = threading.Event()
+        self._thread: threading.Thread | None = None
+        self.process = self._start()
+
+    def _start(self) -> subprocess.Popen[bytes]:
+        with self._log.open("ab") as log:
+            process = subprocess.Popen(
+                self._command(),
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                stderr=log,
+                start_new_session=True,
+            )
+        closed_in_workers(process.stdin)
+        return process
+
+    def keep_alive(self, backoff: Backoff, on_end: Callable[[], object] = lambda: None) -> None:
+        """From now on, call `on_end` and restart the command whenever it ends."""
+        self._thread = threading.Thread(
+            target=self._restart, args=(backoff, on_end), name="keeps up a tunnel", daemon=True
+        )
+        self._thread.start()
+
+    def _restart(self, backoff: Backoff, on_end: Callable[[], object]) -> None:
+        while not self._is_closing.is_set():
+            started_s = time.monotonic()
+            self.process.wait()
+            if self._is_closing.is_set():
+                return
+            on_end()
+            if self._is_closing.wait(backoff.after(time.monotonic() - started_s)):
+                return
+            self._close_input()
+            try:
+                self.process = self._start()
+            except OSError as error:  # such as a full disk, which may pass
+                logger.warning(
+                    "! cannot start %s now, trying again later: %s", self._name, error
+                )
+        self._end_process()  # it was closed while the command was starting
+
+    def disown(self) -> None:
+        """Leave the command to the parent of this forked process."""
+        self._is_closing.set()
+        self._close_input()
+
+    def close(self) -> bool:
+        """End the command; return False if it was closed or disowned before."""
+        if self._is_closing.is_set():
+            return False
+        self._is_closing.set()
+        self._end_process()
+        if self._thread is not None:
+            self._thread.join(ENDED_TIMEOUT_S)
+        return True
+
+    def _close_input(self) -> None:
+        assert self.process.stdin is not None
+        self.process.stdin.close()
+
+    def _end_process(self) -> None:
+        self._close_input()
+        try:
+            self.process.wait(ENDED_TIMEOUT_S)
+        except subprocess.TimeoutExpired:
+            self.process.kill()
+            self.process.wait()
+
+
 class Tunnel:
     """A tunnel to a controller.
 
@@ -229,54 +313,40 @@ class Tunnel:
         self._path = self.directory / "controller.sock"
         self._log = self.directory / "ssh.log"
         self._target = target_of(info)
-        self._is_closing = threading.Event()
-        self._process = self._start()
+        self._ssh = KeptCommand("ssh", self._command, self._log)
         self.info = through(info, self._path)
         try:
             self._wait_ready(timeout_s)
         except BaseException:
-            self._end()
+            self.close()
             raise
-        self._thread = threading.Thread(
-            target=self._keep_alive, name="keeps up a tunnel", daemon=True
-        )
-        self._thread.start()
+        self._ssh.keep_alive(Backoff(PAUSE_FIRST_S, PAUSE_MAX_S, STEADY_S), self._warn)
 
     def disown(self) -> None:
         """Leave the tunnel to the parent of this forked process."""
-        self._is_closing.set()
-        self._close_input()
+        self._ssh.disown()
 
     def close(self) -> None:
         """Close the tunnel."""
-        if not self._is_closing.is_set():
-            self._is_closing.set()
-            self._end_process()
-            self._thread.join(ENDED_TIMEOUT_S)
-            self._end()
+        if self._ssh.close():
+            shutil.rmtree(self.directory, ignore_errors=True)
 
-    def _start(self) -> subprocess.Popen[bytes]:
+    def _command(self) -> list[str]:
         forwarding = local_forwarding(self._path, self._target)
         if self._server.has_master():
             # With -N, ssh would exit as soon as the master forwards. cat exits with its input.
-            command = [*self._server.command(forwarding), "cat"]
-        else:  # no command, because some gateways allow none
-            command = ["sh", "-c", UNTIL_EOF, "sh", *self._server.command("-N", forwarding)]
-        with self._log.open("wb") as log:
-            process = subprocess.Popen(
-                command,
-                stdin=subprocess.PIPE,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-            )
-        closed_in_workers(process.stdin)
-        return process
+            return [*self._server.command(forwarding), "cat"]
+        # No command, because some gateways allow none.
+        return ["sh", "-c", UNTIL_EOF, "sh", *self._server.command("-N", forwarding)]
+
+    def _warn(self) -> None:
+        host, said = self._server.host, self._last_log_line()
+        logger.warning("! the tunnel to %s broke and is built again: %s", host, said)
 
     def _wait_ready(self, timeout_s: float) -> None:
         give_up_s = time.monotonic() + timeout_s
         while not self._path.exists():
-            if self._process.poll() is not None or time.monotonic() >= give_up_s:
+            if self._ssh.process.poll() is not None or time.monotonic() >= give_up_s:
                 raise ClusterError(
                     f"no tunnel by ssh to {self._server.host}: {self._last_log_line()}"
                 )
@@ -288,45 +358,3 @@ class Tunnel:
         except OSError:  # the temporary directory was cleaned up
             lines = []
         return lines[-1] if lines else "it does not answer"
-
-    def _keep_alive(self) -> None:
-        """Restart ssh whenever it ends. Runs in a separate thread."""
-        backoff = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S, STEADY_S)
-        while True:
-            started_s = time.monotonic()
-            self._process.wait()
-            if self._is_closing.is_set():
-                return
-            pause_s = backoff.after(time.monotonic() - started_s)
-            logger.warning(
-                "! the tunnel to %s broke and is built again: %s",
-                self._server.host,
-                self._last_log_line(),
-            )
-            if self._is_closing.wait(pause_s):
-                return
-            self._close_input()
-            try:
-                self._process = self._start()
-            except OSError as error:  # such as a full disk, which may pass
-                logger.warning("! cannot start ssh now, trying again later: %s", error)
-                continue
-            if self._is_closing.is_set():  # closed while ssh was starting
-                self._end_process()
-                return
-
-    def _close_input(self) -> None:
-        assert self._process.stdin is not None
-        self._process.stdin.close()
-
-    def _end_process(self) -> None:
-        self._close_input()
-        try:
-            self._process.wait(ENDED_TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
-
-    def _end(self) -> None:
-        self._end_process()
-        shutil.rmtree(self.directory, ignore_errors=True)

@@ -9,10 +9,10 @@ import pytest
 
 from parallelz.launch.batch.queue import BatchQueue
 from parallelz.launch.batch.system import Job
-from parallelz.launch.kubernetes import controller
-from parallelz.launch.kubernetes.controller import Forwarding
 from parallelz.launch.kubernetes.engines import KubernetesEngines
 from parallelz.launch.launcher import Place
+from parallelz.system.backoff import Backoff
+from parallelz.transport.tunnel import KeptCommand
 
 
 def test_the_end_of_pods_is_noted_even_if_their_words_cannot_be_stored(
@@ -26,12 +26,10 @@ def test_the_end_of_pods_is_noted_even_if_their_words_cannot_be_stored(
     assert engines.state == "after"
 
 
-def test_a_port_is_not_forwarded_again_and_again_while_that_fails(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(controller, "FORWARDING_PAUSE_S", 0.005)
+def test_a_port_is_not_forwarded_again_and_again_while_that_fails(tmp_path: Path) -> None:
     log = tmp_path / "log"
-    forwarding = Forwarding(["sh", "-c", "echo no route to host >&2"], log)
+    forwarding = KeptCommand("sh", lambda: ["sh", "-c", "echo no route to host >&2"], log)
+    forwarding.keep_alive(Backoff(0.005))
     time.sleep(0.5)
     forwarding.close()
     assert 2 <= len(log.read_text().splitlines()) <= 8

@@ -14,10 +14,7 @@ import json
 import os
 import secrets as randomness
 import socket
-import subprocess
-import threading
 import time
-from collections.abc import Sequence
 from pathlib import Path
 from typing import ClassVar, Self
 
@@ -43,7 +40,7 @@ from parallelz.protocol.connection import ConnectionInfo
 from parallelz.system.backoff import Backoff
 from parallelz.transport.addresses import LOOPBACK, Listening, listening, tcp_url
 from parallelz.transport.security import new_secrets, read_secrets, write_secrets
-from parallelz.transport.tunnel import UNTIL_EOF
+from parallelz.transport.tunnel import UNTIL_EOF, KeptCommand
 
 ALL_ADDRESSES = "0.0.0.0"  # of the pod
 PORTS = range(20_000, 30_000)  # random, because pods may share the network of their node
@@ -142,7 +139,9 @@ class KubernetesController(KubernetesJob, ControllerInJob):
         """Forward a local port to the controller, until that ends."""
         ports = f"{Listening.of(url).port}:{Listening.of(self._secrets.bind_urls[-1]).port}"
         command = [*self.system.kubectl, "port-forward", f"job/{self._name}", ports]
-        forwarding = Forwarding([*command, f"--address={LOOPBACK}"], self._forwarding_log)
+        command = ["sh", "-c", UNTIL_EOF, "sh", *command, f"--address={LOOPBACK}"]
+        forwarding = KeptCommand("kubectl", lambda: command, self._forwarding_log)
+        forwarding.keep_alive(Backoff(FORWARDING_PAUSE_S, FORWARDING_PAUSE_MAX_S))
         self.on_stop(forwarding.close)
 
     @property
@@ -152,50 +151,6 @@ class KubernetesController(KubernetesJob, ControllerInJob):
     def _why_not_ready(self, info: ConnectionInfo | None, timeout_s: float) -> str:
         said = last_lines(self._forwarding_log)
         return "\n".join(filter(None, (super()._why_not_ready(info, timeout_s), said)))
-
-
-class Forwarding:
-    """Runs a command that forwards a port, again whenever it ends."""
-
-    def __init__(self, command: Sequence[str], log: Path) -> None:
-        self._command = command
-        self._log = log
-        self._is_closed = threading.Event()
-        self._process: subprocess.Popen[bytes] | None = None
-        self._lock = threading.Lock()
-        threading.Thread(target=self._run, name="forwards a port", daemon=True).start()
-
-    def _run(self) -> None:
-        backoff = Backoff(FORWARDING_PAUSE_S, FORWARDING_PAUSE_MAX_S)
-        while not self._is_closed.is_set():
-            start_s = time.monotonic()
-            with contextlib.suppress(OSError):  # such as too many processes, which may pass
-                self._forward()
-            self._is_closed.wait(backoff.after(time.monotonic() - start_s))
-
-    def _forward(self) -> None:
-        with self._lock, self._log.open("ab") as log:
-            if self._is_closed.is_set():
-                return
-            self._process = subprocess.Popen(
-                ["sh", "-c", UNTIL_EOF, "sh", *self._command],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.DEVNULL,
-                stderr=log,
-                start_new_session=True,
-            )
-        self._process.wait()
-        self._close_input()
-
-    def _close_input(self) -> None:
-        with self._lock:
-            if self._process is not None and self._process.stdin is not None:
-                self._process.stdin.close()
-
-    def close(self) -> None:
-        """End the command."""
-        self._is_closed.set()
-        self._close_input()
 
 
 def answers(url: str) -> bool:
