@@ -19,6 +19,7 @@ from parallelz.protocol.slices import (
     Pickles,
     RangeCalls,
     Times,
+    copied_out,
     for_message,
     sizes_of,
     with_frames,
@@ -50,6 +51,14 @@ def test_a_part_is_one_frame_for_readers_here_and_on_other_hosts(items, tmp_path
         assert [*map(type, whole)] == [bytes, bytes, memoryview, bytes, bytes][part]
         assert bytes(whole[-1]) == DATA[part][-1]
     leases.close()
+
+
+def test_many_small_items_are_copied_out_in_one_piece(items):
+    small = Pickles(items.bounds, items.data, are_small=True)[:2]
+    copied = copied_out(with_frames(*for_message(small)))
+    assert (copied.data, [*copied]) == (b"".join(DATA[:2]), DATA[:2])
+    gone = Pickles(small.bounds, SharedBuffer(small.data.ref, Gone("")), are_small=True)
+    assert copied_out(gone) == [gone.data] * 2
 
 
 def test_each_item_of_a_frame_that_had_no_memory_says_so():

@@ -13,6 +13,7 @@ Each of these is a sequence of pickles, and a part of it costs no work for each 
 
 from __future__ import annotations
 
+import contextlib
 import pickle
 import struct
 from array import array
@@ -37,6 +38,7 @@ SLICE_COUNT_MAX = 1024
 FLAT_COUNT_MAX = 8192  # in a slice of items that take next to no time to pickle
 ITEM_BYTES_MAX = 1024 * 1024  # the history keeps every payload up to this size
 PACKED_BYTES_MIN = 2048  # a smaller item costs less in the message than in shared memory
+MANY_BYTES_MIN = 64 * 1024  # unless small results take so much together
 RANGE_NUMBER_MAX = 2**62  # so that a number and a step fit into the integers of a database
 CELL_BYTES = 8  # of a number, a time or a position in a column
 PLAIN_PROTOCOL = 3
@@ -138,7 +140,7 @@ class Numbers(msgspec.Struct, frozen=True, gc=False, tag=True):
         return part if isinstance(key, slice) else next(iter(part))
 
 
-class Pickles(msgspec.Struct, frozen=True, gc=False, tag=True):
+class Pickles(msgspec.Struct, frozen=True, gc=False, tag=True, omit_defaults=True):
     """Pickles that lie one after another. An item that is taken out is a copy.
 
     Attributes
@@ -147,10 +149,13 @@ class Pickles(msgspec.Struct, frozen=True, gc=False, tag=True):
         A column: where the first item begins, and where each ends, from any origin.
     data
         Bytes if all items are small. Otherwise the frame, and b"" while that travels.
+    are_small
+        Whether they are a frame only because they are many.
     """
 
     bounds: bytes
     data: Any
+    are_small: bool = False
 
     def __post_init__(self) -> None:
         """Refuse a table without a beginning, or with a part of a number."""
@@ -196,7 +201,7 @@ class Pickles(msgspec.Struct, frozen=True, gc=False, tag=True):
                 data = SharedBuffer(ref, data.holder)
             else:
                 data = (data if type(data) is bytes else view_of(data))[start:end]
-        part = Pickles(cells, data)
+        part = Pickles(cells, data, self.are_small)
         return part if isinstance(key, slice) else next(iter(part))
 
 
@@ -268,7 +273,7 @@ def check_frames(items: Items, frame_count: int) -> None:
 def for_message(items: Items) -> tuple[Items, Sequence[Buffer]]:
     """Return items as a message has them, and its frames."""
     if isinstance(items, Pickles) and type(items.data) is not bytes:
-        return Pickles(items.bounds, b""), (items.data,)
+        return Pickles(items.bounds, b"", items.are_small), (items.data,)
     return items, ()
 
 
@@ -277,7 +282,17 @@ def with_frames(items: Items, frames: Sequence[Buffer]) -> Items:
     if not frames or not isinstance(items, Pickles):
         return items
     (frame,) = frames
-    return Pickles(items.bounds, memoryview(frame) if type(frame) is bytes else frame)
+    return replace(items, data=memoryview(frame) if type(frame) is bytes else frame)
+
+
+def copied_out(items: Items) -> Items:
+    """Return equal items that hold no shared memory."""
+    if not isinstance(items, Pickles) or type(items.data) is bytes:
+        return items
+    if items.are_small and size_of(items.data) == items.nbytes:
+        with contextlib.suppress(SerializationError):  # whoever loads an item gets it, too
+            return Pickles(items.bounds, next(copies_of(items.data, (0, items.nbytes))))
+    return [*items]
 
 
 def sizes_of(items: Items) -> list[int]:

@@ -23,8 +23,8 @@ JOURNAL_COUNT_MAX = 200_000  # records
 JOURNAL_BYTES_MAX = 32 * 1024 * 1024  # a record may be of hundreds of tasks
 FRAMES_BYTES_MAX = 512 * 1024 * 1024  # of large items, which need no memory to be folded
 ENTRY_BYTES_MAX = 1024 * 1024
-# More than one entry of records that are larger on average is written as rows immediately. A
-# record of 1000 tiny tasks has 30 kB.
+# More than one entry of records that are larger on average is written as rows immediately,
+# unless they are of slices.
 SMALL_BYTES_MAX = 64 * 1024
 # Records per transaction (or one entry), because everything else waits for it, and their rows
 # take many times as much memory.

@@ -36,6 +36,7 @@ from parallelz.protocol.messages import (
 from parallelz.protocol.slices import (
     SLICE_COUNT_MAX,
     Items,
+    Pickles,
     RangeCalls,
     inline_bytes,
     item_of,
@@ -148,8 +149,9 @@ def unpacked(
     """
     if isinstance(record, BatchEndRecord):
         ended = record.message
-        data, head = _listed(ended.data, frames, as_views=as_views), ended.head
-        if frames and head:  # large items have their own
+        are_large = isinstance(ended.data, Pickles) and not ended.data.are_small
+        data, head = _listed(ended.data, frames, as_views=as_views and are_large), ended.head
+        if frames and head and are_large:  # they may have their own
             data, head = [head + each if _lacks_head(each) else each for each in data], b""
         times_s = {"started_s": [*ended.started_s], "completed_s": [*ended.completed_s]}
         return [
@@ -216,15 +218,17 @@ def with_their_frames(
 ) -> Iterator[msgspec.Raw | WithFrames]:
     """Yield the records of a `StoreRecords` that has frames; take these from an iterator."""
     for raw in raws:
-        record = None
-        with contextlib.suppress(*DECODE_ERRORS):  # whoever writes it reports that
-            record = decode(raw)
-        if isinstance(record, SubmissionRecord | BatchEndRecord):
-            message = record.message
-            if isinstance(message, SubmitMap | BatchEnded) and message.frame_count:
-                yield WithFrames(raw, [*islice(frames, message.frame_count)])
-                continue
-        yield raw
+        count = getattr(slice_in(raw), "frame_count", 0)
+        yield WithFrames(raw, [*islice(frames, count)]) if count else raw
+
+
+def slice_in(raw: msgspec.Raw) -> SubmitMap | BatchEnded | None:
+    """Return the message of a record if that is about a slice."""
+    with contextlib.suppress(*DECODE_ERRORS):  # whoever writes it reports that
+        message = getattr(decode(raw), "message", None)
+        if isinstance(message, SubmitMap | BatchEnded):
+            return message
+    return None
 
 
 _encode = msgspec.msgpack.Encoder().encode

@@ -327,8 +327,9 @@ class Recorder:
     def _fits_journal(self, store: Store, records: Sequence[Unwritten]) -> bool:
         """Return whether records should go into the journal before they become rows."""
         nbytes = sum(len(_raw_of(each)) for each in records)
-        if not store.has_journal or nbytes > max(
-            ENTRY_BYTES_MAX, len(records) * SMALL_BYTES_MAX
+        are_large = nbytes > max(ENTRY_BYTES_MAX, len(records) * SMALL_BYTES_MAX)
+        if not store.has_journal or (
+            are_large and not any(record.slice_in(_raw_of(each)) for each in records)
         ):
             return False
         if frames := _frames_of(records):

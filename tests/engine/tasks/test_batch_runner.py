@@ -224,6 +224,8 @@ KINDS = [7, -(2**63), 2**63, 0.5, float("inf"), True, None, "a", b"b" * 3000, [b
 @pytest.mark.parametrize("seed", range(6))
 def test_messages_and_the_crash_log_have_the_same_results(tmp_path, monkeypatch, memory, seed):
     monkeypatch.setattr("parallelz.transport.pool.USED_MAX", 1.0)
+    if seed % 2:
+        monkeypatch.setattr("parallelz.engine.tasks.results.MANY_BYTES_MIN", 20)
     if memory == "full":
         monkeypatch.setattr("parallelz.transport.pool.write_parts", lambda *args: 1)
     draw, before = random.Random(seed), sys.modules["__main__"]

@@ -239,6 +239,17 @@ def test_single_items_can_be_aborted_and_cancelled(
     assert starts_in(log) == Counter(set(range(COUNT)) - {waiting})
 
 
+def test_many_small_results_reach_the_client_and_the_history(rc: Client) -> None:
+    kind, count = KINDS["objects"], 20_000
+    result = rc.load_balanced_view().map_async(kind.task(), kind.items(count))
+    assert kind.numbers(result.get(TIMEOUT_S)) == negated(count)
+    task_ids = result.msg_ids[::97]
+    del result  # so that only the history has them
+    gc.collect()
+    recorded = rc.get_result(task_ids).get(TIMEOUT_S)
+    assert kind.numbers(recorded) == negated(count)[::97]
+
+
 def test_no_item_shares_an_object_with_another(lv: LoadBalancedView) -> None:
     def grow(numbers, point, kept=[]):  # noqa: B006 - the same result for every item
         numbers.append(0)

@@ -225,6 +225,15 @@ def test_many_small_records_go_into_the_journal_however_large_they_are_together(
     assert rows(path) == ["ok"] * count
 
 
+def test_long_slices_go_into_the_journal(path: Path, recorder: Recorder) -> None:
+    items = [b"x" * 200] * 1000
+    maps = (SubmitMap(first, F, 1.0, items) for first in range(0, 10_000, 1000))
+    tell(recorder, 1.0, *(SubmissionRecord("me", each, "f", 1.0) for each in maps))
+    assert payloads(path) == []
+    recorder.handle([], 1.0 + QUIET_S)
+    assert payloads(path)[0] == (items[0], None)
+
+
 class PickyStore(SqliteStore):
     """A store that cannot hold some functions' names."""
 

@@ -23,7 +23,7 @@ from parallelz.engine.tasks.kept_results import KeptResults
 from parallelz.engine.tasks.results import LoggedResults, Results
 from parallelz.engine.tasks.runner import Outcome, Runner
 from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
-from parallelz.protocol.buffers import INLINE_BYTES_MAX
+from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer
 from parallelz.protocol.slices import CODES, PACKED_BYTES_MIN, Pickles, payload_of
 from parallelz.serialize.item_loader import GROUP_COUNT, Loaded, load_calls
 from parallelz.serialize.item_pickler import ItemPickler, Pickled
@@ -274,7 +274,7 @@ class BatchRunner:
         head, nbytes = self._pickler.head, sum(map(len, parts))
         series = Series(number, number - 1, batch.run, started_s, head, kind and CODES[kind])
         numbers = self._expected[number - self._first_start :]
-        self._results.begin(LoggedResults(log, series, batch.session_id, numbers))
+        self._results.begin(LoggedResults(log, series, batch.session_id, numbers, self._pack))
         if nbytes >= PACKED_BYTES_MIN or parts is data:
             series.is_large = self._results.hold_buffers = True
             series.placed = self._room_for(nbytes)
@@ -296,6 +296,13 @@ class BatchRunner:
             log.begin(series, len(numbers), nbytes)
         series.is_large, cells[slot] = True, log.append(parts)
         return _Writing(series, head, None, cells, log.append)
+
+    def _pack(self, data: bytes) -> Buffer | None:
+        placed = self._room_for(len(data))
+        if placed is None or not (end := placed.append(data)):
+            return None
+        self._results.hold_buffers = True
+        return placed.buffer(end - len(data), end)
 
     def _quick_calls(
         self, batch: QueuedBatch, place: int, period_s: float

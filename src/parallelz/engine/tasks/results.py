@@ -12,7 +12,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 import msgspec
@@ -32,7 +32,7 @@ from parallelz.protocol.messages import (
     TaskFinished,
 )
 from parallelz.protocol.roles import ToEngine
-from parallelz.protocol.slices import for_message
+from parallelz.protocol.slices import MANY_BYTES_MIN, Pickles, for_message
 from parallelz.transport.peer import PeerLink, PeerPoller
 from parallelz.transport.sockets import Waker
 
@@ -104,12 +104,19 @@ class LoggedResults:
     ----------
     numbers
         Of the tasks, from the first of the series on.
+    pack
+        Copies many small results into shared memory, if there is any.
     """
 
     def __init__(
-        self, log: CrashLog, series: Series, session_id: SessionId, numbers: Sequence[int]
+        self,
+        log: CrashLog,
+        series: Series,
+        session_id: SessionId,
+        numbers: Sequence[int],
+        pack: Callable[[bytes], Buffer | None] = lambda data: None,
     ) -> None:
-        self._log, self._series = log, series
+        self._log, self._series, self._pack = log, series, pack
         self._session_id, self._numbers = session_id, numbers
         self._next = series.first  # the first start that was not taken out
 
@@ -122,6 +129,10 @@ class LoggedResults:
         self._next = last + 1
         numbers = self._numbers[first - series.first : self._next - series.first]
         started_s, completed_s, items = self._log.results(series, first, last)
+        if isinstance(items, Pickles) and not series.is_large:
+            is_many = len(items.data) >= MANY_BYTES_MIN
+            if is_many and (frame := self._pack(items.data)) is not None:
+                items = Pickles(items.bounds, frame, are_small=True)
         items, frames = for_message(items)
         batch = BatchFinished(
             self._session_id,

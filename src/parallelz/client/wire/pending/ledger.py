@@ -31,7 +31,7 @@ from parallelz.protocol.messages import (
     Welcome,
 )
 from parallelz.protocol.roles import ToClient
-from parallelz.protocol.slices import payload_of, with_frames
+from parallelz.protocol.slices import copied_out, payload_of, with_frames
 
 _first_number = attrgetter("first_number")
 REMEMBERED_SLACK = 1024  # how many submissions to add before looking for dropped ones
@@ -241,9 +241,9 @@ class Ledger:
         """Store the ends of tasks that succeeded, as far as they are awaited."""
         now_s = time.time()
         engine_id, retries, head = ended.engine_id, ended.retries, ended.head
-        numbers, items = ended.each_number, with_frames(ended.data, frames)
         # Copies, so that a result which the user keeps holds no shared memory.
-        if frames or ended.first_number in self.awaited.singles:
+        numbers, items = ended.each_number, copied_out(with_frames(ended.data, frames))
+        if ended.first_number in self.awaited.singles:
             items = [*items]
         pop, place = self.awaited.singles.pop, 0
         while place < len(items):
