@@ -25,7 +25,7 @@ import itertools
 import operator
 import pickle
 import struct
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple, TypeVar, cast
 
@@ -479,40 +479,29 @@ _classes = ClassCache(_dump_class)
 # -- what is in it ------------------------------------------------------------------------
 
 
-def replaced_in(call: Call, look: Callable[[object], object]) -> Call:
-    """Apply `look` to each argument of a call, and to items of lists, tuples and dicts.
+def arguments_in(
+    call: Call, is_whole: Callable[[object], bool] = lambda _: False
+) -> Iterator[object]:
+    """Yield each argument of a call, and the items of short lists, tuples and dicts.
 
-    If `look` replaces such a container, its items are not visited.
+    Parameters
+    ----------
+    is_whole
+        Returns True for a container whose items are to be left out.
     """
+
+    def within(items: Iterable[Any], depth: int) -> Iterator[object]:
+        for item in items:
+            yield item
+            is_searched = depth and type(item) in _SEARCHED_TYPES
+            if is_searched and len(item) <= _SEARCHED_LENGTH_MAX and not is_whole(item):
+                yield from within([*item.values()] if type(item) is dict else item, depth - 1)
+
     kind, args, kwargs = call
     if kind & ~SEEDED in (CHUNK, BOUND_CHUNK):  # the arguments of a chunk, in columns
-        columns = [
-            _replaced_inside(column, look, _ARGUMENTS_DEPTH)
-            if type(column) in (tuple, list)
-            else column
-            for column in args
-        ]
-        return kind, tuple(columns), kwargs
-    made = tuple(_replaced(argument, look, _ARGUMENTS_DEPTH) for argument in args)
-    named = {name: _replaced(each, look, _ARGUMENTS_DEPTH) for name, each in kwargs.items()}
-    return kind, made, named
-
-
-def _replaced(argument: Any, look: Callable[[object], object], depth: int) -> object:  # noqa: ANN401 - any object
-    found = look(argument)
-    is_searched = depth and found is argument and type(argument) in _SEARCHED_TYPES
-    if not is_searched or len(argument) > _SEARCHED_LENGTH_MAX:
-        return found
-    return _replaced_inside(argument, look, depth)
-
-
-def _replaced_inside(container: Any, look: Callable[[object], object], depth: int) -> object:  # noqa: ANN401 - a tuple, list or dict
-    is_dict = type(container) is dict
-    items = list(container.values() if is_dict else container)
-    made = [_replaced(item, look, depth - 1) for item in items]
-    if all(map(operator.is_, made, items)):
-        return container
-    return dict(zip(container, made, strict=True)) if is_dict else type(container)(made)
+        columns: list[Any] = [each for each in args if type(each) in (tuple, list)]
+        return within(itertools.chain(*columns), _ARGUMENTS_DEPTH - 1)
+    return within((*args, *kwargs.values()), _ARGUMENTS_DEPTH)
 
 
 def _survey(items: Iterable[object], depth: int) -> int:

@@ -170,7 +170,7 @@ class TerminalOutput(CellOutput):
             lines = [*chain(*map(writer.changing_lines, self._engine_ids, self._changing))]
             if progress is not None:
                 elapsed_s = now_s - self._started_s
-                lines.append(_bar_text(progress, self._count, "engine", "%px", elapsed_s))
+                lines.append(_bar_text(progress, self._count, elapsed_s))
             self._lines.show(lines)
 
     def end(self) -> None:
@@ -223,13 +223,10 @@ def _end_of(text: str, length_max: int | None) -> str:
     return "...\n" + (end.partition("\n")[2] or end)
 
 
-def _bar_text(done: int, total: int, unit: str, label: str, elapsed_s: float) -> str:
+def _bar_text(done: int, total: int, elapsed_s: float) -> str:
     """Return a progress bar as one line of text, which changes at most once per second."""
     from tqdm import tqdm
 
     has_blocks = (getattr(sys.stderr, "encoding", None) or "").lower().startswith("utf")
-    return str(
-        tqdm.format_meter(
-            done, total, int(elapsed_s), prefix=label, unit=unit, ascii=not has_blocks
-        )
-    )
+    style: dict[str, Any] = {"prefix": "%px", "unit": "engine", "ascii": not has_blocks}
+    return str(tqdm.format_meter(done, total, int(elapsed_s), **style))

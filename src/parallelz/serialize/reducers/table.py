@@ -14,6 +14,7 @@ import copyreg
 import sys
 from collections import deque
 from collections.abc import Callable, Mapping
+from random import SystemRandom
 from types import BuiltinFunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
@@ -112,7 +113,7 @@ def _make_tables(
         BuiltinFunctionType: _reduce_method,
         object: reduce_sentinel,
         **dict.fromkeys(_types_of_generators(), _reduce_generator),
-        _system_random(): _reduce_stateless,
+        SystemRandom: lambda _: (SystemRandom, ()),  # it has no state
         **reducers_of_subclasses(),
         **reducers_of_mapped_files(),
         **reducers_of_open_files(),
@@ -198,23 +199,13 @@ def _reduce_generator(generator: object) -> object:
     return generator.__reduce_ex__(5)
 
 
-def _reduce_stateless(generator: object) -> object:
-    """Return how to create a generator without state, which draws from the system."""
-    return (type(generator), ())
-
-
 def is_copied_generator(value: object) -> bool:
     """Return whether this is a random generator whose copy would draw the same numbers."""
     is_generator = issubclass(type(value), tuple(_types_of_generators()))
-    return is_generator and type(value) is not _system_random() and by_name(value) is None
+    return is_generator and type(value) is not SystemRandom and by_name(value) is None
 
 
 def _types_of_generators() -> list[type]:
     """Return those that are imported."""
     found = (getattr(sys.modules.get(module), name, None) for module, name in _GENERATORS)
     return [kind for kind in found if kind is not None]
-
-
-def _system_random() -> type:
-    """Return the type of generators without state, if `random` is imported."""
-    return getattr(sys.modules.get("random"), "SystemRandom", type(None))

@@ -54,7 +54,7 @@ from parallelz.serialize.functions.loans import RATIO_MIN, Offer
 from parallelz.serialize.functions.object_graph import Graph, Splitter
 from parallelz.serialize.mutable_members import Members, Memo, overlap
 from parallelz.serialize.namespace.variables import COPY
-from parallelz.serialize.payload import JOINT, Call, Payload, members_of_classes, replaced_in
+from parallelz.serialize.payload import JOINT, Call, Payload, arguments_in, members_of_classes
 from parallelz.serialize.writable_arrays import WRITABLE
 from parallelz.system.signal_errors import pass_on_signal_error
 from parallelz.system.warn_user import warn_user
@@ -279,17 +279,12 @@ class CallPickler:
 
     def _apart(self, call: Call) -> list[object]:
         """Return the large, repeated arguments of a call."""
-        found: list[object] = []
-
-        def look(argument: object) -> object:
-            if id(argument) in (self._repeated or ()):
-                if self._is_worth_part(argument):
-                    found.append(argument)
-                    return None  # so that its items are not visited
-                self._repeated.discard(id(argument))  # type: ignore[union-attr]
-            return argument
-
-        replaced_in(call, look)
+        found, repeated = [], self._repeated or set()
+        for argument in arguments_in(call, lambda each: id(each) in repeated):
+            if id(argument) in repeated and self._is_worth_part(argument):
+                found.append(argument)
+            else:
+                repeated.discard(id(argument))
         return found
 
     def _find_repeated(self, nbytes: int) -> set[int]:
@@ -326,12 +321,4 @@ class CallPickler:
 
 def _arguments_of(call: Call) -> dict[int, object]:
     """Return the arguments that may be large, also those in lists and dicts, by their ids."""
-    found = {}
-
-    def look(argument: object) -> object:
-        if type(argument) not in _SMALL_TYPES:
-            found[id(argument)] = argument
-        return argument
-
-    replaced_in(call, look)
-    return found
+    return {id(each): each for each in arguments_in(call) if type(each) not in _SMALL_TYPES}

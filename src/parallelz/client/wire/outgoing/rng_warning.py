@@ -14,7 +14,7 @@ from parallelz.serialize.by_value.copied_rng import (
     generators_among,
     library_of,
 )
-from parallelz.serialize.payload import Call, replaced_in
+from parallelz.serialize.payload import Call, arguments_in
 from parallelz.serialize.reducers.table import copied_generators
 from parallelz.system.warn_user import warn_user
 
@@ -53,14 +53,10 @@ class SentGenerators:
         code = code if callable(code) else None
         for call in calls:
             found: dict[int, Found] = {}
-
-            def look(argument: object, found: dict[int, Found] = found) -> object:
+            for argument in arguments_in(call):
                 if id(argument) not in inside:
                     inside[id(argument)] = list(generators_among({"": argument}, code))
                 found |= {id(each.source): each for each in inside[id(argument)]}
-                return argument
-
-            replaced_in(call, look)
             is_again = copies_count > 1 or not seen.isdisjoint(found)
             if len(calls) == 1 and self._were_sent(found):
                 is_again = True
