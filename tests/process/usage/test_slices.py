@@ -250,6 +250,18 @@ def test_many_small_results_reach_the_client_and_the_history(rc: Client) -> None
     assert kind.numbers(recorded) == negated(count)[::97]
 
 
+@pytest.mark.parametrize("chunksize", [1, 2])
+def test_a_generator_may_refill_one_array(lv: LoadBalancedView, chunksize: int) -> None:
+    def filled():
+        array = np.zeros(1)
+        for number in range(5):
+            array[0] = number
+            yield array
+
+    for run in (lv.map_sync, lv.imap, lv.executor.map):
+        assert [*run(sum, filled(), chunksize=chunksize)] == [0, 1, 2, 3, 4]
+
+
 def test_no_item_shares_an_object_with_another(lv: LoadBalancedView) -> None:
     def grow(numbers, point, kept=[]):  # noqa: B006 - the same result for every item
         numbers.append(0)

@@ -24,7 +24,12 @@ from parallelz.client.results.outcomes import Failed, is_parallelz_error, outcom
 from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.results.slice_values import SliceValues
 from parallelz.client.tasks import abort
-from parallelz.client.views.partition import check_chunksize, chunk_call, numbering_items
+from parallelz.client.views.partition import (
+    as_yielded,
+    check_chunksize,
+    chunk_call,
+    numbering_items,
+)
 from parallelz.client.views.seeds import Streams
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import without_partial
@@ -126,8 +131,9 @@ class Feed:
         self._streams = streams
         self._kind = BOUND if is_bound else PLAIN
         indices = () if streams is None else [streams.indices]
-        rows = zip(*as_arguments(sequences), *indices, strict=False)
-        self._chunks = _chunks_of(rows, 1 if chunksize is None else check_chunksize(chunksize))
+        size = 1 if chunksize is None else check_chunksize(chunksize)
+        columns = as_arguments(map(as_yielded, sequences) if size > 1 else sequences)
+        self._chunks = _chunks_of(zip(*columns, *indices, strict=False), size)
         self._alone: deque[Chunk] = deque()  # were read, and could not be submitted together
         self._item_count = 0
 

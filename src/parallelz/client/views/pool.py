@@ -17,7 +17,12 @@ from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.results.task_group import cancel_soon, note_cancellation, places_of
 from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.views.imap import Feed, are_in_memory
-from parallelz.client.views.partition import check_chunksize, chunks_of_columns, numbering_items
+from parallelz.client.views.partition import (
+    as_yielded,
+    check_chunksize,
+    chunks_of_columns,
+    numbering_items,
+)
 from parallelz.client.views.pool_jobs import Callback, Jobs, PoolIterator, PoolResult
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Submission
@@ -154,6 +159,7 @@ class ViewPool:
     ) -> PoolResult[list[T]]:
         """The same as `map`, without waiting; see `apply_async` for the callbacks."""
         self._check_running()
+        iterable = as_yielded(iterable)
         items: Any = iterable if are_in_memory([iterable]) else list(*as_arguments([iterable]))
         return self._map(func, [items], chunksize, (callback, error_callback))
 
@@ -176,7 +182,7 @@ class ViewPool:
     ) -> PoolResult[list[T]]:
         """The same as `starmap`, without waiting; see `apply_async` for the callbacks."""
         self._check_running()
-        rows: list[Any] = list(iterable)
+        rows: list[Any] = list(as_yielded(iterable))
         columns: Sequence[Sequence[object]] = ()
         if {*map(type, rows)} <= {tuple, list} and len({*map(len, rows)}) == 1:
             columns = [*zip(*rows, strict=True)]
