@@ -58,7 +58,7 @@ def test_readers_need_no_migration(release: Path, tmp_path: Path) -> None:
     before = (profile / "parallelz.sqlite").read_bytes()
     reader = SqliteReader(profile / "parallelz.sqlite")
     _, stopped = reader.runs()
-    assert reader.query({"label": "night"}, list(KEYS), run=stopped)
+    assert reader.query({"label": "night"}, list(KEYS), run=stopped.number)
     assert EndedTasks(reader, stopped, ["msg_id", "started"], 1000).read()
     for run in ("1", "2"):  # the tasks of the latest run are all in the journal
         trace = tmp_path / f"{run}.json"

@@ -16,13 +16,12 @@ from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import (
     CLUSTER_ENDED,
     CLUSTER_STOPPED,
-    CULL_COUNT_MAX,
-    RESTORED_KEYS,
     EngineChange,
+    RecordedRun,
     Run,
     Store,
-    rows_max,
 )
+from parallelz.store.pruning import CULL_COUNT_MAX
 from parallelz.store.query import Condition
 from parallelz.store.record import Record
 from parallelz.store.rows import (
@@ -30,6 +29,7 @@ from parallelz.store.rows import (
     DATA_COLUMNS,
     END,
     PENDING,
+    RESTORED_KEYS,
     STATUS,
     TASK_BYTES,
     EngineRow,
@@ -41,6 +41,7 @@ from parallelz.store.rows import (
     orphan_row,
 )
 from parallelz.store.shared_values import INLINE_BYTES_MAX, SHARED_COLUMNS
+from parallelz.store.sqlite.limits import SqlitePruning
 from simulation.predicates import predicate
 
 _CLIENT = COLUMNS.index("client_uuid")
@@ -101,7 +102,7 @@ class DictStore(Store):
             old = self._tasks.get(task_id)
             if old is None:
                 self._put(task_id, row)
-            elif len(row) == len(COLUMNS):
+            elif row[STATUS] != PENDING:
                 self._put(task_id, ended_row(old, row[END:]))
         for task_id, end in batch.ends.items():
             old = self._tasks.get(task_id)
@@ -115,7 +116,6 @@ class DictStore(Store):
             self._functions[digest] = known or function
 
     def _put(self, task_id: str, row: Row) -> None:
-        row += (None,) * (len(COLUMNS) - len(row))
         row, shared_bytes = self._shared.add(row)
         self._bytes += _own_size(row) + shared_bytes
         if task_id in self._tasks:
@@ -185,7 +185,7 @@ class DictStore(Store):
             after = self._numbers[task_id]
         return found, 0
 
-    def runs(self) -> list[tuple[int, float]]:
+    def runs(self) -> list[RecordedRun]:
         """See `Store.runs`."""
         numbered = enumerate(self._runs.values(), start=1)
         own = [
@@ -193,9 +193,10 @@ class DictStore(Store):
             for number, (run, started_s) in numbered
             if run.cluster == self._run.cluster
         ]
-        return own[::-1]
+        ends = [started_s for _, started_s in own[1:]] + [None]
+        return [RecordedRun(*run, end) for run, end in zip(own, ends, strict=False)][::-1]
 
-    def engine_changes(self, run: int | None) -> list[EngineChange]:
+    def engine_changes(self, run: int | None = None) -> list[EngineChange]:
         """See `Store.engine_changes`."""
         numbers = {key: number for number, key in enumerate(self._runs, start=1)}
         return [
@@ -272,7 +273,7 @@ class DictStore(Store):
     def settle_limits(self, wanted):
         return wanted
 
-    def _sql(self, *, writes=False):
+    def _tables(self, *, writes=False):
         raise NotImplementedError
 
     def _record(self, row: Row) -> dict[str, object]:
@@ -301,6 +302,10 @@ class DictStore(Store):
         self._run_of.clear()
 
 
+def rows_max(bytes_max: int) -> int:
+    return bytes_max // (2 * SqlitePruning.ROW_BYTES)
+
+
 def _sorting_by(name: str) -> Callable[[dict[str, object]], tuple[object, ...]]:
     def place(record: dict[str, object]) -> tuple[object, ...]:
         value = record[name]
@@ -320,7 +325,7 @@ def _size_of(row: Row) -> int:
 def lost_end(now_s: float, why: str, engine_id: object = None) -> Row:
     """Return the end of a task that was pending when its cluster ended."""
     error: Row = ("ClusterError", why, "")
-    outputs: Row = (None, None, None, None)
+    outputs: Row = (None, None, None, None, None)
     return (engine_id, "lost", None, None, now_s, now_s, 0, None, None, None, *error, *outputs)
 
 

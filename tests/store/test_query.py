@@ -17,7 +17,7 @@ from parallelz.store.query import (
     parse,
     to_sql,
 )
-from parallelz.store.sqlite.select import compare
+from parallelz.store.sqlite.tables import SqliteTables
 
 NOON = datetime(2024, 1, 1, 12, tzinfo=UTC)
 NOTHING: dict[str, object] = dict.fromkeys(KEYS)
@@ -131,7 +131,7 @@ def test_tasks_with_a_label_are_asked_for_as_in_ipyparallel() -> None:
 def test_values_reach_sql_as_parameters_only() -> None:
     evil = "'; DROP TABLE tasks; --"
     query = {"name": evil, "label": {"$regex": evil}, "status": {"$in": [evil]}}
-    sql, values = to_sql(parse(query), compare)
+    sql, values = to_sql(parse(query), SqliteTables(None).compare)
     assert "DROP" not in sql
     assert values == [evil, evil, f'["{evil}"]']
 

@@ -20,12 +20,11 @@ from parallelz.client.performance import past_run
 from parallelz.ids import EngineId, TaskId, number_of
 from parallelz.protocol.messages import BatchEnded, ErrorInfo, SubmitMap, TaskOptions
 from parallelz.protocol.slices import Pickles, RangeCalls, for_message
-from parallelz.store import record
+from parallelz.store import interface, record
 from parallelz.store.choice import NO_LIMITS, HistoryOptions
 from parallelz.store.interface import Run
 from parallelz.store.query import KEYS
 from parallelz.store.record import Record
-from parallelz.store.sqlite import select
 from parallelz.store.sqlite.reader import EndedTasks, SqliteReader
 from parallelz.store.sqlite.store import SqliteStore
 
@@ -301,10 +300,10 @@ def test_a_reader_sees_each_end_once(
 @given(records=st.lists(RECORDS, min_size=1, max_size=12))
 def test_pages_give_a_report_the_same_run_as_a_query(tmp_path_factory, records):
     twins = Twins(tmp_path_factory.mktemp("slices") / "tasks.sqlite")
-    with contextlib.closing(twins.store), mock.patch.object(select, "PAGE_COUNT", 5):
+    with contextlib.closing(twins.store), mock.patch.object(interface, "PAGE_COUNT", 5):
         twins.apply([*ALL_PENDING[:2], *records])
         reader = SqliteReader(twins.path)
-        paged = past_run.run_of(reader.scan({}, past_run.KEYS, reader.runs()[0]))
+        paged = past_run.run_of(interface.scan(reader.page, {}, past_run.KEYS))
     whole = past_run.run_of(twins.memory.query({}, past_run.KEYS))
     assert sorted(paged.tasks, key=repr) == sorted(whole.tasks, key=repr)
     assert paged.counts == whole.counts

@@ -26,7 +26,8 @@ from parallelz.protocol.messages import (
     TaskOptions,
 )
 from parallelz.store.choice import HistoryOptions
-from parallelz.store.interface import CULL_COUNT_MAX, PAGE_COUNT, ROW_BYTES, Run, Store
+from parallelz.store.interface import PAGE_COUNT, Run, Store
+from parallelz.store.pruning import CULL_COUNT_MAX
 from parallelz.store.record import (
     AbsenceRecord,
     EndRecord,
@@ -81,11 +82,11 @@ def test_a_new_run_ends_what_earlier_ones_left_behind(store: Store) -> None:
 
 def test_runs_are_listed_and_their_tasks_told_apart(store: Store) -> None:
     store.apply([submission(1), end(1)])
-    ((first, started_s),) = store.runs()
+    ((first, started_s, _),) = store.runs()
     store.begin_run(NEXT, started_s + 9.0)
     store.apply([submission(2)])
-    (latest, latest_s), earlier = store.runs()
-    assert (latest_s, earlier) == (started_s + 9.0, (first, started_s))
+    (latest, latest_s, _), earlier = store.runs()
+    assert (latest_s, earlier) == (started_s + 9.0, (first, started_s, latest_s))
     assert ids(store.query({}, ["msg_id"], run=first)) == [tid(1)]
     assert ids(store.query({"status": "pending"}, ["msg_id"], run=latest)) == [tid(2)]
     assert ids(store.query({"name": {"$regex": "."}}, ["msg_id"], run=latest + 9)) == []
@@ -175,7 +176,7 @@ def test_the_latest_change_of_each_engine_is_kept_by_run(store: Store) -> None:
     store.apply([engine(1, "it was killed")])
     store.begin_run(NEXT, 9.0)
     store.apply([engine(2)])
-    (latest, _), (first, _) = store.runs()
+    (latest, *_), (first, *_) = store.runs()
     earlier = [("engine0", 0, 1.0, ""), ("engine1", 1, 1.0, "it was killed")]
     assert sorted(store.engine_changes(first)) == earlier
     assert store.engine_changes(latest) == [("engine2", 2, 1.0, "")]
@@ -307,7 +308,7 @@ def test_tasks_without_data_are_forgotten_when_they_take_half_of_the_room(
     data = b"r" * 1000
     for number in range(200):
         store.apply([submission(number, submitted_s=float(number)), end(number, data=data)])
-    limits = HistoryOptions(max_bytes=ROW_BYTES * 2 * 100)
+    limits = HistoryOptions(max_bytes=300 * 2 * 100)
     for _ in range(100):
         if not store.cull(limits, 100.0):
             break

@@ -19,6 +19,7 @@ from parallelz.errors import ClusterError, ParallelzError
 from parallelz.launch.config.files import read_configuration
 from parallelz.protocol.safe_strings import counted
 from parallelz.store.choice import conninfo_of, is_postgresql
+from parallelz.store.interface import scan
 from parallelz.store.sqlite.reader import SqliteReader, up_to_date
 
 LISTED_COUNT_MAX = 20
@@ -51,7 +52,7 @@ def _read(history: SqliteReader | RemoteHistory, place: int) -> PastRun:
     run = runs[place - 1]
     start = datetime.fromtimestamp(run.started_s).astimezone()
     print(f"Reading the run of {start:%-d %B %Y, %H:%M}", flush=True)
-    return run_of(history.scan({}, KEYS, run), history.engine_changes(run))
+    return run_of(scan(history.page, {}, KEYS, run.number), history.engine_changes(run.number))
 
 
 def adopt(args: argparse.Namespace) -> int:

@@ -91,7 +91,7 @@ class Records:
     ) -> list[Record]:
         """Return the latest tasks that match, of a run, or of all runs that are known."""
         history = self._history()
-        of_run = None if run is None else _chosen(history.runs(), run)
+        of_run = None if run is None else _chosen(history.runs(), run).number
         return history.query(query, keys, order=["-submitted"], limit=limit, run=of_run)
 
     # -- runs ------------------------------------------------------------------------------
@@ -118,7 +118,7 @@ class Records:
                 self._streams[key] = TaskStream(
                     run.number,
                     ended.read,
-                    partial(history.engine_changes, run),
+                    partial(history.engine_changes, run.number),
                     lambda: ended.has_skipped,
                 )
             return self._streams[key]
@@ -200,7 +200,7 @@ class Records:
             parts.append({"name": function})
         query: dict[str, object] = {"$and": parts} if parts else {}
         history = self._history()
-        changes = history.engine_changes(_chosen(history.runs(), run))
+        changes = history.engine_changes(_chosen(history.runs(), run).number)
         found = self._find(query, PAST_KEYS, TASKS_KEPT_MAX + 1, run)
         latest = run_of(found[:TASKS_KEPT_MAX], changes)
         return latest._replace(is_truncated=len(found) > TASKS_KEPT_MAX)

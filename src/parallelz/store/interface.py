@@ -1,10 +1,10 @@
-"""The interface of all stores, and what they do alike: the SQL for runs and engines."""
+"""The interface of all stores, and all that they do alike on their `tables`."""
 
 from __future__ import annotations
 
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import NamedTuple, cast
 
@@ -15,18 +15,27 @@ from parallelz.ids import Digest, SessionId, TaskId
 from parallelz.moved_modules import PICKLE_VERSION
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import EngineInfo
+from parallelz.store import shared_values
 from parallelz.store.choice import DEFAULT_BYTES_MAX, HistoryOptions
+from parallelz.store.pruning import Pruning
 from parallelz.store.query import KEYS, USUAL_KEYS, Condition, QueryError, check_keys, parse
 from parallelz.store.record import Record
 from parallelz.store.restored import Ends
-from parallelz.store.rows import ENDED_KEYS, INT_MAX, PENDING, FunctionRow, Row
+from parallelz.store.rows import (
+    ENDED_KEYS,
+    INT_MAX,
+    PENDING,
+    RESTORED_KEYS,
+    TASK_BYTES,
+    FunctionRow,
+)
+from parallelz.store.slices import restored_slice, write
+from parallelz.store.tables import Tables, listed
 
 USUAL_ORDER = ("submitted",)
 LIMIT_MAX = 2**31 - 1
 ENDS_COUNT_MAX = 1000  # in one answer, because the size of printed output is not counted
-CULL_COUNT_MAX = 1000  # tasks deleted at once, so that other work need not wait long
 PAGE_COUNT = 10_000  # about so many tasks are searched for one page
-ROW_BYTES = 300  # approximate size of a task without its data
 DEFINITIONS_BYTES_MAX = 64 * 1024 * 1024
 """How many bytes of the latest definitions the controller does not record again.
 
@@ -36,30 +45,8 @@ Stores keep twice as much, because they may delete only older definitions that n
 CLUSTER_ENDED = "the cluster ended before the task"
 CLUSTER_STOPPED = "the cluster was stopped before the task had ended"
 
-RESTORED_KEYS = (
-    "msg_id",
-    "client_uuid",
-    "queue",
-    "engine_id",
-    "digest",
-    "submitted",
-    "label",
-    "options",
-    "payload",
-    "payload_frames",
-    "payload_bytes",
-)
-"""The columns that are needed to run a task."""
-
 CLOCK_SKEW_S = 3600.0  # how far the clock of a client may differ from the recorder's
 
-
-Execute = Callable[..., list[Row]]
-"""Runs a statement with the values for its question marks, and returns its rows."""
-
-ENGINE_CHANGES = (
-    "SELECT engine_uuid, engine_id, changed, cause FROM engines WHERE run = coalesce(?, run)"
-)
 _OWN_RUNS = "FROM runs WHERE coalesce(cluster = ?, TRUE)"
 _LAST_LIMIT = f"SELECT max_bytes {_OWN_RUNS} AND max_bytes IS NOT NULL ORDER BY run DESC"
 # The update changes nothing, but waits for the last commit of an earlier recorder.
@@ -78,14 +65,6 @@ DELETE FROM absent_clients WHERE NOT EXISTS (SELECT 1 FROM task_rows
     WHERE msg_id > absent_clients.client_uuid || '-'
     AND msg_id < absent_clients.client_uuid || '.')
 """
-
-
-def rows_max(bytes_max: int) -> int:
-    """Return how many tasks a full history keeps without their data.
-
-    They may take half of the room. Otherwise new results would have none after some years.
-    """
-    return bytes_max // (2 * ROW_BYTES)
 
 
 class StoreError(ParallelzError):
@@ -134,15 +113,6 @@ class EngineChange(NamedTuple):
         return bool(self.cause)
 
 
-def recorded_runs(starts: Iterable[Sequence[float]]) -> list[RecordedRun]:
-    """Return runs from their numbers and times of start, the latest first."""
-    runs: list[RecordedRun] = []
-    for number, started_s in starts:
-        next_s = runs[-1].started_s if runs else None
-        runs.append(RecordedRun(int(number), started_s, next_s))
-    return runs
-
-
 class Journaled(NamedTuple):
     """The first entries of a journal."""
 
@@ -185,15 +155,19 @@ class Store(ABC):
     _cluster: str | None = None  # whose runs count; None: all in the database
     _run: tuple[Run, float] | None = None  # and its start
     _run_number = 0
+    _pruning: Pruning
 
     @abstractmethod
-    def _sql(self, *, writes: bool = False) -> AbstractContextManager[Execute]:
-        """Run statements that all databases understand; if they write, in one transaction."""
+    def _tables(self, *, writes: bool = False) -> AbstractContextManager[Tables]:
+        """Yield the tables; for a block that writes, in one transaction."""
 
-    def _register(self, execute: Execute, run: Run, started_s: float) -> int:
+    def close(self) -> None:  # noqa: B027 - a store may have nothing open
+        """Close the database. The store cannot be used afterwards."""
+
+    def _register(self, tables: Tables, run: Run, started_s: float) -> int:
         """Return the number of a run, and add the run if it is new."""
-        execute(_PUT_RUN, *run, started_s)
-        return int(execute("SELECT run FROM runs WHERE key = ?", run.key)[0][0])
+        tables.execute(_PUT_RUN, *run, started_s)
+        return tables.number("SELECT run FROM runs WHERE key = ?", run.key)
 
     def begin_run(self, run: Run, now_s: float) -> int:
         """Continue a run or begin a new one, which ends the pending tasks of earlier runs.
@@ -203,13 +177,14 @@ class Store(ABC):
         int
             How many pending tasks of earlier runs of this cluster were marked as lost.
         """
-        with self._sql(writes=True) as execute:
-            is_known = execute("SELECT 1 FROM runs WHERE key = ?", run.key)
-            number, count = self._register(execute, run, now_s), 0
-            execute(_FORGET_ABSENT)
+        with self._tables(writes=True) as tables:
+            tables.delete_unused_values(shared_values.SEARCHED_BYTES_MIN)
+            is_known = tables.number("SELECT count(*) FROM runs WHERE key = ?", run.key)
+            number, count = self._register(tables, run, now_s), 0
+            tables.execute(_FORGET_ABSENT)
             if not is_known:
                 count = _end_as_lost(
-                    execute, CLUSTER_ENDED, now_s, _OF_EARLIER_RUNS, self._cluster, number
+                    tables, CLUSTER_ENDED, now_s, _OF_EARLIER_RUNS, self._cluster, number
                 )
         self._run, self._run_number = (run, now_s), number
         return count
@@ -220,24 +195,25 @@ class Store(ABC):
         See `HistoryOptions.following`. Databases have the limit in `runs.max_bytes`, where 0
         means that there was none, and NULL that it is unknown.
         """
-        with self._sql(writes=True) as execute:
-            (earlier,) = next(iter(execute(_LAST_LIMIT, self._cluster)), (DEFAULT_BYTES_MAX,))
-            limits = wanted.following(earlier or None)
+        with self._tables(writes=True) as tables:
+            last = tables.execute(_LAST_LIMIT, self._cluster).fetchone()
+            limits = wanted.following((last[0] or None) if last else DEFAULT_BYTES_MAX)
             bytes_max = min(limits.bytes_max or 0, INT_MAX)
-            execute("UPDATE runs SET max_bytes = ? WHERE run = ?", bytes_max, self._run_number)
+            tables.execute(
+                "UPDATE runs SET max_bytes = ? WHERE run = ?", bytes_max, self._run_number
+            )
         return limits
 
     def pickle_version(self) -> int:
         """Return the highest `moved_modules.PICKLE_VERSION` of any run; 0 if none is known."""
-        with self._sql() as execute:
-            return int(execute("SELECT max(pickle_version) FROM runs")[0][0] or 0)
+        with self._tables() as tables:
+            return tables.number("SELECT max(pickle_version) FROM runs")
 
     def end_run(self, now_s: float) -> int:
         """Mark the pending tasks of this run as lost; return their number."""
-        with self._sql(writes=True) as execute:
-            return _end_as_lost(execute, CLUSTER_STOPPED, now_s, "run = ?", self._run_number)
+        with self._tables(writes=True) as tables:
+            return _end_as_lost(tables, CLUSTER_STOPPED, now_s, "run = ?", self._run_number)
 
-    @abstractmethod
     def apply(self, records: Sequence[Record]) -> None:
         """Store all of these records or none. Known values are not changed.
 
@@ -246,6 +222,8 @@ class Store(ABC):
         RecordError
             If the database can never store one of the records.
         """
+        with self._tables(writes=True) as tables:
+            write(tables, records)
 
     def append(self, records: Sequence[msgspec.Raw], frames: Sequence[Buffer] = ()) -> None:
         """Append the records to the journal as one entry, or fail without a change."""
@@ -277,7 +255,6 @@ class Store(ABC):
     def rest(self) -> None:  # noqa: B027 - likewise
         """Do the work that `hurry` has postponed."""
 
-    @abstractmethod
     def pending(self, after: int, bytes_max: int) -> tuple[list[dict[str, object]], int]:
         """Return a page of pending tasks of this run, in the order of their arrival.
 
@@ -294,26 +271,37 @@ class Store(ABC):
             Records with `RESTORED_KEYS`, and the position for the next page; 0 if there is
             none. A record with the key ``items`` represents a slice with these arguments.
         """
+        found: list[dict[str, object]] = []
+        with self._tables() as tables:
+            for rowid, start, step, items, arguments, *values in tables.pending(after):
+                if bytes_max < 0:
+                    return found, after
+                task = dict(zip((*RESTORED_KEYS, "task_signature"), values, strict=False))
+                bytes_max -= TASK_BYTES + (task["payload_bytes"] or 0) + len(items or "")
+                if items is not None:
+                    task |= restored_slice(start, step, items, arguments)
+                found.append(task)
+                after = rowid
+        return found, 0
 
     def engines(self) -> tuple[list[EngineInfo], int]:
         """Return the present engines of this run, and the first unused engine id."""
         statement = (
             "SELECT engine_id, cause, info FROM engines WHERE run = ? ORDER BY engine_id"
         )
-        with self._sql() as execute:
-            rows = execute(statement, self._run_number)
+        with self._tables() as tables:
+            rows = tables.execute(statement, self._run_number).fetchall()
         infos = [info for _, cause, info in rows if cause == ""]
         last = max((engine_id for engine_id, _, _ in rows if engine_id is not None), default=-1)
         return [msgspec.msgpack.decode(info, type=EngineInfo) for info in infos], last + 1
 
-    @abstractmethod
     def cull(self, limits: HistoryOptions, now_s: float) -> int:
         """Delete some of what exceeds the limits, the oldest first.
 
         If the history takes too much room, ended tasks first lose their `rows.DATA_COLUMNS`,
-        or are deleted while there are more than `rows_max`. The tasks of absent clients are
-        *unreceived* until they lose their data. They go last, and not to make room for pending
-        tasks.
+        or are deleted while they would take half of it even without these: otherwise new
+        results would have none after some years. The tasks of absent clients are *unreceived*
+        until they lose their data. They go last, and not to make room for pending tasks.
 
         Returns
         -------
@@ -321,18 +309,40 @@ class Store(ABC):
             How many tasks were deleted or lost their data; 0 if the history is within its
             limits.
         """
+        with self._tables() as tables:
+            doomed, keeps_rows = self._pruning.doomed(tables, limits, now_s)
+        counts = {each.rowid: each.task_count for each in doomed}
+        if not counts:
+            return 0
+        with self._tables(writes=True) as tables:
+            if keeps_rows:
+                for statement in tables.DELETE_DATA:
+                    tables.execute(statement.format(rowids=listed(counts)))
+            else:
+                tables.delete_first(counts)
+        with self._tables() as tables:
+            self._pruning.forgot(tables, doomed, keeps_rows=keeps_rows)
+        return sum(counts.values())
 
-    def runs(self) -> list[tuple[int, float]]:
-        """Return the numbers of this cluster's runs and when they started, the latest first."""
-        with self._sql() as execute:
-            return execute(f"SELECT run, started {_OWN_RUNS} ORDER BY run DESC", self._cluster)
+    def runs(self) -> list[RecordedRun]:
+        """Return the runs of this cluster, the latest first."""
+        runs: list[RecordedRun] = []
+        with self._tables() as tables:
+            statement = f"SELECT run, started {_OWN_RUNS} ORDER BY run DESC"
+            for number, started_s in tables.execute(statement, self._cluster):
+                runs.append(
+                    RecordedRun(number, started_s, runs[-1].started_s if runs else None)
+                )
+        return runs
 
-    def engine_changes(self, run: int | None) -> list[EngineChange]:
+    def engine_changes(self, run: int | None = None) -> list[EngineChange]:
         """Return when the engines of a run joined or left; None: of all runs."""
-        with self._sql() as execute:
-            return [EngineChange(*row) for row in execute(ENGINE_CHANGES, run)]
+        statement = (
+            f"SELECT engine_uuid, engine_id, changed, cause FROM engines WHERE {_of(run)}"
+        )
+        with self._tables() as tables:
+            return [EngineChange(*row) for row in tables.execute(statement)]
 
-    @abstractmethod
     def select(
         self,
         condition: Condition,
@@ -342,18 +352,22 @@ class Store(ABC):
         run: int | None = None,
     ) -> list[dict[str, object]]:
         """Run a query whose arguments were checked; see `query`."""
+        with self._tables() as tables:
+            return tables.select(condition, keys, order, limit, _of(run))
 
-    @abstractmethod
     def delete(self, condition: Condition) -> int:
         """Delete the matching tasks; return their number."""
+        self._pruning.forget_count()
+        with self._tables(writes=True) as tables:
+            return tables.delete(condition)
 
-    @abstractmethod
     def functions(self, digests: Sequence[Digest]) -> list[FunctionRow]:
         """Return the functions with these digests, without unknown ones."""
-
-    @abstractmethod
-    def close(self) -> None:
-        """Close the database. The store cannot be used afterwards."""
+        statement = "SELECT digest, name, data, frames FROM functions WHERE digest = ?"
+        with self._tables() as tables:
+            return [
+                FunctionRow(*row) for each in digests for row in tables.execute(statement, each)
+            ]
 
     def query(
         self,
@@ -397,7 +411,6 @@ class Store(ABC):
             raise QueryError(f"the limit must be a number of tasks, not {limit}")
         return self.select(parse(query), names, order, limit, run)
 
-    @abstractmethod
     def page(
         self,
         query: Mapping[str, object],
@@ -413,6 +426,12 @@ class Store(ABC):
             What the previous page returned; None for the first page. Tasks that arrive after
             the first page are left out.
         """
+        with self._tables() as tables:
+            start, end = rest or (0, tables.number(f"SELECT {tables.NEXT_ROWID}"))
+            # A page ends where a row begins, because slices are never joined.
+            cut = tables.number(tables.NEXT_PAGE, start, end, PAGE_COUNT)
+            within = f"stored_row >= {start:d} AND stored_row < {cut or end:d} AND {_of(run)}"
+            return tables.page(parse(query), keys, within), (cut, end) if cut else None
 
     def history(self, limit: int | None = None) -> list[str]:
         """Return the ids of all tasks, or of the newest `limit`, in order of submission."""
@@ -475,9 +494,29 @@ class Store(ABC):
         return self.delete(parse(query))
 
 
-def _end_as_lost(execute: Execute, why: str, now_s: float, which: str, *values: object) -> int:
+def scan(
+    page: Callable[..., Page],
+    query: Mapping[str, object],
+    keys: Sequence[str],
+    run: int | None = None,
+) -> Iterator[dict[str, object]]:
+    """Yield the records of any number of matching tasks, given a method like `Store.page`."""
+    rest = None
+    while True:
+        records, rest = page(query, keys, run, rest)
+        yield from records
+        if rest is None:
+            return
+
+
+def _of(run: int | None) -> str:
+    """Return SQL: whether a row belongs to a run; None: to any."""
+    return "TRUE" if run is None else f"run = {run:d}"
+
+
+def _end_as_lost(tables: Tables, why: str, now_s: float, which: str, *values: object) -> int:
     """End the pending tasks that meet a condition with these values; return their number."""
     where = f"WHERE status = '{PENDING}' AND {which}"
-    ((count,),) = execute(f"SELECT sum(coalesce(count, 1)) FROM task_rows {where}", *values)
-    execute(f"{_END_LOST} {where}", why, now_s, now_s, *values)
-    return int(count or 0)
+    count = tables.number(f"SELECT sum(coalesce(count, 1)) FROM task_rows {where}", *values)
+    tables.execute(f"{_END_LOST} {where}", why, now_s, now_s, *values)
+    return count

@@ -15,9 +15,8 @@ from parallelz.store.interface import Journaled
 from parallelz.store.record import Record
 from parallelz.store.rows import PENDING
 from parallelz.store.sqlite import schema
-from parallelz.store.sqlite.limits import bytes_used, delete_unused_values
-from parallelz.store.sqlite.select import add_functions
 from parallelz.store.sqlite.store import SqliteStore
+from parallelz.store.sqlite.tables import add_functions
 
 TASKS_COUNT_MAX = 100_000
 TASKS_BYTES_MAX = 1024 * 1024 * 1024
@@ -77,18 +76,18 @@ class MemoryStore(SqliteStore):
                 pass
             if not self._exceeded():
                 return
-            with self._transaction() as db:
-                self._culling.forget_count()
-                if not db.execute(_DROP_A_TENTH).rowcount:
+            with self._tables(writes=True) as tables:
+                self._pruning.forget_count()
+                if not tables.execute(_DROP_A_TENTH).rowcount:
                     return
-                delete_unused_values(db)
+                tables.delete_unused_values()
 
     def _exceeded(self) -> HistoryOptions | None:
         """Return nine tenths of a limit that is exceeded, if any."""
-        with self._failures():
-            if self._culling.count(self._memory, self._count_max) > self._count_max:
+        with self._tables() as tables:
+            if self._pruning.count(tables, self._count_max) > self._count_max:
                 return HistoryOptions(max_count=self._count_max * 9 // 10, max_bytes=None)
-            if bytes_used(self._memory) > self._bytes_max:
+            if self._pruning.size(tables) > self._bytes_max:
                 return HistoryOptions(max_bytes=self._bytes_max * 9 // 10)
         return None
 

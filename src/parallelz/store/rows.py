@@ -18,7 +18,6 @@ import msgspec
 
 from parallelz.ids import Digest, TaskId, session_of, task_id_of
 from parallelz.protocol.messages import (
-    SubmitDirect,
     SubmitMap,
     SubmitTask,
     TaskOptions,
@@ -91,7 +90,19 @@ DATA_COLUMNS = (
 )
 """The columns that are deleted first when the history is full. The others still tell its
 story."""
-PENDING_COLUMNS = COLUMNS[: STATUS + 1]  # the columns of a pending task
+RESTORED_KEYS = (
+    "msg_id",
+    "client_uuid",
+    "queue",
+    "engine_id",
+    "digest",
+    "submitted",
+    "options",
+    "payload",
+    "payload_frames",
+    "payload_bytes",
+)
+"""The columns that are needed to run a task."""
 
 INT_MAX = 2**63 - 1  # largest integer in a database
 
@@ -100,6 +111,7 @@ TASK_BYTES = 200  # approximate size of a task without its payload when it is se
 Row = tuple[Any, ...]
 
 _UNMARKED: Row = ("", None, None, None, None)
+_NO_END: Row = (PENDING, *[None] * (len(COLUMNS) - STATUS - 1))  # from `status` on
 _NO_ERROR: Row = (None, None, None)
 _NO_OUTPUTS: Row = ("", "", None, None, None)
 _encode = msgspec.msgpack.Encoder().encode
@@ -112,7 +124,7 @@ class EngineRow(NamedTuple):
     engine_id: int | None
     host: str
     pid: int | None
-    changed: float
+    changed: float | None
     cause: str  # "": the engine is present
     info: bytes  # msgpack: `messages.EngineInfo`
 
@@ -132,8 +144,7 @@ class TableRows:
     Attributes
     ----------
     tasks
-        Rows by task id, in order of submission. They have `COLUMNS`, or `PENDING_COLUMNS` if
-        the task did not end in the same batch.
+        Rows by task id, in order of submission. They have `COLUMNS`.
     ends
         `END_COLUMNS` by task id, for tasks that were submitted in an earlier batch.
     absent
@@ -148,6 +159,14 @@ class TableRows:
         self.absent: dict[str, None] = {}
         for record in records:
             self.add(record)
+
+    def whole_rows(self) -> dict[str, Row]:
+        """Return `tasks` and then `ends` as rows; an end alone has no submission."""
+        rows = dict(self.tasks)
+        for task_id, end in self.ends.items():
+            known = rows.get(task_id)
+            rows[task_id] = orphan_row(task_id, end) if known is None else ended_row(known, end)
+        return rows
 
     def add(self, record: Record) -> None:
         """Add the rows of a record."""
@@ -164,7 +183,7 @@ class TableRows:
                     _valid(engine.engine_id),
                     engine.peer.host,
                     _valid(engine.peer.pid),
-                    changed_s,
+                    _number(changed_s),
                     cause,
                     _encode(engine),
                 )
@@ -177,36 +196,18 @@ class TableRows:
 
     def _submit(self, record: SubmissionRecord) -> None:
         client, message = record.client, record.message
-        submitted_s = _number(message.submitted_s)
-        head: Row = (record.name, message.digest, submitted_s, record.arrived_s)
-        match message:
-            case SubmitTask():
-                self.tasks.setdefault(
-                    message.task_id,
-                    (
-                        message.task_id,
-                        client,
-                        "balanced",
-                        *head,
-                        *_marks(message.options),
-                        *_payload(message.data, record.frames, record.sizes),
-                        None,
-                        PENDING,
-                    ),
-                )
-            case SubmitMap():
-                self._submit_map(record, message)
-            case SubmitDirect():
-                payload = _payload(message.data, record.frames, record.sizes)
-                tail: Row = (*head, *_marks(message.options), *payload)
-                for number, engine_id in enumerate(message.engine_ids, message.first_number):
-                    task_id = task_id_of(client, number)
-                    self.tasks.setdefault(
-                        task_id,
-                        (task_id, client, "direct", *tail, _valid(engine_id), PENDING),
-                    )
-            case _:
-                assert_never(message)
+        if isinstance(message, SubmitMap):
+            self._submit_map(record, message)
+            return
+        call = (*shared_by_tasks(record), *_payload(message.data, record.frames, record.sizes))
+        if isinstance(message, SubmitTask):
+            row = (message.task_id, client, "balanced", *call, None, *_NO_END)
+            self.tasks.setdefault(message.task_id, row)
+            return
+        for number, engine_id in enumerate(message.engine_ids, message.first_number):
+            task_id = task_id_of(client, number)
+            row = (task_id, client, "direct", *call, _valid(engine_id), *_NO_END)
+            self.tasks.setdefault(task_id, row)
 
     def _submit_map(self, record: SubmissionRecord, message: SubmitMap) -> None:
         client, sizes = record.client, record.sizes
@@ -221,7 +222,7 @@ class TableRows:
             task_id = task_id_of(client, message.first_number + index)
             payload = (None, None, sizes[index]) if sizes else (data, None, len(data))
             submission: Row = (task_id, client, "balanced", *head, times_s[index], *tail)
-            self.tasks.setdefault(task_id, (*submission, *payload, None, PENDING))
+            self.tasks.setdefault(task_id, (*submission, *payload, None, *_NO_END))
 
     def _end(self, record: EndRecord) -> None:
         ended = record.message
@@ -272,8 +273,8 @@ class TableRows:
             self.tasks[task_id] = ended_row(row, end)
 
 
-def map_values(record: SubmissionRecord) -> Row:
-    """Return the columns from `name` to `options`, which the tasks of a map share."""
+def shared_by_tasks(record: SubmissionRecord) -> Row:
+    """Return the columns from `name` to `options`, which the tasks of a call share."""
     message = record.message
     times_s = (_number(message.submitted_s), record.arrived_s)
     return (record.name, message.digest, *times_s, *_marks(message.options))

@@ -22,18 +22,14 @@ _KEY_PREFIX = b"\xc1"
 _PLACES = [COLUMNS.index(name) for name in SHARED_COLUMNS]
 _OPTIONS = COLUMNS.index("options")  # they include the dependencies, so they are the longest
 
-TOTAL_BYTES = "SELECT coalesce(sum(length(data)), 0) FROM shared_values"
-
-
-def delete_unused() -> str:
-    """Return the statement, for SQLite and PostgreSQL. It reads the rows of all tasks."""
-    except_used = " ".join(
-        f'EXCEPT SELECT "{name}" FROM task_rows WHERE length("{name}") = {KEY_BYTES}'
-        for name in SHARED_COLUMNS
-    )
-    return (
-        f"DELETE FROM shared_values WHERE key IN (SELECT key FROM shared_values {except_used})"
-    )
+TOTAL_BYTES = "SELECT sum(length(data)) FROM shared_values"
+_EXCEPT_USED = " ".join(
+    f'EXCEPT SELECT "{name}" FROM task_rows WHERE length("{name}") = {KEY_BYTES}'
+    for name in SHARED_COLUMNS
+)
+DELETE_UNUSED = (  # reads the rows of all tasks
+    f"DELETE FROM shared_values WHERE key IN (SELECT key FROM shared_values {_EXCEPT_USED})"
+)
 
 
 def key_of(value: bytes) -> bytes:

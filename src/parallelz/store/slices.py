@@ -26,7 +26,7 @@ from parallelz.protocol.slices import SLICE_COUNT_MAX, RangeCalls
 from parallelz.store import shared_values
 from parallelz.store.query import Compare, Condition, Every, Some
 from parallelz.store.record import BatchEndRecord, EndRecord, Record, SubmissionRecord
-from parallelz.store.rows import INT_MAX, PENDING, Row, TableRows, map_values
+from parallelz.store.rows import INT_MAX, PENDING, Row, TableRows, shared_by_tasks
 
 COUNT_MIN = 4  # fewer tasks cost less as rows
 TASK_BYTES_MAX = 8 * 1024  # of the arguments or the result of a task in a slice
@@ -147,7 +147,7 @@ class Part:
 
 
 class Tables(Protocol):
-    """The tables of a database, in one transaction."""
+    """What slices need of `tables.Tables`."""
 
     run: int  # of the cluster, to which new tasks belong
 
@@ -235,7 +235,7 @@ class _SliceWriter:
             return False
         made = Slice(client, first, count, rowid)
         made.fates = [None] * count
-        made.shared = (self._tables.run, *map_values(record))
+        made.shared = (self._tables.run, *shared_by_tasks(record))
         made.arguments = None if record.sizes else cast("Arguments", message.items)
         if not isinstance(message.items, RangeCalls) or record.sizes:
             made.sizes = record.sizes or [*map(len, message.items)]

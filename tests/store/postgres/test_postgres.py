@@ -23,7 +23,6 @@ from helpers_store import (
     RUN,
     SIGNER,
     F,
-    direct_submission,
     end,
     engine_record,
     map_submission,
@@ -43,7 +42,7 @@ from parallelz.protocol.messages import (
 from parallelz.store import recorder
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import RecordError, Run, StoreError
-from parallelz.store.query import KEYS, parse
+from parallelz.store.query import parse
 from parallelz.store.record import EndRecord, Record, SubmissionRecord
 from parallelz.store.recorder import Recorder
 
@@ -53,7 +52,7 @@ if not os.environ.get("PARALLELZ_REQUIRE_SERVICES"):
     pytest.importorskip("psycopg", exc_type=ImportError)
 import psycopg  # noqa: E402 - not everywhere installed
 
-from parallelz.store.postgres import schema, writer  # noqa: E402
+from parallelz.store.postgres import schema  # noqa: E402
 from parallelz.store.postgres import store as postgres  # noqa: E402
 from parallelz.store.postgres.store import PostgresStore  # noqa: E402
 
@@ -203,26 +202,6 @@ def test_patterns_are_those_of_python(
     assert store.query(query) == []
 
 
-def test_large_batches_are_kept_like_small_ones(
-    store: PostgresStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    batches = [
-        [engine_record(), submission(1), map_submission(2, [b"a", b"", b"c" * 20_000])],
-        [end(1, buffers=(b"one", b"two")), end(90), submission(1, name="other")],
-        [end(8), submission(8), direct_submission(9, [0, 7]), end(2, error=ErrorInfo("E", ""))],
-        [submission(20, submitted_s=math.nan), end(9, error=ErrorInfo("\0", "")), end(1)],
-    ]
-    kept = []
-    for rows_min in (0, 1_000_000):
-        monkeypatch.setattr(writer, "COPY_ROWS_MIN", rows_min)
-        for batch in batches:
-            store.apply(batch)
-        kept.append(store.query({}, list(KEYS), order=[]))
-        store.delete(parse({}))
-    assert kept[0] == kept[1]
-    assert len(kept[0]) == 9
-
-
 # -- the database --------------------------------------------------------------------------
 
 
@@ -356,7 +335,7 @@ def test_a_map_does_not_wait_long_for_a_reader_of_the_table(
 
 
 def test_many_rows_before_and_after_a_slice_keep_their_order(store: PostgresStore) -> None:
-    before, after = (map(submission, range(n, n + writer.COPY_ROWS_MIN)) for n in (0, 105))
+    before, after = (map(submission, range(n, n + 100)) for n in (0, 105))
     store.apply([*before, map_submission(100, ITEMS), *after, end(0)])
     assert numbers(store.query({}, [], order=[])) == [*range(205)]
 
@@ -568,12 +547,12 @@ def test_a_cluster_forgets_only_its_own_tasks(
         second.apply([submission(10, submitted_s=10.0), end(10)])
         assert second.cull(HistoryOptions(max_count=4), 100.0) == 2
         assert second.cull(HistoryOptions(max_count=4), 100.0) == 0
-        assert set(second.history()) == {tid(number) for number in (1, 2, 6, 7, 8, 10)}
+        assert set(second.history()) == {tid(number) for number in (1, 2, 7, 8, 9, 10)}
 
 
 def test_what_ended_too_long_ago_is_forgotten(store: PostgresStore) -> None:
     store.apply([submission(number) for number in range(4)])
-    store.apply([ended(n, completed_s=time) for n, time in ((0, 5.0), (1, 50.0), (2, 7.0))])
+    store.apply([end(n, ended_s=time) for n, time in ((0, 5.0), (1, 50.0), (2, 7.0))])
     assert store.cull(HistoryOptions(max_age_s=80.0), 100.0) == 2
     assert store.history() == [tid(1), tid(3)]
 
@@ -607,7 +586,7 @@ def test_pages_hold_few_payloads(store: PostgresStore) -> None:
         pages.append([task["msg_id"] for task in tasks])
         if after == 0:
             break
-    assert [len(page) for page in pages] == [31, 31, 31, 7]
+    assert [len(page) for page in pages] == [26, 26, 26, 22]
     assert [task for page in pages for task in page] == [tid(number) for number in range(100)]
 
 

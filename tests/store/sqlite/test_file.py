@@ -49,7 +49,7 @@ def test_the_recorder_shares_no_memory_and_locks_others_out(is_new, tmp_path):
 
 def test_a_reader_creates_no_file_and_does_not_delay_the_next_recorder(tmp_path):
     SqliteStore(tmp_path / "db").close()
-    with SqliteReader(tmp_path / "db").opened():
+    with SqliteReader(tmp_path / "db")._tables():
         assert names(tmp_path) == ["db"]
         SqliteStore(tmp_path / "db").close()
 

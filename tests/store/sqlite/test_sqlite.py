@@ -6,15 +6,16 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from helpers_store import F, end, submission, tid
+from helpers_store import ME, F, end, submission, tid
 
 from parallelz.ids import Digest
+from parallelz.store import tables
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import StoreError
 from parallelz.store.query import KEYS
-from parallelz.store.record import FunctionRecord
+from parallelz.store.record import AbsenceRecord, FunctionRecord
 from parallelz.store.sqlite import file as history_file
-from parallelz.store.sqlite import limits, writer
+from parallelz.store.sqlite import limits
 from parallelz.store.sqlite.store import SqliteStore
 
 
@@ -48,9 +49,9 @@ def test_a_batch_is_kept_as_a_whole_or_not_at_all(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with closing(SqliteStore(tmp_path / "db")) as store:
-        monkeypatch.setattr(writer.PUT_END, "_short", "UPDATE nothing")
+        monkeypatch.setattr(tables, "_PUT_ABSENT", "UPDATE nothing")
         with pytest.raises(StoreError, match="syntax error"):
-            store.apply([submission(1), end(2)])
+            store.apply([submission(1), end(2), AbsenceRecord(ME)])
         assert store.history() == []
         store.apply([submission(3)])
         assert store.history() == [tid(3)]

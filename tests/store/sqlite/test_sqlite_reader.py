@@ -60,15 +60,15 @@ def test_runs_are_told_apart(store: SqliteStore, path: Path) -> None:
     reader = SqliteReader(path)
     latest, first = reader.runs()
     assert (latest.next_s, first.next_s) == (None, 5.0)
-    assert [r["msg_id"] for r in reader.query({}, ["msg_id"], run=latest)] == [tid(2)]
+    assert [r["msg_id"] for r in reader.query({}, ["msg_id"], run=latest.number)] == [tid(2)]
     assert len(reader.query({}, ["msg_id"])) == 3
 
 
 def test_nothing_can_be_written_and_nothing_stays(store: SqliteStore, path: Path) -> None:
     store.apply([submission(0)])
     reader = SqliteReader(path)
-    with pytest.raises(StoreError, match="readonly"), reader.opened() as db:
-        db.execute("DELETE FROM tasks")
+    with pytest.raises(StoreError, match="readonly"):
+        reader.apply([submission(1)])
     store.close()
     assert len(reader.query({}, ["msg_id"])) == 1
     assert [each.name for each in path.parent.iterdir()] == [path.name]
@@ -79,7 +79,7 @@ def test_a_question_that_takes_too_long_is_given_up(store: SqliteStore, path: Pa
     endless = "SELECT count(*) FROM tasks a, tasks b, tasks c, tasks d"
     with (
         pytest.raises(StoreError, match="given up after 0 s"),
-        SqliteReader(path, timeout_s=0.0).opened() as db,
+        SqliteReader(path, timeout_s=0.0)._tables() as db,
     ):
         db.execute(endless).fetchone()
 

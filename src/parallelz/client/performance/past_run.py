@@ -21,7 +21,7 @@ from parallelz.client.wire.queries import IDS_COUNT_MAX, Record, ask_state, reco
 from parallelz.ids import TaskId, session_of
 from parallelz.protocol.answers import DataLog
 from parallelz.protocol.states import cause_in, group_failures, is_failure, state_of
-from parallelz.store.interface import ITEM_KEYS, EngineChange
+from parallelz.store.interface import ITEM_KEYS, EngineChange, scan
 from parallelz.store.rows import Row
 
 Chosen = Jobs | Mapping[str, object]
@@ -138,7 +138,7 @@ def read_run(connection: Connection, chosen: Chosen) -> PastRun:
         chosen = {}
     history = RemoteHistory(connection)
     if isinstance(chosen, Mapping):
-        records = history.scan(plain_query(chosen), KEYS)
+        records = scan(history.page, plain_query(chosen), KEYS)
     else:
         records = _named_records(connection, ids_of(connection, chosen))
     run = run_of(records, history.engine_changes())
@@ -152,7 +152,7 @@ def _named_records(connection: Connection, task_ids: Sequence[TaskId]) -> Iterat
     wanted = dict.fromkeys(task_ids, True)
     if len(wanted) > IDS_COUNT_MAX:  # pages of their clients cost less than so many ids
         query = {"client_uuid": {"$in": [*{*map(session_of, wanted)}]}}
-        for record in RemoteHistory(connection).scan(query, KEYS):
+        for record in scan(RemoteHistory(connection).page, query, KEYS):
             if items := [item for item in _items(record) if wanted.pop(item[0], False)]:
                 yield record | {"items": items}
     yield from records_of(connection, wanted, KEYS).values()

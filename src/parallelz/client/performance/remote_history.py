@@ -1,12 +1,12 @@
 """Reads a history through its recorder, where no file can be read instead.
 
-It has the methods of `store.sqlite.reader.SqliteReader`. While the recorder answers, it writes
+It has the methods of `store.interface.Store`. While the recorder answers, it writes
 nothing, so ask for no more than necessary.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import cast
 
 from parallelz.client.wire.connection import Connection
@@ -14,8 +14,9 @@ from parallelz.client.wire.queries import Record, ask_recorder
 from parallelz.store.interface import (
     USUAL_ORDER,
     EngineChange,
+    Page,
     RecordedRun,
-    recorded_runs,
+    Span,
 )
 from parallelz.store.rows import PENDING, Row
 
@@ -31,12 +32,11 @@ class RemoteHistory:
 
     def runs(self) -> list[RecordedRun]:
         """Return the runs of the cluster, the latest first."""
-        return recorded_runs(ask_recorder(self._connection, "runs", {}))
+        return [RecordedRun(*row) for row in ask_recorder(self._connection, "runs", {})]
 
-    def engine_changes(self, run: RecordedRun | None = None) -> list[EngineChange]:
+    def engine_changes(self, run: int | None = None) -> list[EngineChange]:
         """Return when the engines of a run joined or left; None: of all runs."""
-        number = None if run is None else run.number
-        rows = ask_recorder(self._connection, "engines", {"run": number})
+        rows = ask_recorder(self._connection, "engines", {"run": run})
         return [EngineChange(*row) for row in rows]
 
     def query(
@@ -46,7 +46,7 @@ class RemoteHistory:
         *,
         order: Sequence[str] = USUAL_ORDER,
         limit: int | None = None,
-        run: RecordedRun | None = None,
+        run: int | None = None,
     ) -> list[Record]:
         """Return the records of the tasks that match; see `Store.query`.
 
@@ -55,22 +55,19 @@ class RemoteHistory:
         run
             Only tasks of this run. None: of all runs, also of clusters that share the database.
         """
-        asked = {"query": query, "keys": keys, "order": order, "limit": limit}
-        number = None if run is None else run.number
-        answer = ask_recorder(self._connection, "query", {**asked, "run": number})
-        return cast("list[Record]", answer)
+        asked = {"query": query, "keys": keys, "order": order, "limit": limit, "run": run}
+        return cast("list[Record]", ask_recorder(self._connection, "query", asked))
 
-    def scan(
-        self, query: Mapping[str, object], keys: Sequence[str], run: RecordedRun | None = None
-    ) -> Iterator[Record]:
-        """Yield the records of any number of matching tasks; see `Store.page`."""
-        asked = {"query": query, "keys": keys, "run": None if run is None else run.number}
-        rest = None
-        while True:
-            records, rest = ask_recorder(self._connection, "page", {**asked, "rest": rest})
-            yield from records
-            if rest is None:
-                return
+    def page(
+        self,
+        query: Mapping[str, object],
+        keys: Sequence[str],
+        run: int | None,
+        rest: Span | None,
+    ) -> Page:
+        """Return some records of a query; see `Store.page`."""
+        asked = {"query": query, "keys": keys, "run": run, "rest": rest}
+        return cast("Page", ask_recorder(self._connection, "page", asked))
 
 
 class RemoteEndedTasks:
@@ -100,7 +97,7 @@ class RemoteEndedTasks:
             [*self._columns, "received"],
             order=["received" if self._last_s else "-received"],
             limit=self._count_max if self._last_s else self._count_max + 1,
-            run=self._run,
+            run=self._run.number,
         )
         if not self._last_s:
             self.has_skipped = len(found) > self._count_max

@@ -146,10 +146,11 @@ _SLICED = f"""SELECT seq AS stored_row, seq + n - 1 AS seq, run,
 HAS_SLICES = "to_regclass('parallelz.task_rows') IS NOT NULL"
 """SQL: whether there may be slices. Otherwise no index shows that there are none."""
 _TEMPORARY_VIEWS = f"""
-CREATE TEMPORARY VIEW task_rows AS SELECT * FROM parallelz.{{table}};
-CREATE TEMPORARY VIEW single_records AS SELECT seq AS stored_row, {_TASK} FROM task_rows
-    WHERE count IS NULL;
-CREATE TEMPORARY VIEW sliced_records AS {_SLICED} AND {HAS_SLICES};
+CREATE TEMPORARY VIEW task_rows AS SELECT *, seq AS rowid FROM parallelz.{{table}};
+CREATE TEMPORARY VIEW single_records AS SELECT seq AS number, seq AS stored_row, {_TASK}
+    FROM task_rows WHERE count IS NULL;
+CREATE TEMPORARY VIEW sliced_records AS SELECT seq AS number, *
+    FROM ({_SLICED} AND {HAS_SLICES}) AS sliced;
 """
 _IS_USED_BY_OTHERS = """
 SELECT relrowsecurity OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid = tasks.oid) OR EXISTS (

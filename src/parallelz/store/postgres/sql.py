@@ -44,8 +44,8 @@ def compare(condition: Compare, values: list[object]) -> str:
         return f"({sql} IS NULL)"
     if name == "$eq":
         return _among(key, (value,), values)
-    values.append(_bound(KEYS[key], name, value))
-    return f"({sql} IS NOT NULL AND {sql} {ORDERINGS[name]} %b)"
+    values.append(_parameter(KEYS[key], name, value))
+    return f"({sql} IS NOT NULL AND {sql} {ORDERINGS[name]} ?)"
 
 
 def widened(condition: Condition, *, is_negated: bool = False) -> Condition:
@@ -78,7 +78,7 @@ def operand(condition: Compare, values: list[object]) -> str:
     if not is_tag(condition.key):
         return column(condition.key)
     values += [name_of(condition.key)] * 2
-    return f"CASE jsonb_typeof({_TAGS} -> %b::text) WHEN 'string' THEN {_TAGS} ->> %b::text END"
+    return f"CASE jsonb_typeof({_TAGS} -> ?::text) WHEN 'string' THEN {_TAGS} ->> ?::text END"
 
 
 def holds(condition: Condition, operands: Iterator[object]) -> bool:
@@ -99,15 +99,14 @@ def holds(condition: Condition, operands: Iterator[object]) -> bool:
 def _among(key: str, among: tuple[object, ...], values: list[object]) -> str:
     kind = KEYS[key]
     sql = column(key)
+    # No time equals an integer between two floats.
     present = [
-        parameter
-        for value in among
-        if value is not None and (parameter := _equal(kind, value)) is not None
+        p for each in among if each is not None and (p := _parameter(kind, "$eq", each)) == each
     ]
     inside = "FALSE"
     if present:
         values.append(present)
-        inside = f"{sql} IS NOT NULL AND {sql} = ANY(%b::{_ARRAYS[kind]})"
+        inside = f"{sql} IS NOT NULL AND {sql} = ANY(?::{_ARRAYS[kind]})"
     return f"({sql} IS NULL OR ({inside}))" if None in among else f"({inside})"
 
 
@@ -116,15 +115,15 @@ def _compare_tag(condition: Compare, values: list[object]) -> str:
 
     def found(arrow: str) -> str:
         values.append(name_of(key))
-        return f"({_TAGS} {arrow} %b::text)"
+        return f"({_TAGS} {arrow} ?::text)"
 
     if name in ("$eq", "$in"):
         among = value if isinstance(value, tuple) else (value,)
         is_missing = f"{found('->>')} IS NULL OR " if None in among else ""
         sql = f"({is_missing}CASE jsonb_typeof({found('->')})"
-        sql += f" WHEN 'string' THEN {found('->>')} = ANY(%b::text[])"
+        sql += f" WHEN 'string' THEN {found('->>')} = ANY(?::text[])"
         values.append([item for item in among if isinstance(item, str)])
-        sql += f" WHEN 'number' THEN {found('->>')}::float8 = ANY(%b::float8[]) ELSE FALSE END)"
+        sql += f" WHEN 'number' THEN {found('->>')}::float8 = ANY(?::float8[]) ELSE FALSE END)"
         values.append([float(item) for item in among if isinstance(item, int | float)])
         return sql
     is_text = isinstance(value, str)
@@ -132,21 +131,11 @@ def _compare_tag(condition: Compare, values: list[object]) -> str:
     sql += found("->>") + (' COLLATE "C"' if is_text else "::float8")
     values.append(value if is_text else float(value))  # type: ignore[arg-type]
     kind = "text" if is_text else "float8"
-    return f"{sql} {ORDERINGS[name]} %b::{kind} ELSE FALSE END)"
+    return f"{sql} {ORDERINGS[name]} ?::{kind} ELSE FALSE END)"
 
 
-def _equal(kind: Kind, value: object) -> object:
-    """Convert a value for an equality test; None if no column value can equal it."""
-    if kind is Kind.TEXT:
-        return value
-    assert isinstance(value, int | float)
-    if kind is Kind.NUMBER:
-        return Decimal(value)
-    return float(value) if float(value) == value else None
-
-
-def _bound(kind: Kind, name: str, value: object) -> object:
-    """Convert a value for an ordering test."""
+def _parameter(kind: Kind, name: str, value: object) -> object:
+    """Convert a value for a comparison by the operator `name`."""
     if kind is Kind.TEXT:
         return value
     assert isinstance(value, int | float)

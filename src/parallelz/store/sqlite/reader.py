@@ -7,30 +7,27 @@ may be replaced at any time. Nothing is unpickled here.
 from __future__ import annotations
 
 import contextlib
-import json
 import sqlite3
 import tempfile
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from pathlib import Path
 
 from parallelz.store.interface import (
-    ENGINE_CHANGES,
-    USUAL_ORDER,
-    EngineChange,
     RecordedRun,
+    Store,
     StoreError,
-    recorded_runs,
 )
-from parallelz.store.query import check_keys, parse
+from parallelz.store.query import Condition, Every, parse
 from parallelz.store.recorder import fold_journal
 from parallelz.store.rows import PENDING, Row
-from parallelz.store.sqlite import schema, select
+from parallelz.store.sqlite import schema
 from parallelz.store.sqlite.file import open_for_reading
 from parallelz.store.sqlite.journal_files import files_of
 from parallelz.store.sqlite.store import SqliteStore
-from parallelz.store.sqlite.writer import NEXT_ROWID
+from parallelz.store.sqlite.tables import SqliteTables, add_functions
+from parallelz.store.tables import listed
 
 OLDEST_VERSION = 4  # of the tables that the queries here work with, without a migration
 PROGRESS_STEPS = 100_000  # instructions of SQLite's virtual machine, about 1 ms
@@ -56,8 +53,8 @@ _OF_RUN = f"{_ROWS} submitted BETWEEN ? AND ? {_ENDED} ORDER BY submitted DESC, 
 _BETWEEN = f"{_ROWS} rowid >= ? AND rowid < ? {_ENDED} ORDER BY rowid DESC"
 
 
-class SqliteReader:
-    """Queries the tasks in an SQLite file.
+class SqliteReader(Store):
+    """The tasks in an SQLite file, as a store that refuses to write.
 
     Parameters
     ----------
@@ -72,7 +69,7 @@ class SqliteReader:
         self._timeout_s = timeout_s
 
     @contextlib.contextmanager
-    def opened(self) -> Iterator[sqlite3.Connection]:
+    def _tables(self, *, writes: bool = False) -> Iterator[SqliteTables]:
         """Open the file for a block that only reads, and sees one state of the history.
 
         Raises
@@ -87,10 +84,10 @@ class SqliteReader:
             with contextlib.closing(open_for_reading(self.path)) as db:
                 self._adapt(db)
                 db.execute("PRAGMA query_only = 1")
-                select.add_functions(db)
+                add_functions(db)
                 db.set_progress_handler(lambda: time.monotonic() > until_s, PROGRESS_STEPS)
                 db.execute("BEGIN")
-                yield db
+                yield SqliteTables(db)
         except sqlite3.Error as error:
             if time.monotonic() > until_s:
                 text = f"the question was given up after {self._timeout_s:g} s"
@@ -109,53 +106,21 @@ class SqliteReader:
         elif version == schema.SLICES_VERSION:
             db.executescript(_WITHOUT_PEAK_MEMORY)
 
-    def query(
+    def select(
         self,
-        query: Mapping[str, object],
+        condition: Condition,
         keys: Sequence[str],
-        *,
-        order: Sequence[str] = USUAL_ORDER,
-        limit: int | None = None,
-        run: RecordedRun | None = None,
+        order: Sequence[str],
+        limit: int | None,
+        run: int | None = None,
     ) -> list[dict[str, object]]:
-        """Return the records of the tasks that match; see `Store.query`.
-
-        Parameters
-        ----------
-        run
-            Only tasks of this run. None: of all runs.
-        """
-        check_keys(keys)
-        if run is not None:  # there is an index of times, but none of runs
-            begin_s, end_s = run.submission_times()
-            query = {"$and": [{"submitted": {"$gte": begin_s, "$lte": end_s}}, query]}
-        condition = parse(query)
-        with self.opened() as db:
-            number = None if run is None else run.number
-            return select.select(db, condition, keys, order, limit, number)
-
-    def scan(
-        self, query: Mapping[str, object], keys: Sequence[str], run: RecordedRun
-    ) -> Iterator[dict[str, object]]:
-        """Yield the records of any number of matching tasks; see `Store.page`."""
-        rest = None
-        while True:
-            with self.opened() as db:
-                records, rest = select.page(db, parse(query), keys, run.number, rest)
-            yield from records
-            if rest is None:
-                return
-
-    def runs(self) -> list[RecordedRun]:
-        """Return the runs of the cluster, the latest first."""
-        with self.opened() as db:
-            return recorded_runs(db.execute("SELECT run, started FROM runs ORDER BY run DESC"))
-
-    def engine_changes(self, run: RecordedRun) -> list[EngineChange]:
-        """Return when the engines of a run joined or left."""
-        with self.opened() as db:
-            rows = db.execute(ENGINE_CHANGES, [run.number])
-            return [EngineChange(*row) for row in rows]
+        """See `Store.select`. There is an index of times, but none of runs."""
+        for each in () if run is None else self.runs():
+            if each.number == run:
+                begin_s, end_s = each.submission_times()
+                in_time = parse({"submitted": {"$gte": begin_s, "$lte": end_s}})
+                condition = Every((in_time, condition))
+        return super().select(condition, keys, order, limit, run)
 
 
 @contextlib.contextmanager
@@ -221,22 +186,19 @@ class EndedTasks:
     def read(self) -> list[Row]:
         """Return the tasks that have ended since the last call, in order of submission."""
         run = self._run.number
-        with self._reader.opened() as db:
-            (next_rowid,) = db.execute(f"SELECT {NEXT_ROWID}").fetchone()
-            pending = _ranges(db.execute(_PENDING_ROWS, [run]))
+        with self._reader._tables() as db:
+            next_rowid = db.number(f"SELECT {db.NEXT_ROWID}")
+            pending = _ranges(db.execute(_PENDING_ROWS, run))
             if self._next is None:
-                rowids = self._latest(db.execute(_OF_RUN, [*self._run.submission_times(), run]))
+                rowids = self._latest(db.execute(_OF_RUN, *self._run.submission_times(), run))
             else:
                 spans = [*self._pending, [self._next, next_rowid]]
-                found = (db.execute(_BETWEEN, [*span, run]) for span in reversed(spans))
+                found = (db.execute(_BETWEEN, *span, run) for span in reversed(spans))
                 rowids = self._latest(chain.from_iterable(found))
-            parts = (
-                f"SELECT {self._columns}, number FROM {view}"
-                " WHERE stored_row IN (SELECT value FROM json_each(?1))"
-                for view in ("single_records", "sliced_records")
-            )
-            statement = f"{' UNION ALL '.join(parts)} ORDER BY number"
-            rows = db.execute(statement, [json.dumps(rowids)]).fetchall()
+            where = f"WHERE stored_row IN ({listed(rowids)})"
+            views = ("single_records", "sliced_records")
+            parts = (f"SELECT {self._columns}, number FROM {view} {where}" for view in views)
+            rows = db.execute(f"{' UNION ALL '.join(parts)} ORDER BY number").fetchall()
         self._next, self._pending = next_rowid, pending
         self.has_skipped |= len(rows) > self._count_max
         return [row[:-1] for row in rows[-self._count_max :]]

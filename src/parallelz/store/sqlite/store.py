@@ -18,51 +18,32 @@ import math
 import os
 import sqlite3
 import time
-from collections.abc import Iterator, Mapping, Sequence
-from functools import partial
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import msgspec
 
-from parallelz.ids import Digest
 from parallelz.protocol.buffers import Buffer, Gone, SharedBuffer, SharedRef
 from parallelz.protocol.envelope import DECODE_ERRORS
 from parallelz.protocol.messages import TaskOptions
 from parallelz.store import record, shared_values
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import (
-    RESTORED_KEYS,
     DamageError,
-    Execute,
     Journaled,
-    Page,
     RecordError,
     Run,
-    Span,
     Store,
     StoreError,
 )
-from parallelz.store.query import Condition, parse, to_sql
+from parallelz.store.query import Condition
 from parallelz.store.record import Record
-from parallelz.store.rows import (
-    DATA_COLUMNS,
-    PENDING,
-    TASK_BYTES,
-    FunctionRow,
-    Row,
-)
-from parallelz.store.slices import restored_slice, write
+from parallelz.store.slices import write
 from parallelz.store.sqlite import schema
-from parallelz.store.sqlite import select as sqlite_select
 from parallelz.store.sqlite.file import Checkpointer, open_for_writing
 from parallelz.store.sqlite.journal_files import Extent, JournalFiles
-from parallelz.store.sqlite.limits import (
-    Pruning,
-    bytes_used,
-    delete_unused_functions,
-    delete_unused_values,
-)
-from parallelz.store.sqlite.writer import SqliteTables
+from parallelz.store.sqlite.limits import SqlitePruning, delete_unused_functions
+from parallelz.store.sqlite.tables import SqliteTables, add_functions
 from parallelz.system.mounts import mount_of
 
 CACHE_SIZE_KIB = 32 * 1024
@@ -92,26 +73,6 @@ _decode_entry = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _APPEND = "INSERT INTO journal (run, count, data, version, extent) VALUES (?, ?, ?, ?, ?)"
 _JOURNAL = "SELECT number, run, count, data, version, extent FROM journal ORDER BY number"
 _EXTENTS = "SELECT extent FROM journal WHERE extent IS NOT NULL"
-_DELETE = "DELETE FROM task_rows WHERE rowid >= ?1 AND rowid < ?1 + ?2"
-# If only so many of its tasks are to be deleted, a slice first becomes rows.
-_SPLIT = (
-    "DELETE FROM slices"
-    " WHERE msg_id = (SELECT msg_id FROM task_rows WHERE rowid = ? AND count > ?)"
-)
-_DELETE_DATA = (
-    "DELETE FROM payloads WHERE msg_id = (SELECT msg_id FROM task_rows WHERE rowid = ?)",
-    "UPDATE slices SET results = NULL, arguments = NULL"
-    " WHERE msg_id = (SELECT msg_id FROM task_rows WHERE rowid = ?)",
-    f"UPDATE task_rows SET {', '.join(f'{name} = NULL' for name in DATA_COLUMNS)}"
-    " WHERE rowid = ?",
-)
-_PENDING = (
-    f"SELECT number, NULL, {', '.join(RESTORED_KEYS)} FROM single_records"
-    f" WHERE run = ?1 AND status = '{PENDING}' AND number > ?2"
-    f" UNION ALL SELECT rowid, count, {', '.join(RESTORED_KEYS)} FROM task_rows"
-    f" WHERE run = ?1 AND status = '{PENDING}' AND rowid > ?2 AND count ORDER BY 1"
-)
-_ITEMS = "SELECT range_start, range_step, items, arguments FROM slices WHERE msg_id = ?"
 
 
 class SqliteStore(Store):
@@ -138,7 +99,7 @@ class SqliteStore(Store):
         self._db: sqlite3.Connection | None = None
         self._log_path = Path(f"{path}-wal")
         self._place = self._log_place = _NOWHERE  # identities of the open files
-        self._culling = Pruning()
+        self._pruning = SqlitePruning()
         self._checkpointer = Checkpointer(path)
         self._files = JournalFiles(path)
         # Over a network, the log might survive a crash of this host, and parts of a file not.
@@ -156,7 +117,7 @@ class SqliteStore(Store):
         db = open_for_writing(self._path)
         try:
             db.execute(f"PRAGMA cache_size = -{CACHE_SIZE_KIB}")
-            sqlite_select.add_functions(db)
+            add_functions(db)
             # Any Python function handles signals, which can end a long statement.
             db.set_progress_handler(lambda: 0, PROGRESS_STEPS)
             schema.prepare(db, self._path)
@@ -167,13 +128,13 @@ class SqliteStore(Store):
             db.execute(f"PRAGMA journal_size_limit = {LOG_BYTES}")
             _limit_log(db, LOG_BYTES)
             if self._run is not None:
-                self._run_number = self._register(partial(_execute, db), *self._run)
+                self._run_number = self._register(SqliteTables(db), *self._run)
             db.execute("SELECT 1 FROM task_rows LIMIT 1")  # creates the write-ahead log
             self._place, self._log_place = _place_of(self._path), _place_of(self._log_path)
         except BaseException:
             db.close()
             raise
-        self._culling.forget_count()
+        self._pruning.forget_count()
         self._db = db
         return db
 
@@ -274,9 +235,9 @@ class SqliteStore(Store):
             self._check_place()
 
     @contextlib.contextmanager
-    def _sql(self, *, writes: bool = False) -> Iterator[Execute]:
+    def _tables(self, *, writes: bool = False) -> Iterator[SqliteTables]:
         with self._transaction() if writes else self._failures() as db:
-            yield partial(_execute, db or self._connected())
+            yield SqliteTables(db or self._connected(), self._run_number)
 
     def close(self) -> None:
         """Close the file, which another process may use afterwards."""
@@ -289,15 +250,9 @@ class SqliteStore(Store):
         """See `Store.begin_run`. All runs in a file belong to one cluster."""
         with self._transaction() as db:
             self._remove_folded(db)  # what a killed recorder has left
-            delete_unused_values(db, shared_values.SEARCHED_BYTES_MIN)
         return super().begin_run(run, now_s)
 
     # -- keeping ---------------------------------------------------------------------------
-
-    def apply(self, records: Sequence[Record]) -> None:
-        """See `Store.apply`."""
-        with self._transaction() as db:
-            write(SqliteTables(db, self._run_number), records)
 
     def append(self, records: Sequence[msgspec.Raw], frames: Sequence[Buffer] = ()) -> None:
         """See `Store.append`."""
@@ -358,73 +313,11 @@ class SqliteStore(Store):
             _limit_log(self._connected(), LOG_BYTES)
             self._checkpointer.start(self._connected())
 
-    # -- finding ---------------------------------------------------------------------------
-
-    def select(
-        self,
-        condition: Condition,
-        keys: Sequence[str],
-        order: Sequence[str],
-        limit: int | None,
-        run: int | None = None,
-    ) -> list[dict[str, object]]:
-        """See `Store.select`."""
-        with self._failures():
-            return sqlite_select.select(self._connected(), condition, keys, order, limit, run)
-
-    def page(
-        self,
-        query: Mapping[str, object],
-        keys: Sequence[str],
-        run: int | None,
-        rest: Span | None,
-    ) -> Page:
-        """See `Store.page`."""
-        with self._failures():
-            return sqlite_select.page(self._connected(), parse(query), keys, run, rest)
-
-    def pending(self, after: int, bytes_max: int) -> tuple[list[dict[str, object]], int]:
-        """See `Store.pending`."""
-        found: list[dict[str, object]] = []
-        nbytes = 0
-        with self._failures():
-            db = self._connected()
-            for number, count, *values in db.execute(_PENDING, [self._run_number, after]):
-                if nbytes > bytes_max:
-                    return found, after
-                record = dict(zip(RESTORED_KEYS, values, strict=True))
-                nbytes += TASK_BYTES + (record["payload_bytes"] or 0)
-                if count:
-                    columns = db.execute(_ITEMS, [record["msg_id"]]).fetchone()
-                    record |= restored_slice(*columns)
-                found.append(record)
-                after = number
-        return found, 0
-
-    def functions(self, digests: Sequence[Digest]) -> list[FunctionRow]:
-        """See `Store.functions`."""
-        statement = "SELECT digest, name, data, frames FROM functions WHERE digest = ?"
-        with self._failures():
-            db = self._connected()
-            rows = [db.execute(statement, [digest]).fetchone() for digest in digests]
-        return [FunctionRow(*row) for row in rows if row is not None]
-
     # -- forgetting ------------------------------------------------------------------------
 
     def delete(self, condition: Condition) -> int:
-        """See `Store.delete`."""
-        self._culling.forget_count()
-        with self._transaction() as db:
-            where, values = sqlite_select.sliced_where(db, condition)
-            counting = f"SELECT stored_row, count(*) FROM sliced_records AS tasks WHERE {where}"
-            sliced = db.execute(f"{counting} GROUP BY stored_row", values).fetchall()
-            whole = [each for each in sliced if not db.execute(_SPLIT, each).rowcount]
-            db.executemany(_DELETE, whole)
-            where, values = to_sql(condition, sqlite_select.compare)
-            matching = f"SELECT number FROM single_records AS tasks WHERE {where}"
-            statement = f"DELETE FROM task_rows WHERE rowid IN ({matching})"
-            count = db.execute(statement, values).rowcount + sum(int(n) for _, n in whole)
-            delete_unused_values(db)
+        """See `Store.delete`. The file shrinks."""
+        count = super().delete(condition)
         with self._failures():
             self._checkpointer.wait()
             _give_back(self._connected())
@@ -432,34 +325,18 @@ class SqliteStore(Store):
 
     def cull(self, limits: HistoryOptions, now_s: float) -> int:
         """See `Store.cull`. The file shrinks, unless version 1 of the tables created it."""
-        with self._failures():
-            bytes_max = math.inf if limits.bytes_max is None else limits.bytes_max
-            is_full = bytes_used(self._connected()) > bytes_max
+        with self._tables() as tables:
+            is_full = self._pruning.size(tables) > (limits.bytes_max or math.inf)
         if is_full:
-            with self._transaction() as db:
-                delete_unused_functions(db)
-                delete_unused_values(db, shared_values.SEARCHED_BYTES_MIN)
-        with self._failures():
-            rows, keeps_rows = self._culling.doomed(self._connected(), limits, now_s)
-        count = sum(rows.values())
-        if rows:
-            with self._transaction() as db:
-                values = [(rowid,) for rowid in rows] if keeps_rows else [*rows.items()]
-                for statement in _DELETE_DATA if keeps_rows else (_SPLIT, _DELETE):
-                    db.executemany(statement, values)
+            with self._tables(writes=True) as tables:
+                delete_unused_functions(tables)
+                tables.delete_unused_values(shared_values.SEARCHED_BYTES_MIN)
+        count = super().cull(limits, now_s)
+        if count or is_full:
             with self._failures():
-                db = self._connected()
-                self._culling.forgot(db, 0 if keeps_rows else count)
-        if rows or is_full:
-            with self._failures():
-                db = self._connected()
                 # As a script, because `execute` would stop after the first page.
-                db.executescript(f"PRAGMA incremental_vacuum({VACUUM_PAGES})")
+                self._connected().executescript(f"PRAGMA incremental_vacuum({VACUUM_PAGES})")
         return count
-
-
-def _execute(db: sqlite3.Connection, statement: str, *values: object) -> list[Row]:
-    return db.execute(statement, values).fetchall()
 
 
 def _limit_log(db: sqlite3.Connection, nbytes: int) -> None:

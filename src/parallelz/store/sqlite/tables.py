@@ -1,0 +1,232 @@
+"""The dialect of SQLite: how its tables are written, and how values are compared."""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from collections.abc import Iterable, Sequence
+from itertools import groupby
+from operator import itemgetter
+from typing import Any
+
+from parallelz.ids import SessionId, TaskId
+from parallelz.store.interface import ITEM_KEYS
+from parallelz.store.query import KEYS, ORDERINGS, Compare, Condition, Kind, column, compiled
+from parallelz.store.rows import (
+    COLUMNS,
+    DATA_COLUMNS,
+    END_COLUMNS,
+    PENDING,
+    RESTORED_KEYS,
+    Row,
+    TableRows,
+    legible,
+)
+from parallelz.store.slices import ROW_COLUMNS, SHARED_COLUMNS, SLICE_COLUMNS, Part
+from parallelz.store.tables import Tables
+from parallelz.store.tags import is_tag, name_of
+
+ROW_PAYLOAD_BYTES_MAX = 8 * 1024  # larger payloads are in a separate table
+
+_LARGE_PARTS = {"payload": 0, "data": 1}
+_RENEW_FUNCTION = (  # so that the functions are in the order in which they came last
+    "UPDATE functions SET rowid = (SELECT max(rowid) + 1 FROM functions) WHERE digest = ?"
+)
+_END_PENDING = (
+    f"DO UPDATE SET {', '.join(f'{name} = excluded.{name}' for name in END_COLUMNS)}"
+    f" WHERE status = '{PENDING}' AND excluded.status <> '{PENDING}'"
+)
+# The first values are kept. The row shows whether its payload is in the other table.
+_PUT_LARGE = (
+    "INSERT OR IGNORE INTO payloads SELECT msg_id, {part}, ?, ? FROM task_rows"
+    " WHERE {name}_bytes = ? AND msg_id = ? AND {name} IS NULL"
+)
+_HAS_LARGE = """EXISTS (SELECT 1 FROM payloads AS p
+    WHERE p.msg_id = tasks.msg_id AND p.part = {:d} AND typeof(p.data) != 'null')"""
+_PUT_ROW = (
+    f"INSERT INTO task_rows (rowid, {', '.join(ROW_COLUMNS)})"
+    f" VALUES (?{', ?' * len(ROW_COLUMNS)})"
+)
+_PUT_SLICE = (
+    f"INSERT INTO slices (msg_id, client, {', '.join(SLICE_COLUMNS)})"
+    f" VALUES (?, ?{', ?' * len(SLICE_COLUMNS)})"
+)
+_NEAR = (
+    "SELECT first, count, task_rows.rowid, status FROM slices JOIN task_rows USING (msg_id)"
+    " WHERE client = ? AND first BETWEEN ? AND ? ORDER BY first"
+)
+_READ = (
+    f"SELECT {', '.join(SHARED_COLUMNS)}, range_start, range_step, items, arguments, NULL"
+    " FROM task_rows JOIN slices USING (msg_id) WHERE task_rows.rowid = ?"
+)
+_ANY_ROW = "SELECT 1 FROM task_rows WHERE msg_id BETWEEN ? AND ? AND length(msg_id) = ? LIMIT 1"
+_PENDING = f"""
+SELECT number, NULL, NULL, NULL, NULL, {", ".join(RESTORED_KEYS)} FROM single_records
+    WHERE run = ?1 AND status = '{PENDING}' AND number > ?2
+UNION ALL SELECT task_rows.rowid, range_start, range_step, items, arguments,
+    {", ".join(RESTORED_KEYS)} FROM task_rows CROSS JOIN slices USING (msg_id)
+    WHERE run = ?1 AND status = '{PENDING}' AND task_rows.rowid > ?2 ORDER BY 1
+"""
+_IDS = "SELECT msg_id FROM task_rows WHERE rowid IN ({rowids})"
+
+
+class SqliteTables(Tables):
+    """The tables of an SQLite database, for a run."""
+
+    NEXT_ROWID = (
+        "coalesce((SELECT rowid + coalesce(count, 1) FROM task_rows"
+        " ORDER BY rowid DESC LIMIT 1), 1)"
+    )
+    NEXT_PAGE = "SELECT min(rowid) FROM task_rows WHERE rowid >= ?1 + ?3 AND rowid < ?2"
+    SORTED_PART = "{}"
+    SPLIT = "DELETE FROM slices WHERE msg_id = (SELECT msg_id FROM task_rows WHERE rowid = ?)"
+    DELETE_DATA = (
+        f"DELETE FROM payloads WHERE msg_id IN ({_IDS})",
+        f"UPDATE slices SET results = NULL, arguments = NULL WHERE msg_id IN ({_IDS})",
+        f"UPDATE task_rows SET {', '.join(f'{name} = NULL' for name in DATA_COLUMNS)}"
+        " WHERE rowid IN ({rowids})",
+    )
+
+    def __init__(self, db: sqlite3.Connection, run: int = 0) -> None:
+        self.run = run
+        self._db = db
+        self._next_rowid = 0  # 0: unknown
+
+    def execute(self, statement: str, *values: object) -> sqlite3.Cursor:
+        """See `Tables.execute`."""
+        return self._db.execute(statement, values)
+
+    def put_each(self, statement: str, rows: Sequence[Row]) -> None:
+        """See `Tables.put_each`."""
+        if rows:
+            self._db.executemany(statement, rows)
+
+    def pending(self, after: int) -> Iterable[Row]:
+        """See `Tables.pending`."""
+        return self.execute(_PENDING, self.run, after)
+
+    def slices_between(self, client: SessionId, first: int, last: int) -> Iterable[Row]:
+        """See `Tables.slices_between`."""
+        return self._db.execute(_NEAR, (client, first, last))
+
+    def has_row(self, first: TaskId, last: TaskId) -> bool:
+        """See `Tables.has_row`."""
+        return bool(self._db.execute(_ANY_ROW, (first, last, len(first))).fetchone())
+
+    def reserve(self, count: int) -> int:
+        """See `Tables.reserve`."""
+        if not self._next_rowid:
+            self._next_rowid = self.number(f"SELECT {self.NEXT_ROWID}")
+        self._next_rowid += count
+        return self._next_rowid - count
+
+    def take(self, rowid: int) -> Row:
+        """See `Tables.take`."""
+        row: Row = self._db.execute(_READ, [rowid]).fetchone()
+        self.reserve(0)  # now, because the rowids of this slice will look free
+        self._db.execute("DELETE FROM task_rows WHERE rowid = ?", [rowid])
+        return row
+
+    def put_parts(self, parts: Sequence[Part]) -> None:
+        """See `Tables.put_parts`."""
+        self._db.executemany(_PUT_ROW, [(part.rowid, *part.row()) for part in parts])
+        slices = (part for part in parts if not part.is_alone)
+        self._db.executemany(_PUT_SLICE, [(p.task_id, p.client, *p.details()) for p in slices])
+        self._next_rowid = 0
+
+    def put_rows(self, batch: TableRows) -> None:
+        """See `Tables.put_rows`."""
+        self.put_each(_RENEW_FUNCTION, [(digest,) for digest in batch.functions])
+        super().put_rows(batch)
+
+    def put_tasks(self, rows: Sequence[Row]) -> None:
+        """See `Tables.put_tasks`. Large payloads are in their own table."""
+        columns = dict(zip(COLUMNS, zip(*rows, strict=True), strict=True))
+        large = {name: _taken_out(columns, name) for name in _LARGE_PARTS}
+        # Most tasks have no tags, dependencies or error. Passing NULL would double their cost.
+        nulls = (None,) * len(rows)
+        used = {name: each for name, each in columns.items() if each != nulls}
+        self._db.executemany(
+            f"INSERT INTO task_rows ({', '.join(used)}, run, rowid)"
+            f" VALUES ({'?, ' * len(used)}{self.run:d}, {self.NEXT_ROWID})"
+            f" ON CONFLICT (msg_id) {_END_PENDING}",
+            zip(*used.values(), strict=True),
+        )
+        for name, part in _LARGE_PARTS.items():
+            self.put_each(_PUT_LARGE.format(name=name, part=part), large[name])
+
+    def page(
+        self, condition: Condition, keys: Sequence[str], within: str
+    ) -> list[dict[str, object]]:
+        """See `Tables.page`. What the tasks of a slice share is read once."""
+        single, sliced, values = self.sources(condition, within)
+        columns = ", ".join(map(column, keys))
+        rows = self.execute(f"SELECT {columns} FROM {single}", *values)
+        records = [legible(dict(zip(keys, row, strict=True))) for row in rows]
+        items = self.execute(
+            f"SELECT stored_row, {', '.join(ITEM_KEYS)} FROM {sliced}", *values
+        )
+        for rowid, own in groupby(items, itemgetter(0)):
+            (row,) = self.execute(
+                f"SELECT {columns} FROM task_rows AS tasks WHERE rowid = ?", rowid
+            )
+            shared = legible(dict(zip(keys, row, strict=True)))
+            records.append(shared | {"items": [each[1:] for each in own]})
+        return records
+
+    def compare(self, condition: Compare, values: list[object]) -> str:
+        """See `Tables.compare`."""
+        key, name, value = condition
+
+        def operand() -> str:
+            if not is_tag(key):
+                return column(key)
+            values.append(f'$."{name_of(key)}"')
+            return "json_extract(CAST(tags AS TEXT), ?)"
+
+        if name == "$eq":
+            sql = f"({operand()} IS ?)"
+            values.append(value)
+            if key in _LARGE_PARTS:  # $exists, which must not read a large value
+                return (
+                    f"(CASE WHEN {_HAS_LARGE.format(_LARGE_PARTS[key])} THEN 0 ELSE {sql} END)"
+                )
+            return sql
+        if isinstance(value, tuple):
+            is_missing = f"{operand()} IS NULL OR " if None in value else ""
+            sql = f"({is_missing}{operand()} IS NOT NULL AND {operand()} IN "
+            present = [each for each in value if each is not None]
+            if is_tag(key) or KEYS[key] is Kind.TEXT:
+                # One parameter for all, because there may be more than a statement accepts.
+                values.append(json.dumps(present))
+                return f"{sql}(SELECT value FROM json_each(?)))"
+            values += present
+            return f"{sql}({', '.join('?' * len(present))}))"
+        kinds = "'text'" if isinstance(value, str) else "'integer', 'real'"
+        symbol = "REGEXP" if name == "$regex" else ORDERINGS[name]
+        sql = f"(typeof({operand()}) IN ({kinds}) AND {operand()} {symbol} ?)"
+        values.append(value)
+        return sql
+
+
+def add_functions(db: sqlite3.Connection) -> None:
+    """Add the functions that queries use, which SQLite lacks."""
+    db.create_function("regexp", 2, _regexp, deterministic=True)
+
+
+def _regexp(pattern: str, value: object) -> bool:
+    return value is not None and compiled(pattern).search(str(value)) is not None
+
+
+def _taken_out(columns: dict[str, Any], name: str) -> list[Row]:
+    """Remove the large values from a column and from that of its frames; see `_PUT_LARGE`."""
+    place = COLUMNS.index(name)
+    names = COLUMNS[place : place + 3]
+    data, frames, sizes = (list(columns[each]) for each in names)
+    large: list[Row] = []
+    for at in [at for at, size in enumerate(sizes) if size and size > ROW_PAYLOAD_BYTES_MAX]:
+        if data[at] is not None:  # otherwise only its size was recorded
+            large.append((data[at], frames[at], sizes[at], columns["msg_id"][at]))
+            data[at] = frames[at] = None
+    columns.update(zip(names, (tuple(data), tuple(frames)), strict=False))
+    return large
