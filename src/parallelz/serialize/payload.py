@@ -57,7 +57,7 @@ from parallelz.serialize.reducers.dill_fallback import dump_with_dill
 from parallelz.serialize.reducers.shared import is_handle
 from parallelz.serialize.reducers.table import RUN_PATH, reducers, serializers
 from parallelz.serialize.reducers.unsendable import sharing_advice
-from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.signal_errors import has_dumped, pass_on_signal_error
 
 T = TypeVar("T")
 
@@ -177,7 +177,7 @@ def dump(
         ``(kind, args, kwargs)``.
     """
     if type(obj) in SIMPLE_TYPES and not serializers:
-        return _dump_simple(obj)
+        return lay_out(pickle.dumps(obj, 5), ())
     buffers: list[pickle.PickleBuffer] = []
     found = _survey((obj,), _SEARCHED_DEPTH)
     links = [*links, *raw_links(obj)] if found & _RAW else links
@@ -206,8 +206,6 @@ def dump(
             if otherwise is None:
                 raise _explained(obj, error) from error
             stream = otherwise
-    if not buffers and len(stream) < INLINE_BYTES_MAX:
-        return Payload(stream, ())
     return lay_out(stream, buffers)
 
 
@@ -234,11 +232,6 @@ def dump_small(obj: object) -> bytes | None:
         if len(stream) < INLINE_BYTES_MAX:
             return stream
     return None
-
-
-def _dump_simple(obj: object) -> Payload:
-    stream = pickle.dumps(obj, 5)
-    return Payload(stream, ()) if len(stream) < INLINE_BYTES_MAX else lay_out(stream, ())
 
 
 def load(data: bytes, frames: Sequence[Buffer] = (), *, are_ours: bool = False) -> object:
@@ -360,6 +353,8 @@ def _block(stream: bytes, views: Sequence[memoryview], large_bytes: int) -> list
 
 def lay_out(stream: bytes, buffers: Sequence[pickle.PickleBuffer]) -> Payload:
     """Return the payload for a pickle and its buffers."""
+    if not buffers and len(stream) < INLINE_BYTES_MAX:
+        return Payload(stream, ())
     views = [buffer.raw() for buffer in buffers]
     large = [view for view in views if view.nbytes >= INLINE_BYTES_MAX]
     if len(large) < len(views) or not all(view.readonly for view in large):
@@ -412,26 +407,23 @@ def _dump_by_value(
     links: Sequence[Link] = (),
     memo: Memo | None = None,
 ) -> bytes:
-    def reduce_class(kind: type) -> object:
-        if classes is not None and (known := classes.get(id(kind))) is not None:
-            return (_class_of, (known.id, known.digest))
+    def refer(kind: type) -> object:
         # A function and the classes that it uses may refer to the same objects.
         is_with_code = share is not None or pickler.has_functions  # noqa: F821 - it is deleted later
+        if classes is not None and (id(kind) in classes or not is_with_code):
+            return reduce_class(kind, classes)
         pickled = None if is_with_code else _classes.find(kind)
-        if pickled is None or classes is None:
-            return None if pickled is None else (_class_of, tuple(pickled))
-        classes[id(kind)] = pickled
-        return (_class_of, (pickled.id, pickled.digest))
+        return None if pickled is None else (_class_of, tuple(pickled))
 
     file = io.BytesIO()
-    pickler = ByValuePickler(file, buffers.append, share, reduce_class)
+    pickler = ByValuePickler(file, buffers.append, share, refer)
     try:
         stream = _dump(pickler, file, obj, links, memo)
         shared = classes and members_of_classes(classes)
         if not shared or shared.isdisjoint(pickler.memo.copy()):
             return stream
     finally:
-        # It and `reduce_class` refer to each other, and would keep large data for a while.
+        # It and `refer` form a cycle, which would keep large data for a while.
         del pickler
     # The object overlaps what its class refers to, so they must be in one pickle.
     buffers.clear()
@@ -448,10 +440,7 @@ def _dump_class(kind: type) -> bytes | None:
     """Pickle a class with everything to which it refers, unless that fails or is large."""
     file = io.BytesIO()
     buffers: list[pickle.PickleBuffer] = []
-    try:
-        ByValuePickler(file, buffers.append).dump(kind)
-    except Exception as error:  # noqa: BLE001 - the user's own __reduce__ may raise anything
-        pass_on_signal_error(error)
+    if not has_dumped(ByValuePickler(file, buffers.append), kind):
         return None
     pickled = lay_out(file.getvalue(), buffers)
     return None if pickled.buffers else pickled.data

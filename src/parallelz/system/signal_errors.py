@@ -6,6 +6,7 @@ exception. Code that wraps exceptions, or falls back after one, must re-raise it
 
 from __future__ import annotations
 
+import pickle
 import signal
 from _signal import getsignal  # type: ignore[import-not-found]
 
@@ -38,3 +39,13 @@ def pass_on_signal_error(error: BaseException) -> None:
         if trace.tb_frame.f_code in codes:
             raise error
         trace = trace.tb_next
+
+
+def has_dumped(pickler: pickle.Pickler, obj: object) -> bool:
+    """Pickle an object; return False if that fails, as the user's own code may in any way."""
+    try:
+        pickler.dump(obj)
+    except Exception as error:  # noqa: BLE001 - see above
+        pass_on_signal_error(error)
+        return False
+    return True

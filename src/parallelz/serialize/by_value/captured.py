@@ -6,9 +6,7 @@ partial. Each task gets its own copy of these, but not of global values and clas
 
 from __future__ import annotations
 
-from types import (
-    FunctionType,
-)
+from types import FunctionType
 
 from parallelz.serialize.by_value.pickler import DataPickler, SizeCounter
 from parallelz.serialize.by_value.walk import walk
@@ -17,7 +15,7 @@ from parallelz.serialize.inspection import is_sent_by_value
 from parallelz.serialize.mutable_members import Members, Memo, is_mutable, members_in
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.table import by_name
-from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.signal_errors import has_dumped
 
 
 class Survey:
@@ -37,11 +35,7 @@ class Survey:
     def code_in(self, data: object) -> list[object]:
         """Read an object; return the by-value code in it that was not seen before."""
         count = len(self._pickler.outside)
-        try:
-            self._pickler.dump(data)
-        except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
-            pass_on_signal_error(error)
-            self.is_complete = False
+        self.is_complete &= has_dumped(self._pickler, data)
         return self._pickler.outside[count:]
 
     def members(self) -> Members:

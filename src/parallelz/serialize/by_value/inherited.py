@@ -45,7 +45,7 @@ from parallelz.serialize.reducers.sentinels import name_of
 from parallelz.serialize.reducers.shared import Descriptor, heirs, home_of_handles, is_handle
 from parallelz.serialize.reducers.table import MAIN_MODULES, reducers
 from parallelz.system.forks import closed_in_workers, fork_program, wait_for
-from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.signal_errors import has_dumped, pass_on_signal_error
 
 _CODE = (FunctionType, CACHED, type)
 
@@ -93,10 +93,7 @@ def read(value: object) -> Reading:
 
     pickler = _Pickler(SimpleNamespace(write=add), 5, buffer_callback=add)
     pickler.reducer_override = reduce  # type: ignore[method-assign,assignment]
-    try:
-        pickler.dump(value)
-    except Exception as error:  # noqa: BLE001 - such as a RecursionError
-        pass_on_signal_error(error)
+    if not has_dumped(pickler, value):  # such as for a RecursionError
         checksum = 0
     return Reading(checksum, pickler.memo.copy(), code)
 

@@ -82,7 +82,7 @@ from parallelz.serialize.reducers.table import (
     reducers,
 )
 from parallelz.serialize.reducers.unsendable import reduce_unsendable, reduce_unsendable_method
-from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.signal_errors import has_dumped, pass_on_signal_error
 
 VALUE_BYTES_MAX = 1024 * 1024
 """A larger global value, pickled, is sent once and separately from its functions."""
@@ -423,10 +423,7 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
             if self._needed is not None and unsent - self._needed:
                 pickler = _Isolated(file := io.BytesIO(), lambda _: True)
                 pickler._reducers = self._reducers
-                try:
-                    pickler.dump(annotation)
-                except Exception as error:  # noqa: BLE001 - as in `_portable`
-                    pass_on_signal_error(error)
+                if not has_dumped(pickler, annotation):
                     return found.substitute
                 found = _Optional(file.getvalue(), (), found.substitute)
                 self._isolated[id(annotation)] = (annotation, found)
@@ -442,15 +439,13 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         substitute = as_text(annotation) if substitute is None else substitute
         file = io.BytesIO()
         pickler = DataPickler(file, lambda _: True)  # with its buffers inside
-        try:
-            pickler.dump(annotation)
-            if pickler.outside:
-                self._trial = self._trial or _Trial(self._reducers)
-                self._trial.dump(pickler.outside[:])
-        except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
-            pass_on_signal_error(error)
-            self._trial = None
+        if not has_dumped(pickler, annotation):
             return substitute
+        if pickler.outside:
+            self._trial = self._trial or _Trial(self._reducers)
+            if not has_dumped(self._trial, pickler.outside[:]):
+                self._trial = None
+                return substitute
         return _Optional(file.getvalue(), pickler.outside, substitute)
 
 
@@ -495,14 +490,11 @@ class _Optional(NamedTuple):
 
 
 def _load_annotation(pickled: bytes, outside: Sequence[object], substitute: object) -> object:
-    outsides.append(outside)
     try:
-        return pickle.loads(pickled)
+        return loaded_with(outside, pickle.loads, pickled)
     except Exception as error:  # noqa: BLE001 - importing may raise anything
         pass_on_signal_error(error)
         return substitute
-    finally:
-        outsides.pop()
 
 
 class _StateProbe(ByValuePickler):
@@ -531,10 +523,7 @@ class _StateProbe(ByValuePickler):
 def digest_of_state(state: object) -> Digest:
     """Return a digest of functions, or of a class's state as cloudpickle has found it."""
     scale = SizeCounter(keeps=True)
-    try:
-        _StateProbe(scale).dump(state)
-    except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
-        pass_on_signal_error(error)
+    has_dumped(_StateProbe(scale), state)
     return scale.digest()
 
 
@@ -698,7 +687,7 @@ class DataPickler(ByValuePickler):
     Attributes
     ----------
     outside
-        The objects that were left out. The receiver must put them into `outsides`.
+        The objects that were left out. The receiver must pass them to `loaded_with`.
     """
 
     def __init__(
@@ -730,6 +719,15 @@ outsides: list[Sequence[object]] = []
 """The objects left out of the values being unpickled. Global, because pickle calls us."""
 
 
+def loaded_with(outside: Sequence[object], load: Callable[..., Any], *args: object) -> Any:  # noqa: ANN401
+    """Unpickle what a `DataPickler` has written, given the objects that it has left out."""
+    outsides.append(outside)
+    try:
+        return load(*args)
+    finally:
+        outsides.pop()
+
+
 def _outside(number: int) -> object:
     return outsides[-1][number]
 
@@ -743,7 +741,8 @@ def dump_linked(
     the stack, and then the memo is told that they are the objects themselves.
     """
     try:
-        _dump_stand_ins(pickler, file, links)
+        if links:
+            _dump_stand_ins(pickler, file, links)
         pickler.dump(obj)
     except BaseException:
         pickler.clear_memo()  # or the traceback keeps buffers, and no bytearray can be resized
@@ -751,18 +750,17 @@ def dump_linked(
 
 
 def _dump_stand_ins(pickler: pickle.Pickler, file: io.BytesIO, links: Sequence[Link]) -> None:
-    if links:
-        first = {id(each): (each, stand_in) for each, stand_in in reversed(links)}
-        pickler.dump([stand_in for _, stand_in in reversed(first.values())])
-        file.seek(-len(pickle.STOP), io.SEEK_CUR)
-        file.write(pickle.POP)
-        memo = pickler.memo.copy()
-        for key, (each, stand_in) in first.items():
-            number, _ = memo.pop(id(stand_in))
-            if key in memo:  # the size of the memo is the next number, so it must not shrink
-                memo[id(stand_in)] = (memo[key][0], stand_in)
-            memo[key] = (number, each)
-        pickler.memo = memo
+    first = {id(each): (each, stand_in) for each, stand_in in reversed(links)}
+    pickler.dump([stand_in for _, stand_in in reversed(first.values())])
+    file.seek(-len(pickle.STOP), io.SEEK_CUR)
+    file.write(pickle.POP)
+    memo = pickler.memo.copy()
+    for key, (each, stand_in) in first.items():
+        number, _ = memo.pop(id(stand_in))
+        if key in memo:  # the size of the memo is the next number, so it must not shrink
+            memo[id(stand_in)] = (memo[key][0], stand_in)
+        memo[key] = (number, each)
+    pickler.memo = memo
 
 
 def _data_to_send(value: object, share: Share | None, *, is_of_main: bool) -> object:

@@ -11,10 +11,11 @@ from __future__ import annotations
 import sys
 from collections import OrderedDict
 from collections.abc import Callable, Set
+from dataclasses import dataclass
 from functools import partial
 from inspect import CO_COROUTINE
+from operator import is_
 from types import FunctionType, MethodType, ModuleType
-from typing import NamedTuple
 
 from cloudpickle import list_registry_pickle_by_value
 
@@ -58,7 +59,6 @@ from parallelz.serialize.lint.module_values import (
 )
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.bundles import NO_MODULES, Modules
-from parallelz.serialize.mutable_members import Members
 from parallelz.serialize.namespace.variables import COPY, SentTogether, SentVariables, Variable
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.reducers.annotations import evaluated
@@ -97,9 +97,9 @@ class DefinitionCache:
         self._define_value = define_value
         self.variables = SentVariables(owner)
         # By the id of the code, or of the function itself if it is pickled by name.
-        self._kept: OrderedDict[int, _ByValue | _ByName] = OrderedDict()
+        self._kept: OrderedDict[int, _Kept] = OrderedDict()
         self._kept_bytes = 0
-        self._objects: LRU[tuple[int, ...], _CachedCallable] = LRU(_OBJECTS_MAX)
+        self._objects: LRU[tuple[int, ...], _Kept] = LRU(_OBJECTS_MAX)
         self._user_modules = user_modules.current()
         self._latest_ids: tuple[object, Set[int]] = (None, set())  # see `ids_reached_by`
         self._run_on_engines: set[FunctionName] = set()
@@ -113,21 +113,19 @@ class DefinitionCache:
         """
         if user_modules.current() is not self._user_modules:
             return None
+        kept = self._kept_for(function)
+        return kept.definition if kept is not None and kept.is_unchanged() else None
+
+    def _kept_for(self, function: object) -> _Kept | None:
         if type(function) is not FunctionType:
-            held = self._objects.get(_key_of(function))
-            return held.definition if held is not None and held.is_unchanged() else None
+            return self._objects.get(_key_of(function))
         kept = self._kept.get(id(function.__code__)) or self._kept.get(id(function))
-        return kept.definition if kept is not None and kept.is_valid_for(function) else None
+        return kept if kept is not None and kept.is_for(function) else None
 
     def ids_reached_by(self, function: object) -> Set[int]:
         """Return at least the ids of a function's members, just after its definition."""
-        kept: _ByValue | _ByName | _CachedCallable | None
-        if type(function) is FunctionType:
-            kept = self._kept.get(id(function.__code__)) or self._kept.get(id(function))
-            if kept is not None and kept.is_for(function):
-                return kept.members.keys()
-        elif (kept := self._objects.get(_key_of(function))) is not None:
-            return kept.snapshot.members.keys()
+        if (kept := self._kept_for(function)) is not None:
+            return set() if kept.snapshot is None else kept.snapshot.members.keys()
         key, ids = self._latest_ids
         return ids if key == _key_of(function) else members_of(function).keys()
 
@@ -163,7 +161,7 @@ class DefinitionCache:
             definition = self.with_modules(
                 named_definition(function.__module__, function.__qualname__)
             )
-            self._keep(id(function), _ByName(function, constants, definition))
+            self._keep(id(function), _Kept(definition, _by_name(function), constants))
             return definition
         # First, because another thread may change something now.
         snapshot = Snapshot(function, _SNAPSHOT_BYTES_MAX)
@@ -172,7 +170,7 @@ class DefinitionCache:
         if user_modules.want(snapshot.imports):
             definition, variables = self._pickled(function)  # now including them
         if snapshot.is_complete and definition.payload.nbytes <= _CACHED_BYTES_MAX:
-            kept = _ByValue(function, snapshot, constants, variables, definition)
+            kept = _Kept(definition, _by_value(function), constants, snapshot, variables)
             self._keep(id(function.__code__), kept)
         return definition
 
@@ -196,7 +194,8 @@ class DefinitionCache:
         wrapped = copyable(function) if snapshot.is_complete else None
         definition, variables = self._pickled(function, wrapped)
         if snapshot.is_complete and definition.payload.nbytes <= _CACHED_BYTES_MAX:
-            kept = _CachedCallable(function, snapshot, constants, variables, definition)
+            # This keeps the object alive, so that its id is not reused.
+            kept = _Kept(definition, partial(is_, function), constants, snapshot, variables)
             self._objects.put(_key_of(function), kept)
         return definition
 
@@ -266,7 +265,7 @@ class DefinitionCache:
         if (before := self._kept.pop(key, None)) is not None:
             self._kept_bytes -= before.nbytes
 
-    def _keep(self, key: int, kept: _ByValue | _ByName) -> None:
+    def _keep(self, key: int, kept: _Kept) -> None:
         self._forget(key)
         self._kept_bytes += kept.nbytes
         self._kept[key] = kept
@@ -281,20 +280,6 @@ def _key_of(function: object) -> tuple[int, ...]:
     if type(function) is MethodType:
         return (id(function.__self__), id(function.__func__))
     return (id(function),)
-
-
-class _CachedCallable(NamedTuple):
-    """The definition of an object that can be called."""
-
-    function: object  # keeps it alive, so that its id is not reused
-    snapshot: Snapshot
-    constants: list[ModuleConstant]
-    variables: SentTogether
-    definition: Definition
-
-    def is_unchanged(self) -> bool:
-        is_same = self.snapshot.is_unchanged() and self.variables.are_latest()
-        return is_same and _are_unchanged(self.constants)
 
 
 def name_of(function: Callable[..., object] | Reference) -> str:
@@ -313,88 +298,68 @@ def name_of(function: Callable[..., object] | Reference) -> str:
     return f"{kind.__name__}.{name}"
 
 
-class _ByName:
-    """The definition of a function that can be imported."""
+@dataclass(slots=True)
+class _Kept:
+    """A definition, and everything that it was made of; by name, it has no snapshot."""
 
-    nbytes = 0  # not worth counting
+    definition: Definition
+    is_for: Callable[[FunctionType], bool]
+    constants: list[ModuleConstant]
+    snapshot: Snapshot | None = None
+    variables: SentTogether | None = None
 
-    def __init__(
-        self, function: FunctionType, constants: list[ModuleConstant], definition: Definition
-    ) -> None:
-        self.definition = definition
-        self._function = function
-        self._constants = constants
-        self._module = sys.modules[function.__module__]
-        self.members: Members = {}
+    @property
+    def nbytes(self) -> int:
+        parts = sum(part.payload.nbytes for part in self.definition.parts)
+        return 0 if self.snapshot is None else self.snapshot.nbytes + parts
 
-    def is_for(self, function: FunctionType) -> bool:
-        return function is self._function
+    def is_unchanged(self) -> bool:
+        """Return whether it is still valid; a new one warns of changed constants."""
+        return (
+            (self.snapshot is None or self.snapshot.is_unchanged())
+            and (self.variables is None or self.variables.are_latest())
+            and (not self.constants or all(each.is_unchanged() for each in self.constants))
+        )
 
-    def is_valid_for(self, function: FunctionType) -> bool:
-        if function is not self._function or not _are_unchanged(self._constants):
-            return False
+
+def _by_name(kept: FunctionType) -> Callable[[FunctionType], bool]:
+    """Return a test for a function that is this one, and can still be imported."""
+    module = sys.modules[kept.__module__]
+
+    def is_for(function: FunctionType) -> bool:
         is_unchanged = (
-            getattr(self._module, function.__qualname__, None) is function
-            and sys.modules.get(function.__module__) is self._module
+            getattr(module, kept.__qualname__, None) is kept
+            and sys.modules.get(kept.__module__) is module
             and not list_registry_pickle_by_value()
         )
-        return is_unchanged or is_importable(function)
+        return function is kept and (is_unchanged or is_importable(kept))
+
+    return is_for
 
 
-class _ByValue:
-    """The definition of a function by value, and everything that it was made of.
+def _by_value(kept: FunctionType) -> Callable[[FunctionType], bool]:
+    """Return a test for a function that has the same parts as this one has now.
 
     A function that is created repeatedly, such as a lambda in a loop, is a new object with the
-    same code. So this compares the parts of the function and not the function itself.
+    same code. The test keeps that code alive, so that its id is not reused.
     """
+    code, names, name = kept.__code__, kept.__globals__, (kept.__qualname__, kept.__module__)
+    own, annotations = own_parts(kept), dict(evaluated(kept))
+    is_by_choice = goes_by_value(kept.__module__)
 
-    def __init__(
-        self,
-        function: FunctionType,
-        snapshot: Snapshot,
-        constants: list[ModuleConstant],
-        variables: SentTogether,
-        definition: Definition,
-    ) -> None:
-        self.definition = definition
-        self.nbytes = snapshot.nbytes + sum(part.payload.nbytes for part in definition.parts)
-        self._variables = variables
-        self._code = function.__code__  # keeps it alive, so that its id is not reused
-        self._globals = function.__globals__
-        self._name = (function.__qualname__, function.__module__)
-        self._own = own_parts(function)
-        self._annotations = dict(evaluated(function))
-        self._snapshot = snapshot
-        self.members = snapshot.members
-        self._constants = constants
-        self._is_by_choice = goes_by_value(function.__module__)
-
-    def is_for(self, function: FunctionType) -> bool:
+    def is_for(function: FunctionType) -> bool:
         if (
-            function.__code__ is not self._code
-            or function.__globals__ is not self._globals
-            or (function.__qualname__, function.__module__) != self._name
-            or (self._is_by_choice and not goes_by_value(function.__module__))
+            function.__code__ is not code
+            or function.__globals__ is not names
+            or (function.__qualname__, function.__module__) != name
+            or (is_by_choice and not goes_by_value(function.__module__))
         ):
             return False
         try:  # by equality, because each ``list[int]`` is a new object
-            if evaluated(function) != self._annotations:
+            if evaluated(function) != annotations:
                 return False
         except (TypeError, ValueError, RuntimeError):  # they have arrays
             return False
-        if self._own or has_own_parts(function):
-            return are_same(own_parts(function), self._own)
-        return True
+        return not (own or has_own_parts(function)) or are_same(own_parts(function), own)
 
-    def is_valid_for(self, function: FunctionType) -> bool:
-        return (
-            self.is_for(function)
-            and self._snapshot.is_unchanged()
-            and self._variables.are_latest()
-            and _are_unchanged(self._constants)
-        )
-
-
-def _are_unchanged(constants: list[ModuleConstant]) -> bool:
-    """Return whether the program has not assigned to these since; if so, it is warned."""
-    return not constants or all(each.is_unchanged() for each in constants)
+    return is_for

@@ -35,7 +35,7 @@ from parallelz.protocol.known_definitions import KnownDefinitions
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.captured import data_carried_by, may_change, members_of
 from parallelz.serialize.by_value.class_cache import BroughtClass, PickledClass, bring
-from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX, DataPickler, outsides
+from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX, DataPickler, loaded_with
 from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.by_value.writers import writers_among
 from parallelz.serialize.bytecode import facts_of
@@ -53,7 +53,7 @@ from parallelz.serialize.namespace.variables import COPY, Variable
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.references import Reference
-from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.signal_errors import has_dumped
 
 _BYTES_MAX = 128 * 1024  # larger objects are not worth sending twice
 
@@ -488,11 +488,7 @@ class Copyable:
 
     def copy(self) -> object:
         """Return the object as it was sent."""
-        outsides.append(self._code)
-        try:
-            return payload.load(*self._pickled)
-        finally:
-            outsides.pop()
+        return loaded_with(self._code, payload.load, *self._pickled)
 
 
 def copyable(function: object) -> Copyable | None:
@@ -502,10 +498,7 @@ def copyable(function: object) -> Copyable | None:
     file = io.BytesIO()
     buffers: list[pickle.PickleBuffer] = []
     pickler = DataPickler(file, buffers.append)
-    try:
-        pickler.dump(function)
-    except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
-        pass_on_signal_error(error)
+    if not has_dumped(pickler, function):
         return None
     pickled = payload.lay_out(file.getvalue(), buffers)
     if not pickler.outside or pickled.nbytes > _BYTES_MAX:

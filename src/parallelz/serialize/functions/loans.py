@@ -26,7 +26,7 @@ from parallelz.serialize.mutable_members import Members, overlap
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.payload import JOINT, Call, Payload
 from parallelz.serialize.reducers.table import made_by
-from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.signal_errors import has_dumped
 
 RATIO_MIN = 16
 """A loan pays off for this many tasks, if it has this many times the members of each."""
@@ -109,10 +109,4 @@ def _borrow(key: bytes, load: Callable[[], Any], numbers: Sequence[int]) -> list
 
 def _digest_of(members: list[object]) -> Digest | None:
     scale = SizeCounter(keeps=True)
-    pickler = DataPickler(scale, scale.add_buffer)
-    try:
-        pickler.dump(members)
-    except Exception as error:  # noqa: BLE001 - a task may have put anything there
-        pass_on_signal_error(error)
-        return None
-    return scale.digest()
+    return scale.digest() if has_dumped(DataPickler(scale, scale.add_buffer), members) else None

@@ -32,6 +32,7 @@ from parallelz.serialize.by_value.pickler import (
     Link,
     digest_of_state,
     dump_linked,
+    loaded_with,
     outsides,
 )
 from parallelz.serialize.by_value.writers import (
@@ -416,11 +417,7 @@ def _variable(
         else Variable(version, None)
     )
     if variable.members is None:
-        outsides.append(outside)
-        try:
-            loaded = load()
-        finally:
-            outsides.pop()
+        loaded = loaded_with(outside, load)
         variable.value = loaded.value if is_fixed else with_fixed_arrays(loaded.value, 1)
         variable.members, variable.needs = loaded.members, loaded.needs
     return variable

@@ -28,6 +28,7 @@ COPY = "copy"
 """The version of a value of which each task gets its own copy."""
 
 
+@dataclass(eq=False, repr=False)
 class Variable:
     """The value of a global variable, and its version.
 
@@ -38,17 +39,10 @@ class Variable:
         this one has links, which it keeps alive; see `serialize.functions.object_graph`.
     """
 
-    def __init__(
-        self,
-        version: str,
-        value: object,
-        members: Sequence[object] | None = None,
-        needs: Sequence[object] = (),
-    ) -> None:
-        self.version = version
-        self.value = value
-        self.members = members
-        self.needs = needs
+    version: str
+    value: object
+    members: Sequence[object] | None = None
+    needs: Sequence[object] = ()
 
 
 def plain(values: Mapping[str, object]) -> dict[str, object]:
