@@ -18,6 +18,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from helpers_controller import TIMEOUT_S, RawPeer
+from helpers_store import whole
 
 from parallelz.controller.controller import Controller
 from parallelz.controller.history.recording import Recording
@@ -137,7 +138,7 @@ def test_all_is_written_when_the_controller_ends_and_ctrl_c_does_not_matter(
     assert recorder.returncode == 0
     with closing(SqliteStore(tmp_path / "db")) as store:
         assert store.history() == [first, last]
-        (record,) = store.result([last])
+        (record,) = whole(store, [last])
         assert (record["status"], record["data"]) == ("ok", b"result")
 
 

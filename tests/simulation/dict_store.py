@@ -6,6 +6,7 @@ The simulation uses it, too.
 from __future__ import annotations
 
 import math
+from collections import namedtuple
 from collections.abc import Callable, Sequence
 
 import msgspec
@@ -24,6 +25,7 @@ from parallelz.store.interface import (
 from parallelz.store.pruning import CULL_COUNT_MAX
 from parallelz.store.query import Condition
 from parallelz.store.record import Record
+from parallelz.store.restored import RestoredFunction, frames_in
 from parallelz.store.rows import (
     COLUMNS,
     DATA_COLUMNS,
@@ -32,8 +34,6 @@ from parallelz.store.rows import (
     RESTORED_KEYS,
     STATUS,
     TASK_BYTES,
-    EngineRow,
-    FunctionRow,
     Row,
     TableRows,
     ended_row,
@@ -52,6 +52,7 @@ _ENGINE_UUID = COLUMNS.index("engine_uuid")
 _PAYLOAD_BYTES = COLUMNS.index("payload_bytes")
 _ENAME = COLUMNS.index("ename")
 _PLACES = [COLUMNS.index(name) for name in SHARED_COLUMNS]
+EngineRow = namedtuple("EngineRow", "engine_uuid engine_id host pid changed cause info")
 _SIZED = (bytes, str)
 _decode_info = msgspec.msgpack.Decoder(EngineInfo).decode
 
@@ -70,7 +71,7 @@ class DictStore(Store):
         self._numbers: dict[str, int] = {}  # numbers of these, in that order
         self._next_number = 1
         self._engines: dict[str, tuple[EngineRow, str]] = {}  # with their runs
-        self._functions: dict[bytes, FunctionRow] = {}  # the latest last
+        self._functions: dict[bytes, Row] = {}  # the latest last
         self._absent: set[str] = set()  # clients that were not there to receive a result
 
     def begin_run(self, run: Run, now_s: float) -> int:
@@ -109,7 +110,7 @@ class DictStore(Store):
             row = orphan_row(task_id, end) if old is None else ended_row(old, end)
             self._put(task_id, row)
         for engine_uuid, engine in batch.engines.items():
-            self._engines[engine_uuid] = (engine, self._run.key)
+            self._engines[engine_uuid] = (EngineRow(*engine), self._run.key)
         self._absent.update(batch.absent)
         for digest, function in batch.functions.items():
             known = self._functions.pop(digest, None)
@@ -292,9 +293,10 @@ class DictStore(Store):
             self._drop(task_id)
         return len(doomed)
 
-    def functions(self, digests: Sequence[Digest]) -> list[FunctionRow]:
+    def functions(self, digests: Sequence[Digest]) -> list[RestoredFunction]:
         """See `Store.functions`."""
-        return [self._functions[digest] for digest in digests if digest in self._functions]
+        rows = [self._functions[digest] for digest in digests if digest in self._functions]
+        return [RestoredFunction(*row[:3], frames_in(row[3])) for row in rows]
 
     def close(self) -> None:
         """Forget everything."""

@@ -8,7 +8,7 @@ from typing import Any, get_args
 
 import msgspec
 import pytest
-from helpers_store import F, end, engine_record, submission, tid
+from helpers_store import F, end, engine_record, submission, tid, whole
 
 from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.messages import AskHistory, ErrorInfo, Question, Reply, TaskOptions
@@ -49,9 +49,9 @@ OPERATORS = ["$eq", "$ne", "$lt", "$lte", "$gt", "$gte"]
 def all_is_still_there(store: Store) -> Any:
     """Fill the store before the test, and find the same in it afterwards."""
     store.apply([engine_record(), FunctionRecord(F, "f", b"code"), submission(1), end(1)])
-    before = store.result([tid(1)])
+    before = whole(store, [tid(1)])
     yield
-    assert store.result([tid(1)]) == before
+    assert whole(store, [tid(1)]) == before
     assert store.engines()[1] == 1
     assert len(store.functions([F])) == 1
 
@@ -97,7 +97,7 @@ def test_values_are_only_compared(store: Store) -> None:
     for hostile in HOSTILE:
         assert store.query({"msg_id": hostile}) == []
         assert store.status([TaskId(hostile)]) == {}
-        assert store.result([TaskId(hostile)]) == []
+        assert whole(store, [TaskId(hostile)]) == []
         assert store.purge([TaskId(hostile)]) == 0
         assert store.purge(engine_uuids=[SessionId(hostile)]) == 0
         assert store.ends([TaskId(hostile)], 1000).ended == []

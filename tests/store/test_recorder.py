@@ -3,7 +3,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 import pytest
@@ -23,6 +23,7 @@ from simulation.dict_store import DictStore
 from parallelz.ids import Digest
 from parallelz.protocol.messages import (
     AskHistory,
+    Question,
     Reply,
     StoreRecords,
     StoreTrouble,
@@ -34,18 +35,12 @@ from parallelz.store.record import FunctionRecord, Record, encode
 from parallelz.store.recorder import RETRY_PERIOD_S, Answer, Recorder
 from parallelz.store.restored import (
     Ends,
-    FindEnds,
-    NameFunctions,
     Restored,
     RestoredFunction,
-    RestoreTasks,
 )
 from parallelz.store.sqlite.store import SqliteStore
 
 T = TypeVar("T")
-Question = Literal[
-    "query", "history", "runs", "result", "status", "purge", "functions", "ends", "restore"
-]
 
 
 class FailingStore(DictStore):
@@ -124,20 +119,20 @@ def test_every_question_has_its_answer(recorder: Recorder) -> None:
     assert answer(recorder, "query", query={"status": "ok"}, keys=["label"]) == [
         {"msg_id": tid(1), "label": ""}
     ]
-    assert answer(recorder, "query", order=["-submitted"], limit=1, keys=[]) == [
+    assert answer(recorder, "query", query={}, order=["-submitted"], limit=1, keys=[]) == [
         {"msg_id": tid(2)}
     ]
     assert answer(recorder, "history") == [tid(1), tid(2)]
-    assert answer(recorder, "result", task_ids=[tid(1)])[0]["data"] == b"result"
+    assert answer(recorder, "ends", task_ids=[tid(1)])["ended"][0]["data"] == b"result"
     assert answer(recorder, "status", task_ids=[tid(2), tid(3)]) == {tid(2): "pending"}
-    assert answer(recorder, "purge") == {"count": 1, "pending": []}
+    assert answer(recorder, "purge") == 1
 
 
 def test_a_large_answer_is_a_frame_of_its_own(recorder: Recorder) -> None:
     recorder.handle([told(submission(1), end(1, data=b"x" * 100_000))], 0.0)
-    ((reply, buffers),) = recorder.handle([ask("result", task_ids=[tid(1)])], 0.0)
+    ((reply, buffers),) = recorder.handle([ask("ends", task_ids=[tid(1)])], 0.0)
     assert reply == Reply(7, frame_count=1)
-    assert msgspec.msgpack.decode(buffers[0])[0]["data"] == b"x" * 100_000
+    assert msgspec.msgpack.decode(buffers[0])["ended"][0]["data"] == b"x" * 100_000
 
 
 def test_datetimes_survive_the_way(recorder: Recorder) -> None:
@@ -148,21 +143,21 @@ def test_datetimes_survive_the_way(recorder: Recorder) -> None:
     ]
 
 
-def test_nothing_is_purged_if_a_named_task_has_not_ended(recorder: Recorder) -> None:
+def test_a_task_that_has_not_ended_is_not_purged(recorder: Recorder) -> None:
     recorder.handle([told(submission(1), end(1), submission(2))], 0.0)
     ids = [tid(1), tid(2)]
-    assert answer(recorder, "purge", task_ids=ids) == {"count": 0, "pending": [tid(2)]}
+    assert answer(recorder, "purge", task_ids=[tid(2)]) == 0
     assert answer(recorder, "history") == ids
-    assert answer(recorder, "purge", engine_uuids=[E0]) == {"count": 1, "pending": []}
+    assert answer(recorder, "purge", engine_uuids=[E0]) == 1
 
 
 @pytest.mark.parametrize(
     ("message", "reason"),
     [
         (ask("query", query={"colour": 1}), "unknown key 'colour'"),
-        (ask("query", keys=["colour"]), "unknown key 'colour'"),
+        (ask("query", query={}, keys=["colour"]), "unknown key 'colour'"),
         (ask("query", colour=1), "unknown field `colour`"),
-        (ask("result"), "missing required field `task_ids`"),
+        (ask("ends"), "missing required field `task_ids`"),
         (AskHistory(7, "history", b"\xc1garbage"), "invalid"),
     ],
 )
@@ -192,7 +187,7 @@ def test_what_has_not_ended_is_told_page_by_page(recorder: Recorder) -> None:
         ],
         0.0,
     )
-    page = answered(recorder, "restore", RestoreTasks(bytes_max=1), Restored)
+    page = answered(recorder, "restore", {"bytes_max": 1}, Restored)
     (task,) = page.tasks
     assert (task.task_id, task.client, task.digest, task.submitted_s) == (tid(1), ME, F, 1.0)
     assert (task.options, task.engine_id) == (options, None)
@@ -200,7 +195,7 @@ def test_what_has_not_ended_is_told_page_by_page(recorder: Recorder) -> None:
     assert page.functions == [RestoredFunction(F, "f", b"code", [b"frame"])]
     assert [engine.session_id for engine in page.engines] == [E0]
     assert page.engine_count == 1
-    page = answered(recorder, "restore", RestoreTasks(after=page.next), Restored)
+    page = answered(recorder, "restore", {"after": page.next}, Restored)
     (task,) = page.tasks
     assert (task.task_id, task.engine_id, task.is_whole) == (tid(3), 5, False)
     assert (page.next, page.engines) == (0, [])
@@ -209,10 +204,10 @@ def test_what_has_not_ended_is_told_page_by_page(recorder: Recorder) -> None:
 def test_functions_and_ends_are_told(recorder: Recorder) -> None:
     recorder.handle([told(FunctionRecord(F, "f", b"code"), submission(1), submission(2))], 0.0)
     recorder.handle([told(end(1))], 0.0)
-    wanted = NameFunctions([F, Digest(b"?")])
+    wanted = {"digests": [F, Digest(b"?")]}
     functions = answered(recorder, "functions", wanted, list[RestoredFunction])
     assert functions == [RestoredFunction(F, "f", b"code", [])]
-    ends = answered(recorder, "ends", FindEnds([tid(1), tid(2), tid(3)]), Ends)
+    ends = answered(recorder, "ends", {"task_ids": [tid(1), tid(2), tid(3)]}, Ends)
     assert (ends.looked_up_count, ends.pending) == (3, [tid(2)])
     assert [record["data"] for record in ends.ended] == [b"result"]
 

@@ -13,6 +13,7 @@ from helpers_store import (
     map_submission,
     submission,
     tid,
+    whole,
 )
 
 from parallelz.ids import Digest, EngineId
@@ -36,8 +37,7 @@ from parallelz.store.record import (
     ended,
     ended_unclaimed,
 )
-from parallelz.store.restored import ended_from
-from parallelz.store.rows import FunctionRow
+from parallelz.store.restored import RestoredFunction, ended_from
 
 
 def ids(records: list[dict[str, object]]) -> list[object]:
@@ -129,7 +129,7 @@ def test_an_ended_task_has_both_halves(store: Store, is_one_batch: bool) -> None
 
 def test_a_result_has_all_keys_and_is_in_the_order_asked_for(store: Store) -> None:
     store.apply([submission(1), submission(2), end(2, data=b"r", buffers=(b"one", b"two"))])
-    second, first = store.result([tid(2), tid(7), tid(1)])
+    second, first = whole(store, [tid(2), tid(7), tid(1)])
     assert set(first) == set(KEYS)
     assert (second["data"], second["frames"]) == (
         b"r",
@@ -144,7 +144,7 @@ def test_a_result_has_all_keys_and_is_in_the_order_asked_for(store: Store) -> No
 def test_what_was_too_large_is_known_by_its_size(store: Store) -> None:
     size = 2 * 1024 * 1024
     store.apply([submission(1, data=b"a" * size), end(1, buffers=(b"r" * size,))])
-    (record,) = store.result([tid(1)])
+    (record,) = whole(store, [tid(1)])
     assert (record["payload"], record["payload_bytes"]) == (None, size)
     assert (record["data"], record["frames"], record["data_bytes"]) == (None, None, size + 6)
 
@@ -185,7 +185,7 @@ def test_payloads_of_any_size_are_found_and_go_with_their_task(
     }
     assert store.purge() == 1
     store.apply([submission(1, data=b"new")])
-    (again,) = store.result([tid(1)])
+    (again,) = whole(store, [tid(1)])
     assert (again["payload"], again["payload_frames"], again["data"]) == (b"new", None, None)
 
 
@@ -287,11 +287,11 @@ def test_a_task_that_never_ran_was_completed_when_it_ended(store: Store) -> None
 def test_records_may_come_again(store: Store) -> None:
     batch = [engine_record(), submission(1), submission(2), end(1)]
     store.apply(batch)
-    once = store.result([tid(1), tid(2)])
+    once = whole(store, [tid(1), tid(2)])
     store.apply(batch)
     store.apply([submission(1, name="other"), end(1, data=b"other")])
     store.apply([end(1, data=b"another")])
-    assert store.result([tid(1), tid(2)]) == once
+    assert whole(store, [tid(1), tid(2)]) == once
 
 
 def test_an_end_comes_through_even_if_its_submission_came_without_it_before(
@@ -364,7 +364,7 @@ def test_purging_by_engine(store: Store) -> None:
 def test_definitions_of_functions_are_kept(store: Store) -> None:
     store.apply([FunctionRecord(F, "f", b"code", b""), FunctionRecord(F, "f", b"other")])
     store.apply([FunctionRecord(F, "f", b"other")])
-    assert store.functions([Digest(b"?"), F]) == [FunctionRow(F, "f", b"code", b"")]
+    assert store.functions([Digest(b"?"), F]) == [RestoredFunction(F, "f", b"code", [])]
 
 
 @pytest.mark.parametrize(("key", "having"), [("data", [0, 1]), ("payload", [0, 1, 2])])

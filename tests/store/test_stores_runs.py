@@ -15,6 +15,7 @@ from helpers_store import (
     map_submission,
     submission,
     tid,
+    whole,
 )
 
 from parallelz.ids import EngineId, SessionId, task_id_of
@@ -259,7 +260,7 @@ def test_the_oldest_data_is_forgotten_when_it_takes_too_much_room(store: Store) 
         assert end_without_data.error is not None
         assert end_without_data.error.ename == "LookupError"
         assert "history_max_bytes" in end_without_data.error.evalue
-    (record,) = store.result([tid(0)])
+    (record,) = whole(store, [tid(0)])
     assert (record["status"], record["name"], record["data_bytes"]) == ("ok", "f", 100_000)
     assert record["payload"] is record["data"] is None
     assert REFUSAL not in record

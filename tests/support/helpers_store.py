@@ -17,6 +17,7 @@ from parallelz.protocol.outputs import Outputs
 from parallelz.store import record
 from parallelz.store.interface import Run
 from parallelz.store.postgres.signing import Signer
+from parallelz.store.query import KEYS
 from parallelz.store.record import Record
 
 ME = SessionId("client")
@@ -28,6 +29,13 @@ SIGNER = Signer([b"k" * 32])
 
 def tid(number: int) -> TaskId:
     return TaskId(f"{ME}-{number}")
+
+
+def whole(store, task_ids):
+    """Return complete records of these tasks, in this order, without unknown ones."""
+    found = store.query({"msg_id": {"$in": list(task_ids)}}, list(KEYS))
+    by_id = {each["msg_id"]: each for each in found}
+    return [by_id[task_id] for task_id in task_ids if task_id in by_id]
 
 
 def submission(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import socket
+from contextlib import closing
 from datetime import datetime
 from pathlib import Path
 
@@ -64,11 +65,12 @@ def adopt(args: argparse.Namespace) -> int:
             "only a history in PostgreSQL has signatures; name its database with --store=URL"
         )
     # Not at the top: psycopg may be missing, which the check of the store has reported.
-    from parallelz.store.postgres import adoption
     from parallelz.store.postgres.signing import Signer
+    from parallelz.store.postgres.store import PostgresStore
 
     conninfo = conninfo_of(store)
-    counts = adoption.unsigned_counts(conninfo)
+    with closing(PostgresStore(conninfo, Signer([]))) as history:
+        counts = history.unsigned_counts()
     for cluster in args.recorded_by or [
         f"{socket.gethostname()}:{directory}:{args.cluster_id}"
     ]:
@@ -77,8 +79,8 @@ def adopt(args: argparse.Namespace) -> int:
             continue
         settings.make_profile_dir(directory)
         print(f"Signing the tasks of the cluster {cluster!r}", flush=True)
-        count = adoption.adopt(conninfo, Signer(history_keys(directory)), cluster)
-        print(f"Signed {counted(count, 'task')}")
+        with closing(PostgresStore(conninfo, Signer(history_keys(directory)))) as history:
+            print(f"Signed {counted(history.adopt(cluster), 'task')}")
     if counts:
         print("Other clusters have unsigned tasks; name yours with --recorded-by:")
     for cluster, count in list(counts.items())[:LISTED_COUNT_MAX]:

@@ -20,7 +20,13 @@ from parallelz.client.results.recorded import (
 )
 from parallelz.client.tasks import Jobs, ids_of, ids_to_end, is_one
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.queries import Record, ask_recorder, find_records, statuses_of
+from parallelz.client.wire.queries import (
+    Record,
+    ask_recorder,
+    find_records,
+    known_statuses,
+    statuses_of,
+)
 from parallelz.ids import TaskId, session_of
 from parallelz.protocol.safe_strings import plain
 from parallelz.protocol.states import QUEUED, RUNNING, STATES, WAITING
@@ -34,6 +40,7 @@ from parallelz.store.query import (
     parse,
     statuses_named,
 )
+from parallelz.store.rows import PENDING
 from parallelz.system.warn_user import warn_user
 
 ALL = "all"
@@ -194,10 +201,12 @@ def purge_recorded(connection: Connection, jobs: Jobs, targets: Targets = None) 
     _check_purge(jobs, targets)
     what: dict[str, object] = {}
     if jobs is not None and not _is_all(jobs):
-        what["task_ids"] = ids_to_end(connection, jobs)
+        what["task_ids"] = task_ids = ids_to_end(connection, jobs)
+        statuses = known_statuses(connection, task_ids)
+        _check_ended([task_id for task_id in statuses if statuses[task_id] == PENDING])
     if targets is not None:
         what["engine_uuids"] = [uuid for _, uuid in present_or_past(connection, targets)]
-    _check_ended(ask_recorder(connection, "purge", what)["pending"])
+    ask_recorder(connection, "purge", what)
 
 
 def purge_everything(connection: Connection) -> None:

@@ -114,7 +114,7 @@ def wait_for_history(connections: Sequence[Connection]) -> None:
         if overview is None or overview.trouble or not overview.totals.unrecorded_bytes:
             return
         # The recorder answers after it has stored all earlier records.
-        nothing = msgspec.msgpack.encode(None)
+        nothing = msgspec.msgpack.encode({})
         is_stored = connection.ask(
             lambda number: AskHistory(number, "runs", nothing)
         ).is_answered

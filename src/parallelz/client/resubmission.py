@@ -30,7 +30,7 @@ from parallelz.errors import NotRecorded
 from parallelz.ids import Digest, EngineId, TaskId
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import Payload
-from parallelz.store.restored import PAGE_BYTES_MAX, REFUSAL, NameFunctions, RestoredFunction
+from parallelz.store.restored import PAGE_BYTES_MAX, REFUSAL, RestoredFunction
 
 FUNCTIONS_COUNT_MAX = 100  # ids per request
 
@@ -88,7 +88,7 @@ def _definitions_of(
         digests.setdefault(record["digest"], task_id)
     found: dict[Digest, Definition] = {}
     for some in chunked(digests, FUNCTIONS_COUNT_MAX):
-        what = NameFunctions(list(some))
+        what = {"digests": some}
         functions = ask_recorder(connection, "functions", what, list[RestoredFunction])
         for digest, name, data, frames in map(msgspec.structs.astuple, functions):
             found[digest] = Definition(digest, name, Payload(data, tuple(frames)))

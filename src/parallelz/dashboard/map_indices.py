@@ -7,13 +7,12 @@ submission, function and label, so the index is the distance from the first such
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple, cast
-
-import msgspec
+from typing import NamedTuple
 
 from parallelz.client.wire.queries import Record
 from parallelz.ids import TaskId, number_of, session_of, task_id_of
 from parallelz.serialize.preview import chunk_length
+from parallelz.store.restored import frames_in
 
 CALL_KEYS = ("client_uuid", "submitted", "name", "label", "queue")
 KEYS = ("msg_id", *CALL_KEYS)
@@ -59,9 +58,7 @@ def _start(call: tuple[object, ...], find: Find) -> tuple[int, int] | None:
     for first in find(query, ("msg_id", "payload", "payload_frames"), 1):
         if _number(first) and not find({"msg_id": _beside(first, -1)}, ("msg_id",), 1):
             return None  # earlier tasks were deleted, perhaps some of this map
-        encoded = cast("bytes | None", first["payload_frames"])
-        frames = msgspec.msgpack.decode(encoded, type=list[bytes]) if encoded else []
-        size = chunk_length(cast("bytes", first["payload"] or b""), frames)
+        size = chunk_length(first["payload"] or b"", frames_in(first["payload_frames"]))
         return _number(first), size or 0
     return None
 
@@ -71,8 +68,8 @@ def _call(record: Record) -> tuple[object, ...]:
 
 
 def _number(record: Record) -> int:
-    return number_of(cast("TaskId", record["msg_id"]))
+    return number_of(record["msg_id"])
 
 
 def _beside(record: Record, step: int) -> TaskId:
-    return task_id_of(session_of(cast("TaskId", record["msg_id"])), _number(record) + step)
+    return task_id_of(session_of(record["msg_id"]), _number(record) + step)

@@ -34,6 +34,7 @@ from parallelz.protocol.states import FAILED, step_text
 from parallelz.serialize.preview import describe_call, describe_value
 from parallelz.store.interface import RecordedRun, StoreError
 from parallelz.store.query import LARGE_KEYS, USUAL_KEYS
+from parallelz.store.restored import frames_in
 from parallelz.store.rows import PENDING
 from parallelz.store.sqlite.reader import EndedTasks, SqliteReader
 from parallelz.system.terminal_lines import as_shown
@@ -249,10 +250,10 @@ def _chosen(runs: Sequence[RecordedRun], number: int) -> RecordedRun:
 def _legible(record: Record) -> dict[str, object]:
     """Replace the pickles in a record by descriptions, for which no pickle is opened."""
     shown = {key: value for key, value in record.items() if key not in LARGE_KEYS}
-    data, frames = _pickled(record, "payload", "payload_frames")
+    data, frames = record["payload"] or b"", frames_in(record["payload_frames"])
     if data or frames:
         shown["arguments"] = describe_call(data, frames)
-    data, frames = _pickled(record, "data", "frames")
+    data, frames = record["data"] or b"", frames_in(record["frames"])
     if record["status"] == "ok" and (data or frames):
         shown["result"] = describe_value(data, frames)
     for kind in ("stdout", "stderr"):
@@ -260,9 +261,3 @@ def _legible(record: Record) -> dict[str, object]:
             shown[kind] = as_shown(text)
     shown.pop("execute_result", None)
     return shown
-
-
-def _pickled(record: Record, data: str, frames: str) -> tuple[bytes, list[bytes]]:
-    encoded = cast("bytes | None", record.get(frames))
-    buffers = [] if encoded is None else msgspec.msgpack.decode(encoded, type=list[bytes])
-    return cast("bytes", record.get(data) or b""), buffers

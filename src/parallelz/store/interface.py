@@ -18,16 +18,22 @@ from parallelz.protocol.messages import EngineInfo
 from parallelz.store import shared_values
 from parallelz.store.choice import DEFAULT_BYTES_MAX, HistoryOptions
 from parallelz.store.pruning import Pruning
-from parallelz.store.query import KEYS, USUAL_KEYS, Condition, QueryError, check_keys, parse
+from parallelz.store.query import USUAL_KEYS, Condition, QueryError, check_keys, parse
 from parallelz.store.record import Record
-from parallelz.store.restored import Ends
+from parallelz.store.restored import (
+    PAGE_BYTES_MAX,
+    Ends,
+    Restored,
+    RestoredFunction,
+    frames_in,
+    task_from,
+)
 from parallelz.store.rows import (
     ENDED_KEYS,
     INT_MAX,
     PENDING,
     RESTORED_KEYS,
     TASK_BYTES,
-    FunctionRow,
 )
 from parallelz.store.slices import restored_slice, write
 from parallelz.store.tables import Tables, listed
@@ -255,6 +261,16 @@ class Store(ABC):
     def rest(self) -> None:  # noqa: B027 - likewise
         """Do the work that `hurry` has postponed."""
 
+    def restore(self, after: int = 0, bytes_max: int = PAGE_BYTES_MAX) -> Restored:
+        """Return a page of `pending` tasks, with all that is needed to run them."""
+        records, next_place = self.pending(after, bytes_max)
+        tasks = [*map(task_from, records)]
+        functions = self.functions([*dict.fromkeys(task.digest for task in tasks)])
+        page = Restored(tasks, functions, next_place)
+        if not after:
+            page.engines, page.engine_count = self.engines()
+        return page
+
     def pending(self, after: int, bytes_max: int) -> tuple[list[dict[str, object]], int]:
         """Return a page of pending tasks of this run, in the order of their arrival.
 
@@ -361,13 +377,12 @@ class Store(ABC):
         with self._tables(writes=True) as tables:
             return tables.delete(condition)
 
-    def functions(self, digests: Sequence[Digest]) -> list[FunctionRow]:
+    def functions(self, digests: Sequence[Digest]) -> list[RestoredFunction]:
         """Return the functions with these digests, without unknown ones."""
         statement = "SELECT digest, name, data, frames FROM functions WHERE digest = ?"
         with self._tables() as tables:
-            return [
-                FunctionRow(*row) for each in digests for row in tables.execute(statement, each)
-            ]
+            rows = [row for digest in digests for row in tables.execute(statement, digest)]
+        return [RestoredFunction(row[0], row[1], row[2], frames_in(row[3])) for row in rows]
 
     def query(
         self,
@@ -438,14 +453,8 @@ class Store(ABC):
         newest = self.query({}, ["msg_id"], order=["-submitted"], limit=limit)
         return [str(record["msg_id"]) for record in reversed(newest)]
 
-    def result(self, task_ids: Sequence[TaskId]) -> list[dict[str, object]]:
-        """Return complete records of these tasks, in this order, without unknown ones."""
-        found = self.query({"msg_id": {"$in": list(task_ids)}}, list(KEYS))
-        by_id = {record["msg_id"]: record for record in found}
-        return [by_id[task_id] for task_id in task_ids if task_id in by_id]
-
-    def ends(self, task_ids: Sequence[TaskId], bytes_max: int) -> Ends:
-        """Return the ends of tasks; see `restored.FindEnds`."""
+    def ends(self, task_ids: Sequence[TaskId], bytes_max: int = PAGE_BYTES_MAX) -> Ends:
+        """Return how these tasks have ended, until their results exceed `bytes_max`."""
         wanted = task_ids[:ENDS_COUNT_MAX]
         found = self.query({"msg_id": {"$in": wanted}}, ["status", "data_bytes"])
         by_id = {str(record["msg_id"]): record for record in found}

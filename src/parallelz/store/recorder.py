@@ -10,23 +10,8 @@ database could store is found, dropped and counted.
 
 Questions
 ---------
-`AskHistory.data` and `Reply.data` are msgpack, and depend on `AskHistory.question`. A question
-is the dictionary of the struct named here, in which fields with a default may be omitted:
-
-=========  ==================  ==========================================================
-question   data                answer
-=========  ==================  ==========================================================
-query      `QueryTasks`        list of records: dictionaries by key (docs/store.md)
-page       `QueryPage`         some of these records, and `QueryPage.rest` for the others
-history    `ListTasks`         list of task ids in order of submission
-runs       nothing             list of runs: number and start, the latest first
-result     `NameTasks`         list of records with all keys, without unknown tasks
-status     `NameTasks`         dictionary of status by task id, without unknown tasks
-purge      `PurgeTasks`        `Purged`, as a dictionary
-functions  `NameFunctions`     list of `RestoredFunction`, without unknown digests
-ends       `FindEnds`          `Ends`
-restore    `RestoreTasks`      `Restored`
-=========  ==================  ==========================================================
+`AskHistory.question` names a method of `Store`. `AskHistory.data` is a dictionary of its
+arguments, and `Reply.data` is what it returns, both as msgpack.
 
 If an answer is larger than `INLINE_BYTES_MAX`, it is the frame of the reply, and `data` is
 empty.
@@ -44,17 +29,16 @@ nothing can be written meanwhile.
 from __future__ import annotations
 
 import contextlib
+import inspect
 import logging
 import math
 import time
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
-from typing import Any, cast
+from functools import cache, partial
 
 import msgspec
 
 from parallelz.errors import SerializationError
-from parallelz.ids import Digest, SessionId, TaskId
 from parallelz.moved_modules import PICKLE_VERSION
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer, is_gone, size_of
 from parallelz.protocol.envelope import DECODE_ERRORS
@@ -64,7 +48,6 @@ from parallelz.protocol.messages import (
     Reply,
     StoreRecords,
     StoreTrouble,
-    TaskOptions,
 )
 from parallelz.store import record
 from parallelz.store.choice import NO_LIMITS, HistoryOptions
@@ -78,7 +61,6 @@ from parallelz.store.folding import (
     Folding,
 )
 from parallelz.store.interface import (
-    USUAL_ORDER,
     DamageError,
     RecordError,
     Run,
@@ -87,15 +69,6 @@ from parallelz.store.interface import (
 )
 from parallelz.store.query import QueryError
 from parallelz.store.record import Record
-from parallelz.store.restored import (
-    FindEnds,
-    NameFunctions,
-    Restored,
-    RestoredFunction,
-    RestoredTask,
-    RestoreTasks,
-)
-from parallelz.store.rows import PENDING
 from parallelz.store.time_limit import TimeLimit
 
 logger = logging.getLogger(__name__)
@@ -107,61 +80,10 @@ WRITTEN_COUNT_MAX = 20_000  # records per transaction
 WRITTEN_BYTES_MAX = 64 * 1024 * 1024
 ANSWER_S = 20.0
 # Questions of users; the others have no time limit.
-BOUNDED = ("query", "page", "history", "runs", "engines", "result", "status")
+BOUNDED = ("query", "page", "history", "runs", "engine_changes", "status")
 
 Unwritten = msgspec.Raw | record.WithFrames
 Answer = tuple[Reply | StoreTrouble, tuple[bytes, ...]]  # and its frames
-
-
-class QueryTasks(msgspec.Struct, forbid_unknown_fields=True):
-    """Which tasks match? See `Store.query`."""
-
-    query: dict[str, object] = {}
-    keys: list[str] | None = None
-    order: tuple[str, ...] = USUAL_ORDER
-    limit: int | None = None
-    run: int | None = None
-
-
-class QueryPage(msgspec.Struct, forbid_unknown_fields=True):
-    """Which of the next tasks match? See `Store.page`."""
-
-    query: dict[str, object]
-    keys: list[str]
-    run: int | None = None
-    rest: tuple[int, int] | None = None
-
-
-class ListTasks(msgspec.Struct, forbid_unknown_fields=True):
-    """Which tasks are in the history? See `Store.history`."""
-
-    limit: int | None = None
-
-
-class NameRun(msgspec.Struct, forbid_unknown_fields=True):
-    """When did the engines of this run join or leave? See `Store.engine_changes`."""
-
-    run: int | None = None
-
-
-class NameTasks(msgspec.Struct, forbid_unknown_fields=True):
-    """What is known about these tasks? See `Store.result` and `Store.status`."""
-
-    task_ids: list[TaskId]
-
-
-class PurgeTasks(msgspec.Struct, forbid_unknown_fields=True):
-    """Delete these tasks; if both are None, all that have ended. See `Store.purge`."""
-
-    task_ids: list[TaskId] | None = None
-    engine_uuids: list[SessionId] | None = None
-
-
-class Purged(msgspec.Struct):
-    """The answer to `PurgeTasks`. If a named task is pending, nothing was deleted."""
-
-    count: int
-    pending: list[TaskId]
 
 
 class Recorder:
@@ -443,14 +365,16 @@ class Recorder:
     # -- answering -------------------------------------------------------------------------
 
     def _answer(self, message: AskHistory, now_s: float) -> Answer:
-        number = message.request_id
+        number, question = message.request_id, message.question
         if self._store is None or self._trouble is not None:
             return Reply(number, error=ErrorInfo("StoreError", str(self._trouble))), ()
-        timeout_s = ANSWER_S if message.question in BOUNDED else math.inf
+        timeout_s = ANSWER_S if question in BOUNDED else math.inf
         limit = TimeLimit(timeout_s, self._is_wanted)
         try:
             with limit:
-                answer = msgspec.msgpack.encode(self._look_up(self._store, message))
+                asked = msgspec.msgpack.decode(message.data, type=_arguments_of(question))
+                found = getattr(self._store, question)(**msgspec.structs.asdict(asked))
+                answer = msgspec.msgpack.encode(found)
         except (QueryError, *DECODE_ERRORS) as error:
             return Reply(number, error=ErrorInfo("QueryError", str(error))), ()
         except (StoreError, TimeoutError) as error:
@@ -467,41 +391,21 @@ class Recorder:
             return Reply(number, answer), ()
         return Reply(number, frame_count=1), (answer,)
 
-    def _look_up(self, store: Store, message: AskHistory) -> object:  # noqa: C901 - one arm per question
-        data = message.data
-        match message.question:
-            case "query":
-                asked = msgspec.msgpack.decode(data, type=QueryTasks)
-                return store.query(
-                    asked.query,
-                    asked.keys,
-                    order=asked.order,
-                    limit=asked.limit,
-                    run=asked.run,
-                )
-            case "page":
-                page = msgspec.msgpack.decode(data, type=QueryPage)
-                return store.page(page.query, page.keys, page.run, page.rest)
-            case "history":
-                return store.history(msgspec.msgpack.decode(data, type=ListTasks).limit)
-            case "runs":
-                return store.runs()
-            case "engines":
-                return store.engine_changes(msgspec.msgpack.decode(data, type=NameRun).run)
-            case "result":
-                return store.result(msgspec.msgpack.decode(data, type=NameTasks).task_ids)
-            case "status":
-                return store.status(msgspec.msgpack.decode(data, type=NameTasks).task_ids)
-            case "purge":
-                return _purge(store, msgspec.msgpack.decode(data, type=PurgeTasks))
-            case "functions":
-                named = msgspec.msgpack.decode(data, type=NameFunctions)
-                return _restored_functions(store, named.digests)
-            case "ends":
-                wanted = msgspec.msgpack.decode(data, type=FindEnds)
-                return store.ends(wanted.task_ids, wanted.bytes_max)
-            case "restore":
-                return _restored(store, msgspec.msgpack.decode(data, type=RestoreTasks))
+
+@cache
+def _arguments_of(method: str) -> type[msgspec.Struct]:
+    """Return a struct that checks the arguments for a method of `Store`."""
+    signature = inspect.signature(getattr(Store, method), eval_str=True)
+    fields = [
+        (
+            name,
+            each.annotation,
+            msgspec.NODEFAULT if each.default is each.empty else each.default,
+        )
+        for name, each in signature.parameters.items()
+        if name != "self"
+    ]
+    return msgspec.defstruct(method, fields, forbid_unknown_fields=True)
 
 
 def fold_journal(store: Store) -> None:
@@ -528,53 +432,6 @@ def _fold_first(store: Store, bad: list[Exception], bytes_max: int = FOLDED_BYTE
         _apply(partial(store.fold, journaled._replace(last=0)), records, bad)
         store.fold(journaled, [])
     return journaled.entry_count
-
-
-def _purge(store: Store, asked: PurgeTasks) -> Purged:
-    status = store.status(asked.task_ids or [])
-    pending = [TaskId(task_id) for task_id, state in status.items() if state == PENDING]
-    if pending:
-        return Purged(0, pending)
-    return Purged(store.purge(asked.task_ids, asked.engine_uuids), [])
-
-
-def _restored(store: Store, asked: RestoreTasks) -> Restored:
-    records, after = store.pending(asked.after, asked.bytes_max)
-    tasks = [_restored_task(record) for record in records]
-    digests = list(dict.fromkeys(task.digest for task in tasks))
-    page = Restored(tasks, _restored_functions(store, digests), after)
-    if not asked.after:
-        page.engines, page.engine_count = store.engines()
-    return page
-
-
-def _restored_task(record: dict[str, object]) -> RestoredTask:
-    values = cast("dict[str, Any]", record)
-    options, frames = values["options"], values["payload_frames"]
-    return RestoredTask(
-        values["msg_id"],
-        values["client_uuid"],
-        values["engine_id"] if values["queue"] == "direct" else None,
-        Digest(values["digest"] or b""),
-        values["submitted"] or 0.0,
-        None if options is None else msgspec.msgpack.decode(options, type=TaskOptions),
-        values["payload"] or b"",
-        [] if frames is None else msgspec.msgpack.decode(frames),
-        values["payload"] is not None,
-        values.get("items"),
-    )
-
-
-def _restored_functions(store: Store, digests: Sequence[Digest]) -> list[RestoredFunction]:
-    return [
-        RestoredFunction(
-            function.digest,
-            function.name,
-            function.data,
-            msgspec.msgpack.decode(function.frames) if function.frames else [],
-        )
-        for function in store.functions(digests)
-    ]
 
 
 def _raw_of(unwritten: Unwritten) -> msgspec.Raw:

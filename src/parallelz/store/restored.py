@@ -1,6 +1,6 @@
 """What other processes rebuild from the history: pending tasks, and the ends of tasks.
 
-A restarted controller asks for pending tasks page by page (`RestoreTasks`), because there may
+A restarted controller asks for pending tasks page by page (`Store.restore`), because there may
 be a million, and gets everything that is needed to run them.
 
 Processes that did not get the original answer to a task use `ended_from`: other clients,
@@ -11,25 +11,18 @@ result that was too large for the database is missing.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import cast
+from typing import Any
 
 import msgspec
 
 from parallelz.ids import NOWHERE, Digest, EngineId, SessionId, TaskId, number_of, task_id_of
 from parallelz.options.values import size_text
-from parallelz.protocol.messages import EngineInfo, ErrorInfo, Status, TaskEnded, TaskOptions
+from parallelz.protocol.messages import EngineInfo, ErrorInfo, TaskEnded, TaskOptions
 from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.slices import RangeCalls
 from parallelz.settings import PAYLOAD_BYTES_MAX
 
 PAGE_BYTES_MAX = 4 * 1024 * 1024
-
-
-class RestoreTasks(msgspec.Struct, forbid_unknown_fields=True):
-    """Which tasks of this run are pending, in order of submission?"""
-
-    after: int = 0  # `Restored.next` of the previous page; 0: the first page
-    bytes_max: int = PAGE_BYTES_MAX  # a page ends when its payloads exceed this size
 
 
 class RestoredTask(msgspec.Struct, frozen=True):
@@ -77,32 +70,41 @@ class Restored(msgspec.Struct):
     engine_count: int = 0  # engine ids below this were used in this run
 
 
-class NameFunctions(msgspec.Struct, forbid_unknown_fields=True):
-    """Which functions have these digests? The answer is a list of `RestoredFunction`."""
-
-    digests: list[Digest]
-
-
-class FindEnds(msgspec.Struct, forbid_unknown_fields=True):
-    """How did these tasks end?"""
-
-    task_ids: list[TaskId]
-    bytes_max: int = PAGE_BYTES_MAX  # the answer ends when its results exceed this size
-
-
 class Ends(msgspec.Struct):
-    """The answer to `FindEnds`."""
+    """How some tasks have ended; see `Store.ends`."""
 
     looked_up_count: int  # how many ids the answer covers; ask again for the rest
     pending: list[TaskId]  # recorded tasks among these that have not ended
     ended: list[dict[str, object]]  # records of those that have, with `rows.ENDED_KEYS`
 
 
+def task_from(record: Mapping[str, Any]) -> RestoredTask:
+    """Return a pending task, given a record of `Store.pending`."""
+    options = record["options"]
+    return RestoredTask(
+        record["msg_id"],
+        record["client_uuid"],
+        record["engine_id"] if record["queue"] == "direct" else None,
+        record["digest"] or Digest(b""),
+        record["submitted"] or 0.0,
+        None if options is None else msgspec.msgpack.decode(options, type=TaskOptions),
+        record["payload"] or b"",
+        frames_in(record["payload_frames"]),
+        record["payload"] is not None,
+        record.get("items"),
+    )
+
+
+def frames_in(column: bytes | None) -> list[bytes]:
+    """Return the frames that a column holds."""
+    return msgspec.msgpack.decode(column, type=list[bytes]) if column else []
+
+
 REFUSAL = "refusal"
 """Key of a record that says why its pickles are withheld, and what to do."""
 
 
-def ended_from(record: Mapping[str, object]) -> tuple[TaskEnded, list[bytes]]:
+def ended_from(record: Mapping[str, Any]) -> tuple[TaskEnded, list[bytes]]:
     """Return the end of a task and the frames of that message.
 
     Parameters
@@ -117,38 +119,33 @@ def ended_from(record: Mapping[str, object]) -> tuple[TaskEnded, list[bytes]]:
         ``error`` with a LookupError that says so. If the database withholds the result, it is a
         PermissionError that says why. A missing exception is replaced by its text.
     """
-    status = cast("Status", record["status"])
+    status, data, buffers = record["status"], record["data"] or b"", frames_in(record["frames"])
     error = None
     if record["ename"] is not None:
-        text = cast("str", record["traceback"] or "")
-        error = ErrorInfo(str(record["ename"]), str(record["evalue"]), text)
-    data = cast("bytes", record["data"] or b"")
-    frames = cast("bytes", record["frames"] or b"")
-    buffers: list[bytes] = msgspec.msgpack.decode(frames) if frames else []
+        error = ErrorInfo(record["ename"], str(record["evalue"]), record["traceback"] or "")
     if status == "ok" and not data and not buffers:
         status = "error"
         error = ErrorInfo("LookupError", _why_missing(record))
         if REFUSAL in record:
             text = f"the result of {record['msg_id']} was not opened: {record[REFUSAL]}"
             error = ErrorInfo("PermissionError", text)
-    engine_id = cast("int | None", record["engine_id"])
     ended = TaskEnded(
-        TaskId(str(record["msg_id"])),
+        record["msg_id"],
         status,
-        NOWHERE if engine_id is None else EngineId(engine_id),
-        cast("float", record["started"] or 0.0),
-        cast("float", record["completed"] or 0.0),
+        NOWHERE if record["engine_id"] is None else record["engine_id"],
+        record["started"] or 0.0,
+        record["completed"] or 0.0,
         data,
         len(buffers),
         error,
         _outputs_from(record),
-        cast("int", record["retries"] or 0),
+        record["retries"] or 0,
     )
     return ended, buffers
 
 
-def _why_missing(record: Mapping[str, object]) -> str:
-    size = cast("int", record["data_bytes"] or 0)
+def _why_missing(record: Mapping[str, Any]) -> str:
+    size = record["data_bytes"] or 0
     if size > PAYLOAD_BYTES_MAX:
         return (
             f"the result of {record['msg_id']} is too large for the history"
@@ -161,12 +158,12 @@ def _why_missing(record: Mapping[str, object]) -> str:
     )
 
 
-def _outputs_from(record: Mapping[str, object]) -> Outputs | None:
+def _outputs_from(record: Mapping[str, Any]) -> Outputs | None:
     outputs = Outputs(
-        cast("str", record["stdout"] or ""),
-        cast("str", record["stderr"] or ""),
-        cast("bytes", record["outputs"] or b""),
-        cast("bytes", record["execute_result"] or b""),
-        peak_memory=cast("int | None", record["peak_memory"]),
+        record["stdout"] or "",
+        record["stderr"] or "",
+        record["outputs"] or b"",
+        record["execute_result"] or b"",
+        peak_memory=record["peak_memory"],
     )
     return None if outputs == Outputs() else outputs

@@ -12,11 +12,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from math import isnan
-from typing import Any, NamedTuple, assert_never
+from typing import Any, assert_never
 
 import msgspec
 
-from parallelz.ids import Digest, TaskId, session_of, task_id_of
+from parallelz.ids import TaskId, session_of, task_id_of
 from parallelz.protocol.messages import (
     SubmitMap,
     SubmitTask,
@@ -117,27 +117,6 @@ _NO_OUTPUTS: Row = ("", "", None, None, None)
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class EngineRow(NamedTuple):
-    """A row of the table of engines."""
-
-    engine_uuid: str
-    engine_id: int | None
-    host: str
-    pid: int | None
-    changed: float | None
-    cause: str  # "": the engine is present
-    info: bytes  # msgpack: `messages.EngineInfo`
-
-
-class FunctionRow(NamedTuple):
-    """A row of the table of functions."""
-
-    digest: Digest
-    name: str
-    data: bytes
-    frames: bytes  # msgpack: list of buffers; b"": none
-
-
 class TableRows:
     """The rows of a batch of records, by table.
 
@@ -147,6 +126,8 @@ class TableRows:
         Rows by task id, in order of submission. They have `COLUMNS`.
     ends
         `END_COLUMNS` by task id, for tasks that were submitted in an earlier batch.
+    engines, functions
+        Rows by their keys, with the columns of these tables.
     absent
         Clients that were not there to receive a result, as keys.
     """
@@ -154,8 +135,8 @@ class TableRows:
     def __init__(self, records: Iterable[Record]) -> None:
         self.tasks: dict[str, Row] = {}
         self.ends: dict[str, Row] = {}
-        self.engines: dict[str, EngineRow] = {}
-        self.functions: dict[bytes, FunctionRow] = {}
+        self.engines: dict[str, Row] = {}
+        self.functions: dict[bytes, Row] = {}
         self.absent: dict[str, None] = {}
         for record in records:
             self.add(record)
@@ -178,7 +159,7 @@ class TableRows:
             case SubmissionRecord():
                 self._submit(record)
             case EngineRecord(engine, cause, changed_s):
-                self.engines[engine.session_id] = EngineRow(
+                self.engines[engine.session_id] = (
                     engine.session_id,
                     _valid(engine.engine_id),
                     engine.peer.host,
@@ -188,7 +169,7 @@ class TableRows:
                     _encode(engine),
                 )
             case FunctionRecord(digest, name, data, frames):
-                self.functions.setdefault(digest, FunctionRow(digest, name, data, frames))
+                self.functions.setdefault(digest, (digest, name, data, frames))
             case AbsenceRecord(client):
                 self.absent[client] = None
             case _:

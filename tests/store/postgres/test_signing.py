@@ -9,7 +9,7 @@ from contextlib import closing
 import msgspec
 import pytest
 from helpers_postgres import PostgresServer, new_database
-from helpers_store import F, end, map_submission, submission, tid
+from helpers_store import F, end, map_submission, submission, tid, whole
 
 from parallelz.ids import Digest
 from parallelz.protocol.messages import TaskOptions
@@ -24,7 +24,6 @@ if not os.environ.get("PARALLELZ_REQUIRE_SERVICES"):
     pytest.importorskip("psycopg", exc_type=ImportError)
 import psycopg  # noqa: E402 - not everywhere installed
 
-from parallelz.store.postgres.adoption import adopt, unsigned_counts  # noqa: E402
 from parallelz.store.postgres.signing import Signer  # noqa: E402
 from parallelz.store.postgres.store import PostgresStore  # noqa: E402 - they need it
 
@@ -60,7 +59,7 @@ def administer(url: str, statement: str) -> None:
 
 def records(url: str, *keys: bytes) -> list[dict[str, object]]:
     with closing(opened_by(url, *keys)) as store:
-        return store.result([tid(1), tid(2)])
+        return whole(store, [tid(1), tid(2)])
 
 
 def test_everybody_reads_his_own_pickles(url: str) -> None:
@@ -169,6 +168,16 @@ def test_what_is_not_opened_here_is_not_checked_and_costs_nothing(url: str) -> N
 UNSIGN = "UPDATE tasks SET task_signature = NULL, result_signature = NULL"
 
 
+def unsigned_counts(url: str) -> dict[str, int]:
+    with closing(PostgresStore(url, Signer([]))) as store:
+        return store.unsigned_counts()
+
+
+def adopt(url: str, signer: Signer, cluster: str) -> int:
+    with closing(PostgresStore(url, signer)) as store:
+        return store.adopt(cluster)
+
+
 def test_unsigned_tasks_open_after_their_owner_has_adopted_them(url: str) -> None:
     administer(url, UNSIGN)
     assert all("run: ipclusterz adopt" in str(each[REFUSAL]) for each in records(url, ADA))
@@ -196,7 +205,7 @@ def test_shared_options_that_somebody_has_changed_are_not_used(url: str) -> None
         assert len(store.pending(0, 10**6)[0]) == 2
         administer(url, "UPDATE shared_values SET data = '\\x90'")
         assert [task["msg_id"] for task in store.pending(0, 10**6)[0]] == [tid(3)]
-        assert store.result([tid(4)])[0]["options"] is None
+        assert whole(store, [tid(4)])[0]["options"] is None
 
 
 def test_changed_arguments_of_a_slice_stay_withheld_when_it_is_cut(url: str) -> None:
@@ -206,5 +215,5 @@ def test_changed_arguments_of_a_slice_stay_withheld_when_it_is_cut(url: str) -> 
         administer(url, "UPDATE task_rows SET arguments = 'aXcY' WHERE count = 4")
         assert len(store.pending(0, 10**6)[0]) == 1
         store.apply([end(5)])
-        found = store.result([*map(tid, range(4, 8))])
+        found = whole(store, [*map(tid, range(4, 8))])
     assert [record["payload"] for record in found] == [b"a", None, b"c", None]

@@ -61,7 +61,9 @@ def tell(recorder: Recorder, now_s: float, *records: Record) -> None:
 
 
 def everything(recorder: Recorder) -> Any:
-    message = AskHistory(1, "query", msgspec.msgpack.encode({"keys": ["status", "name"]}))
+    message = AskHistory(
+        1, "query", msgspec.msgpack.encode({"query": {}, "keys": ["status", "name"]})
+    )
     ((reply, buffers),) = recorder.handle([message], 0.0)
     assert isinstance(reply, Reply)
     assert reply.error is None

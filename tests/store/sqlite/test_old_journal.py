@@ -8,7 +8,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from helpers_store import RUN, submission
+from helpers_store import RUN, submission, whole
 from msgspec.msgpack import encode
 
 from parallelz.moved_modules import PICKLE_VERSION
@@ -50,7 +50,7 @@ def test_repeated_records_count_once_and_an_end_needs_no_submission(tmp_path: Pa
     append(tmp_path / "db", encode(records))
     with closing(SqliteStore(tmp_path / "db")) as store:
         fold_journal(store)
-        found = [(r["name"], r["data"]) for r in store.result(["old-1", "old-2"])]
+        found = [(r["name"], r["data"]) for r in whole(store, ["old-1", "old-2"])]
         assert found == [("f", b"first"), (None, b"alone")]
         assert store.journaled(10) is None
 
@@ -66,7 +66,7 @@ def test_a_map_over_a_range_in_version_2_is_folded(tmp_path: Path) -> None:
     append(tmp_path / "db", encode(records), version=2)
     with closing(SqliteStore(tmp_path / "db")) as store:
         fold_journal(store)
-        found = store.result([f"old-{number}" for number in range(5)])
+        found = whole(store, [f"old-{number}" for number in range(5)])
     assert [pickle.loads(each["payload"])[1] for each in found] == [*zip([10, 7, 4, 1, -2])]
     assert [each["data"] for each in found] == [None, b"head a", b"head b", None, None]
 

@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from helpers_store import E0, RUN, F, end, engine_record, submission, tid
+from helpers_store import E0, RUN, F, end, engine_record, submission, tid, whole
 
 from parallelz.protocol.messages import TaskOptions
 from parallelz.store.interface import StoreError
@@ -114,7 +114,7 @@ def test_what_had_not_ended_under_version_1_is_lost(tmp_path: Path) -> None:
         assert store.begin_run(RUN, 9.0) == 1
         assert store.status([tid(1), tid(2)]) == {tid(1): "ok", tid(2): "lost"}
         store.apply([engine_record(), submission(3), end(3, data=b"r" * 10_000), end(1)])
-        assert store.result([tid(3)])[0]["data"] == b"r" * 10_000
+        assert whole(store, [tid(3)])[0]["data"] == b"r" * 10_000
         assert store.engines() == ([engine_record().engine], 1)
 
 

@@ -6,7 +6,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from helpers_store import ME, F, end, submission, tid
+from helpers_store import ME, F, end, submission, tid, whole
 
 from parallelz.ids import Digest
 from parallelz.store import tables
@@ -22,9 +22,9 @@ from parallelz.store.sqlite.store import SqliteStore
 def test_what_was_applied_is_there_after_a_restart(tmp_path: Path) -> None:
     with closing(SqliteStore(tmp_path / "db")) as store:
         store.apply([submission(1), end(1)])
-        before = store.result([tid(1)])
+        before = whole(store, [tid(1)])
     with closing(SqliteStore(tmp_path / "db")) as store:
-        assert store.result([tid(1)]) == before
+        assert whole(store, [tid(1)]) == before
 
 
 def test_the_file_is_for_its_owner_only(tmp_path: Path) -> None:
@@ -127,7 +127,7 @@ def test_what_comes_again_does_not_change_a_payload(tmp_path: Path) -> None:
         for size in (20_000, 10, 30_000, 20_000):
             fill = bytes([size % 251])
             store.apply([submission(1, data=fill * size), end(1, data=fill * size)])
-        (record,) = store.result([tid(1)])
+        (record,) = whole(store, [tid(1)])
         assert record["payload"] == record["data"] == bytes([20_000 % 251]) * 20_000
 
 

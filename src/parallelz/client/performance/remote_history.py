@@ -36,7 +36,7 @@ class RemoteHistory:
 
     def engine_changes(self, run: int | None = None) -> list[EngineChange]:
         """Return when the engines of a run joined or left; None: of all runs."""
-        rows = ask_recorder(self._connection, "engines", {"run": run})
+        rows = ask_recorder(self._connection, "engine_changes", {"run": run})
         return [EngineChange(*row) for row in rows]
 
     def query(
@@ -48,13 +48,7 @@ class RemoteHistory:
         limit: int | None = None,
         run: int | None = None,
     ) -> list[Record]:
-        """Return the records of the tasks that match; see `Store.query`.
-
-        Parameters
-        ----------
-        run
-            Only tasks of this run. None: of all runs, also of clusters that share the database.
-        """
+        """Return the records of the tasks that match; see `Store.query`."""
         asked = {"query": query, "keys": keys, "order": order, "limit": limit, "run": run}
         return cast("list[Record]", ask_recorder(self._connection, "query", asked))
 

@@ -33,7 +33,7 @@ from parallelz.errors import ClientClosed, ClusterError, RemoteError
 from parallelz.ids import NOWHERE, SessionId, TaskId
 from parallelz.protocol.messages import ErrorInfo, TaskEnded, TaskOptions
 from parallelz.serialize.inputs import How
-from parallelz.store.restored import Ends, FindEnds, ended_from
+from parallelz.store.restored import Ends, ended_from
 
 POLL_PERIOD_S = 0.1
 TROUBLE_PAUSE_S = 1.0  # after an error of the database
@@ -123,7 +123,7 @@ def look_up(connection: Connection, tasks: Sequence[RecordedTask]) -> bool:
     task_ids = list(by_id)
     is_all = True
     while task_ids:
-        ends = ask_recorder(connection, "ends", FindEnds(task_ids), Ends)
+        ends = ask_recorder(connection, "ends", {"task_ids": task_ids}, Ends)
         pending = set(ends.pending)
         is_all = is_all and not pending
         for record in ends.ended:

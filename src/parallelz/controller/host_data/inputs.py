@@ -22,7 +22,7 @@ from parallelz.protocol.answers import content_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.held import first_marker
 from parallelz.protocol.messages import FetchValues, ProvideValue, Reply
-from parallelz.store.restored import Ends, FindEnds, ended_from
+from parallelz.store.restored import Ends, ended_from
 
 
 class Inputs:
@@ -124,7 +124,7 @@ class Inputs:
             if rest := task_ids[len(looked_up) :]:
                 self._look_up(rest)
 
-        if not self._recording.inquire("ends", FindEnds(task_ids), take):
+        if not self._recording.inquire("ends", {"task_ids": task_ids}, take):
             for task_id in task_ids:
                 self.answer(task_id)
 

@@ -58,7 +58,7 @@ from parallelz.protocol.messages import (
     TaskFinished,
     TasksDropped,
 )
-from parallelz.store.restored import Ends, FindEnds, RestoredTask, ended_from
+from parallelz.store.restored import Ends, RestoredTask, ended_from
 
 logger = logging.getLogger(__name__)
 
@@ -389,7 +389,7 @@ class Rejoining:
         resume.ask_again_s = float("inf")
         while ids := resume.next_ids(self._is_pending):
             take = partial(self._take_ends, resume)
-            if self._recording.inquire("ends", FindEnds(ids), take):
+            if self._recording.inquire("ends", {"task_ids": ids}, take):
                 return
             resume.unknown += ids
             resume.asked = []

@@ -17,7 +17,7 @@ from parallelz.ids import Digest, SessionId
 from parallelz.protocol.answers import content_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import Reply
-from parallelz.store.restored import Restored, RestoredTask, RestoreTasks
+from parallelz.store.restored import Restored, RestoredTask
 
 logger = logging.getLogger(__name__)
 
@@ -78,7 +78,7 @@ class Restoring:
 
     def _ask(self, now_s: float) -> None:
         self._ask_again_s = float("inf")
-        if not self._recording.inquire("restore", RestoreTasks(self._after), self._take):
+        if not self._recording.inquire("restore", {"after": self._after}, self._take):
             self._end(now_s)
 
     def _take(self, reply: Reply, buffers: Sequence[Buffer], now_s: float) -> None:

@@ -15,7 +15,6 @@ import logging
 import math
 from collections.abc import Iterator, Sequence
 
-import msgspec
 import psycopg
 
 from parallelz.ids import Digest, digest_of
@@ -28,13 +27,12 @@ from parallelz.store.interface import (
 )
 from parallelz.store.postgres.connection import Connection, NoAnswer, connect, told
 from parallelz.store.postgres.schema import allow_slices
-from parallelz.store.postgres.signing import Signer
+from parallelz.store.postgres.signing import IS_UNSIGNED, Signer
 from parallelz.store.postgres.tables import MAKE_BATCH, STORED_DATA, PostgresTables, storable
 from parallelz.store.pruning import Old, Pruning
 from parallelz.store.record import Record
-from parallelz.store.rows import (
-    FunctionRow,
-)
+from parallelz.store.restored import RestoredFunction
+from parallelz.store.rows import COLUMNS
 from parallelz.store.slices import is_slice, write
 from parallelz.store.tables import Tables, listed
 
@@ -42,11 +40,25 @@ logger = logging.getLogger(__name__)
 
 WRITE_TIMEOUT_S = 10.0
 READ_TIMEOUT_S = 60.0  # a query may have to read all tasks
+ADOPTED_COUNT = 200  # tasks per transaction; each may have 2 MB of pickles
 UNSEEN_PART = 20  # check the limits when the number of tasks has grown by a 20th
 
 # The server may finish a commit after its recorder was killed. The next recorder must not read
 # before that, and with this lock its `begin_run` waits.
 _LOCK_RUN = b"SELECT FROM runs WHERE run = %b FOR SHARE"
+_UNSIGNED_COUNTS = f"""
+SELECT cluster, count(*) FROM single_records JOIN runs USING (run) WHERE {IS_UNSIGNED}
+GROUP BY cluster ORDER BY cluster
+"""
+_UNSIGNED = f"""
+SELECT seq, {", ".join(COLUMNS)} FROM single_records
+WHERE seq > ? AND run IN (SELECT run FROM runs WHERE cluster = ?) AND {IS_UNSIGNED}
+ORDER BY seq LIMIT {ADOPTED_COUNT} FOR UPDATE
+"""
+_SIGN = """
+UPDATE task_rows SET task_signature = coalesce(task_signature, ?),
+    result_signature = coalesce(result_signature, ?) WHERE seq = ?
+"""
 
 # Records that can never be written; after any other error, a retry may succeed.
 _REFUSALS = (
@@ -207,9 +219,10 @@ class PostgresStore(Store):
             )
         return tasks, next_place
 
-    def functions(self, digests: Sequence[Digest]) -> list[FunctionRow]:
+    def functions(self, digests: Sequence[Digest]) -> list[RestoredFunction]:
         """See `Store.functions`. Definitions that do not match their digest are omitted."""
-        return [*filter(_is_whole, super().functions(digests))]
+        found = super().functions(digests)
+        return [each for each in found if digest_of([each.data, *each.frames]) == each.digest]
 
     # -- keeping ---------------------------------------------------------------------------
 
@@ -235,7 +248,26 @@ class PostgresStore(Store):
         self._pruning.own = f"run IN ({listed(run.number for run in self.runs())})"
         return super().cull(limits, now_s)
 
+    # -- tasks from before there were signatures -------------------------------------------
 
-def _is_whole(function: FunctionRow) -> bool:
-    frames = msgspec.msgpack.decode(function.frames) if function.frames else []
-    return digest_of([function.data, *frames]) == function.digest
+    def unsigned_counts(self) -> dict[str, int]:
+        """Return how many unsigned tasks each cluster has."""
+        with self._tables() as tables:
+            return dict(tables.execute(_UNSIGNED_COUNTS).fetchall())
+
+    def adopt(self, cluster: str) -> int:
+        """Sign the unsigned tasks of a cluster; return their number.
+
+        Nothing in the database can prove who wrote such rows. So a migration never signs them;
+        only their owner does, with ``ipclusterz adopt``. Existing signatures stay, also those
+        that do not match. If the database fails, what was signed until then stays signed.
+        """
+        count = last = 0
+        while True:
+            with self._tables() as tables:
+                page = tables.execute(_UNSIGNED, last, cluster).fetchall()
+                if not page:
+                    return count
+                signed = [(*self._signer.signed(row[1:])[-2:], row[0]) for row in page]
+                tables.put_each(_SIGN, signed)
+            count, last = count + len(page), page[-1][0]
