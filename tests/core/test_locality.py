@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from simulation.invariants import validate
+from simulation.invariants import validate, validate_locations
 
 from parallelz.core.events import EngineArrived, EngineLost, PlaceBatch, Tick, ValueProvided
 from parallelz.core.locations import CONTROLLER, Fetch, Locations
@@ -59,6 +59,16 @@ def test_task_waits_for_its_data_as_long_as_a_transfer_would_take() -> None:
     assert hosts.handle(Tick(), 1.1) == [0]
 
 
+def test_inputs_of_the_next_task_of_a_home_are_announced_once() -> None:
+    hosts = TwoHosts()
+    upcoming = hosts.scheduler.board.locality.upcoming
+    hosts.submit()
+    assert not [*upcoming()]
+    hosts.submit()
+    assert [*upcoming()] == [(hosts.locations.sites["b"], [hosts.locations.values["key"]])]
+    assert not [*upcoming()]
+
+
 @pytest.mark.parametrize(("duration_s", "waiting_count"), [(5.0, 0), (0.3, 3)])
 def test_task_moves_at_once_if_the_backlog_is_known_to_take_longer(
     duration_s: float, waiting_count: int
@@ -112,7 +122,7 @@ def test_value_for_many_hosts_leaves_its_origin_once_and_survives_a_break() -> N
     locations.close(sites[1], "was lost")
     urls = {a.site.id: a.order.url for a in locations.actions if isinstance(a, Fetch)}
     assert [urls[name] for name in "acd"] == ["", "a", "c"]
-    locations.validate()
+    validate_locations(locations)
 
 
 def run_map(hosts: TwoHosts, count: int, slow_id: int | None = None) -> dict[int, list[int]]:

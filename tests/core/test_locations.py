@@ -1,5 +1,7 @@
 """Where the values of a leaving host go."""
 
+from simulation.invariants import validate_locations
+
 from parallelz.core.locations import Locations
 from parallelz.protocol.transfers import FetchEnded
 
@@ -17,7 +19,7 @@ def test_a_full_host_is_asked_again_only_after_it_has_dropped_something():
         assert locations.hand_over(leaving, controller_bytes_max=0) == "busy"
         number = value.arriving[full.id].number
         locations.fetch_ended(full, FetchEnded(value.key, number, 0.0, obstacle))
-        locations.validate()
+        validate_locations(locations)
 
     for other in others:
         answer("full")
@@ -42,4 +44,4 @@ def test_a_full_host_passes_on_what_it_does_not_need_and_one_copy_stays():
     assert not locations.drop_spares(other, ())
     assert locations.drop_spares(full, ())
     assert list(old.copies) == [other.id]
-    locations.validate()
+    validate_locations(locations)

@@ -120,8 +120,7 @@ class Depot(Reader):
         super().connect()
         sizes = {key: len(data) for key, data in self.files.items()}
         self.say(t.DepotOpened(self.host.name, self.host.name, sizes))
-        if self.host.count_max < 5:
-            self.say(t.DepotMeasured(0, 1000))
+        self.say(t.DepotMeasured(0, 1000 if self.host.count_max < 5 else 10**6))
 
     def handle(self, message, _):
         match message:

@@ -7,6 +7,7 @@ from parallelz.core.batch import is_particular
 from parallelz.core.credit import PLACED_COUNT_MAX
 from parallelz.core.hosts import options_of
 from parallelz.core.live_tasks import LiveTasks
+from parallelz.core.locations import Locations
 from parallelz.core.needs import needs_of
 from parallelz.core.planner import Planner, _reserves
 from parallelz.core.roster import Roster
@@ -42,7 +43,7 @@ def validate(scheduler: Scheduler) -> None:
             assert batch.chain is board.roster.engines[batch.engine_id].placed, batch
     validate_tasks(board.tasks)
     _validate_roster(board.roster)
-    board.locations.validate()
+    validate_locations(board.locations)
     _validate_planner(board.planner)
     for lane in board.roster.lanes.values():
         head, barred = lane.queue.head(), getattr(lane.room, "barred", ())
@@ -122,3 +123,21 @@ def remains(controller: Controller) -> dict[str, int]:
         "missing tasks": sum(map(len, rejoining._missing.values())),
         "files of arguments": recording.spilled.file_count,
     }
+
+
+def validate_locations(locations: Locations) -> None:
+    """Check where values are; takes time proportional to sites times values."""
+    values = locations.values.values()
+    transfers = [(value, each) for value in values for each in value.arriving.values()]
+    assert locations._moving.keys() == {value.key for value, _ in transfers}
+    for value in values:
+        assert value.holders, value.key
+        assert not (value.loss and (value.copies or value.arriving)), value.key
+        assert value.loss or value.copies or locations.is_recovering, value.key
+        assert value.copies.keys() | value.arriving.keys() <= locations.sites.keys(), value.key
+    for value, transfer in transfers:
+        if transfer.source is not None and transfer.source.id not in value.copies:
+            assert value.arriving[transfer.source.id].number < transfer.number, value.key
+    for site in locations.sites.values():
+        assert site.held_bytes == sum(v.nbytes for v in values if site.id in v.copies)
+        assert site.reader_count == sum(each.source is site for _, each in transfers)

@@ -449,23 +449,6 @@ class Locations:
         """Whether any copy is on its way."""
         return bool(self._moving)
 
-    def validate(self) -> None:
-        """Check all invariants. Takes time proportional to sites times values."""
-        values = self.values.values()
-        transfers = [(value, each) for value in values for each in value.arriving.values()]
-        assert self._moving.keys() == {value.key for value, _ in transfers}
-        for value in values:
-            assert value.holders, value.key
-            assert not (value.loss and (value.copies or value.arriving)), value.key
-            assert value.loss or value.copies or self.is_recovering, value.key
-            assert value.copies.keys() | value.arriving.keys() <= self.sites.keys(), value.key
-        for value, transfer in transfers:
-            if transfer.source is not None and transfer.source.id not in value.copies:
-                assert value.arriving[transfer.source.id].number < transfer.number, value.key
-        for site in self.sites.values():
-            assert site.held_bytes == sum(v.nbytes for v in values if site.id in v.copies)
-            assert site.reader_count == sum(each.source is site for _, each in transfers)
-
 
 def _unplan(transfer: Transfer) -> None:
     if transfer.source is not None:
