@@ -97,7 +97,7 @@ def test_pieces_of_buffers_in_a_process_equal_those_of_their_file(files: ValueFi
 
 def test_space_that_another_writer_has_taken_sends_a_value_to_the_disk(files, monkeypatch):
     def reserve(partial, _):
-        if partial.temporary.parent.name == "memory":
+        if Path(partial.temporary).parent.name == "memory":
             raise OSError(errno.ENOSPC, "full")
 
     monkeypatch.setattr("parallelz.transport.value_files.PartialFile.reserve", reserve)

@@ -75,17 +75,16 @@ class _Vanished(Gone):
 class PartialFile:
     """A value that is being written."""
 
-    def __init__(self, path: Path, spare: Path | None = None) -> None:
+    def __init__(self, folder: str, key: str, spare: str = "") -> None:
         """Create the file, or take over a spare; raise OSError if that is in use."""
-        self._path = path
-        self.temporary = path.with_name(PARTIAL + path.name)
+        self._path, self.temporary = f"{folder}/{key}", f"{folder}/{PARTIAL}{key}"
         flags = os.O_RDWR | os.O_CLOEXEC | (0 if spare else os.O_CREAT | os.O_EXCL)
         self.fd = os.open(spare or self.temporary, flags, 0o600)
         try:
             if not lock(self.fd):
                 raise OSError(errno.EBUSY, "it is still being read")
-            if spare is not None:
-                spare.rename(self.temporary)
+            if spare:
+                os.rename(spare, self.temporary)
         except OSError:
             os.close(self.fd)
             raise
@@ -109,7 +108,7 @@ class PartialFile:
 
     def complete(self) -> None:
         """Let readers find the file, and close it."""
-        self.temporary.rename(self._path)
+        os.rename(self.temporary, self._path)
         unlock(self.fd)  # a forked process may have the descriptor, too
         os.close(self.fd)
 
@@ -128,6 +127,10 @@ class ValueFiles:
         self.id = (directory / "id").read_text()
         self._disk = (directory / "disk").readlink()
         self._disk_fd = -1  # locks it
+        # Strings, because a `Path` costs more than the system calls for a small value.
+        self._tiers = [f"{directory}/{tier}" for tier in _TIERS]
+        self._spares = [f"{self._tiers[0]}/{name}" for name in SPARES]
+        self._used = f"{directory}/used"
 
     @classmethod
     def claim(
@@ -207,9 +210,9 @@ class ValueFiles:
     @contextlib.contextmanager
     def _accounting(self) -> Iterator[list[int]]:
         """Yield the fields of `_USED` to be changed, while no other process can do so."""
-        with (self.directory / "used").open("r+b", buffering=0) as file:
+        with open(self._used, "r+b", buffering=0) as file:
             lock(file.fileno(), wait=True)
-            used = list(_USED.unpack(file.read()))
+            used = list(_USED.unpack(file.read(_USED.size)))
             yield used
             os.pwrite(file.fileno(), _USED.pack(*used), 0)
 
@@ -222,32 +225,34 @@ class ValueFiles:
 
     def create(self, key: str, nbytes: int) -> PartialFile:
         """Begin a value in memory, or else on disk; raise OSError if neither has room."""
-        with self._accounting() as used:
-            if (reused := self._reuse(key, nbytes, used)) is not None:
-                return reused
         for _ in range(2):
             try:
                 return self._reserved(key, nbytes, may_use_memory=True)
             except OSError as error:
                 if error.errno != errno.ENOSPC:
                     raise
-            for name in SPARES:  # they take the space, or another writer was faster
-                with contextlib.suppress(FileNotFoundError):
-                    self._unlink(self.directory / "memory" / name)
+            self._unlink(*self._spares)  # they take the space, or another writer was faster
         return self._reserved(key, nbytes, may_use_memory=False)
 
     def _reserved(self, key: str, nbytes: int, *, may_use_memory: bool) -> PartialFile:
         with self._accounting() as used:
-            memory = shutil.disk_usage(self.directory)
+            for spare in self._spares:
+                with contextlib.suppress(OSError):  # there is none, or it is being read
+                    if 0 <= (surplus := os.stat(spare).st_size - nbytes) <= nbytes:
+                        partial = PartialFile(self._tiers[0], key, spare)
+                        os.ftruncate(partial.fd, nbytes)
+                        used[1] -= surplus
+                        return partial
+            memory = shutil.disk_usage(self._used)
             room = min(used[0] - used[1], memory.free - MEMORY_FREE_MIN * memory.total)
             tier = int(nbytes > room or not may_use_memory)
             if tier:
                 self._check_disk(nbytes, used[1])
-            partial = PartialFile(self.directory / _TIERS[tier] / key)
+            partial = PartialFile(self._tiers[tier], key)
             try:
                 os.ftruncate(partial.fd, nbytes)
             except OSError:  # such as a limit on the size of files
-                partial.temporary.unlink()
+                os.unlink(partial.temporary)
                 os.close(partial.fd)
                 raise
             used[1 + tier] += nbytes
@@ -257,18 +262,6 @@ class ValueFiles:
             self.abandon(partial)
             raise
         return partial
-
-    def _reuse(self, key: str, nbytes: int, used: list[int]) -> PartialFile | None:
-        memory = self.directory / "memory"
-        for name in SPARES:
-            with contextlib.suppress(OSError):  # there is none, or it is being read
-                surplus = (memory / name).stat().st_size - nbytes
-                if 0 <= surplus <= nbytes:
-                    partial = PartialFile(memory / key, memory / name)
-                    os.ftruncate(partial.fd, nbytes)
-                    used[1] -= surplus
-                    return partial
-        return None
 
     def _check_disk(self, nbytes: int, memory_bytes: int) -> None:
         path = self._disk
@@ -301,27 +294,30 @@ class ValueFiles:
 
     def abandon(self, partial: PartialFile) -> None:
         """Delete a file that will not be completed."""
-        with contextlib.suppress(FileNotFoundError):
-            self._unlink(partial.temporary)
+        self._unlink(partial.temporary)
         os.close(partial.fd)
 
     def remove(self, key: str) -> None:
         """Delete a value, if it is here. Processes that have opened it can go on reading."""
-        memory = self.directory / "memory"
+        paths = [f"{tier}/{key}" for tier in self._tiers]
         with self._accounting() as (bytes_max, memory_bytes, _):
-            free = [memory / name for name in SPARES if not (memory / name).exists()]
+            free = next(itertools.filterfalse(os.path.exists, self._spares), "")
             if free and memory_bytes <= bytes_max / 2:  # so that spares cause no spilling
                 with contextlib.suppress(FileNotFoundError):
-                    (memory / key).rename(free[0])
-        for tier in _TIERS:
-            with contextlib.suppress(FileNotFoundError):
-                self._unlink(self.directory / tier / key)
+                    os.rename(paths[0], free)
+        self._unlink(*paths)
 
-    def _unlink(self, path: Path) -> None:
-        # While it is open, the slow part of deleting it does not happen under the lock.
-        with path.open("rb") as file, self._accounting() as used:
-            used[1 + _TIERS.index(path.parent.name)] -= os.fstat(file.fileno()).st_size
-            path.unlink()
+    def _unlink(self, *paths: str) -> None:
+        for path in paths:
+            # While it is open, the slow part of deleting it does not happen under the lock.
+            with (
+                contextlib.suppress(FileNotFoundError),
+                open(path, "rb", buffering=0) as file,
+                self._accounting() as used,
+            ):
+                tier = self._tiers.index(os.path.dirname(path))
+                used[1 + tier] -= os.fstat(file.fileno()).st_size
+                os.unlink(path)
 
     def scan(self) -> dict[str, int]:
         """Return the sizes of all complete values; delete spares and abandoned files."""
@@ -346,14 +342,14 @@ class ValueFiles:
         """Return a descriptor for reading a complete value; raise OSError if there is none."""
         if not is_key(key) or key.startswith(PARTIAL):
             raise FileNotFoundError(errno.ENOENT, "this is not the key of a value")
-        path = self.directory / "memory" / key
+        path, spilled = (f"{tier}/{key}" for tier in self._tiers)
         try:
             fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:
-            return os.open(self.directory / "disk" / key, os.O_RDONLY | os.O_CLOEXEC)
+            return os.open(spilled, os.O_RDONLY | os.O_CLOEXEC)
         try:
             lock(fd, shared=True, wait=True)  # it lasts as long as any mapping of the file
-            if not os.path.samestat(os.fstat(fd), path.stat()):
+            if not os.path.samestat(os.fstat(fd), os.stat(path)):
                 raise FileNotFoundError(errno.ENOENT, "the value has just been deleted")
         except OSError:
             os.close(fd)

@@ -7,11 +7,15 @@ left behind can keep gigabytes on an idle engine.
 from __future__ import annotations
 
 import math
+import os
 import time
 
 from parallelz.system.calls import find_malloc_trim
+from parallelz.system.processes import sizes_of
 
 PERIOD_S = 0.1
+STEADY_PERIOD_S = 1.0  # unless the process grows: the next tasks would need new pages again
+GROWTH_BYTES = 32 * 1024**2
 IDLE_SHARE = 50  # pause, in multiples of the time that a call takes: costs 2 % at most
 
 
@@ -20,7 +24,8 @@ class FreedMemory:
 
     def __init__(self) -> None:
         self._has_run = False
-        self._next_s = 0.0
+        self._next_s = self._steady_s = 0.0
+        self._limit_bytes = 0  # beyond it, the process has grown
 
     def note_task(self) -> None:
         """Record that a task has run, which may have freed memory."""
@@ -30,6 +35,8 @@ class FreedMemory:
         """Return freed memory if that is due; return when to call this again."""
         if not self._has_run:
             return math.inf
+        if self._next_s <= now_s < self._steady_s and _private_bytes() < self._limit_bytes:
+            self._next_s = now_s + PERIOD_S
         if now_s < self._next_s:
             return self._next_s
         self._has_run = False
@@ -38,4 +45,10 @@ class FreedMemory:
         trim(0)
         ended_s = time.monotonic()
         self._next_s = ended_s + max(PERIOD_S, IDLE_SHARE * (ended_s - began_s))
+        self._steady_s = ended_s + STEADY_PERIOD_S
+        self._limit_bytes = _private_bytes() + GROWTH_BYTES
         return math.inf
+
+
+def _private_bytes() -> int:
+    return sizes_of(os.getpid()).get(b"RssAnon", 0)
