@@ -500,7 +500,10 @@ tell([total(array) for array in kept.get(60)])
 """)
     script.hear()
     if how == "SIGTERM":
+        kill(cluster, "engine", cluster.a, "STOP")  # the hand-over must not wait for it
         kill(cluster, "supervisor", cluster.a, "TERM")
+        until(lambda: files(cluster.b) or files(cluster.c))
+        kill(cluster, "engine", cluster.a, "CONT")
     cluster.supervisors[cluster.a].wait(WAIT_S)
     assert not files(cluster.a, "dev/shm/parallelz_depot*")
     assert moved(cluster.head) < 2 * MB

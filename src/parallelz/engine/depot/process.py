@@ -19,6 +19,7 @@ import msgspec
 from parallelz import settings
 from parallelz.engine.options import EngineOptions, port_range
 from parallelz.protocol.connection import ConnectionInfo
+from parallelz.protocol.transfers import PIECE_BYTES, WINDOW_COUNT
 from parallelz.system.cores import usable_memory_bytes
 from parallelz.system.log_tee import LOG_FORMAT
 from parallelz.transport.depot_sockets import Port
@@ -143,6 +144,11 @@ class DepotProcess:
                 os.close(self._fd)
                 self._fd = fd
 
+    def ask_to_leave(self) -> None:
+        """Begin the hand-over now, because an engine may use up the whole grace period."""
+        if self._pid:
+            os.kill(self._pid, signal.SIGTERM)
+
     def close(self, may_wait: Callable[[], bool]) -> None:
         """Let the depot hand over while `may_wait`, after all engines have ended; clean up."""
         while self._pid and self._poll() is None:
@@ -162,6 +168,8 @@ def serve(info: ConnectionInfo, files: ValueFiles, alive_fd: int, port: Port | N
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     # A batch system signals the whole job, and the supervisor says when the engines have ended.
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    # After this, glibc keeps freed memory for the next pieces instead of asking for new pages.
+    bytes(WINDOW_COUNT * PIECE_BYTES)
     try:
         depot = Depot(info, files, alive_fd, port)
         signal.signal(ENGINES_ENDED, lambda *_: depot.leave(has_engines_ended=True))

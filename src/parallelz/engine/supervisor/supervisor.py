@@ -472,6 +472,8 @@ class Supervisor:
 
     def _end_children(self, waker: Waker) -> None:
         """End all engines: with SIGTERM, and after a grace period with SIGKILL."""
+        if self._depot is not None:
+            self._depot.ask_to_leave()
         for child in self._children.values():
             child.ask_to_end()
         give_up_s = time.monotonic() + self._plan.options.engine_grace_s
