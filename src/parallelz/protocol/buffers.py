@@ -15,6 +15,7 @@ import mmap
 import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import Protocol
 
 import msgspec
@@ -56,14 +57,12 @@ class MemoryHolder(Protocol):
         """Return a private, writable view of the bytes. Raises the same errors as `view`."""
 
 
+@dataclass(slots=True, eq=False)
 class SharedBuffer:
     """A buffer in shared memory, which stays there while this object exists."""
 
-    __slots__ = ("holder", "ref")
-
-    def __init__(self, ref: SharedRef, holder: MemoryHolder) -> None:
-        self.ref = ref
-        self.holder = holder  # keeps it there; buffers that were shared together have the same
+    ref: SharedRef
+    holder: MemoryHolder  # keeps it there; buffers that were shared together have the same
 
     @property
     def nbytes(self) -> int:
@@ -177,16 +176,18 @@ class Pieces:
 
     Attributes
     ----------
+    pieces
+        The pieces, or views of the joined block.
     nbytes
         The total size in bytes.
     """
 
-    __slots__ = ("_block", "_pieces", "nbytes")
+    __slots__ = ("_block", "nbytes", "pieces")
 
     def __init__(self, pieces: Iterable[Frame]) -> None:
-        self._pieces = list(pieces)
+        self.pieces = list(pieces)
         self._block: memoryview | None = None
-        self.nbytes = sum(map(size_of, self._pieces))
+        self.nbytes = sum(map(size_of, self.pieces))
 
     @classmethod
     def of(cls, block: memoryview, piece_bytes: int) -> Pieces:
@@ -201,11 +202,6 @@ class Pieces:
         made._block = block
         return made
 
-    @property
-    def pieces(self) -> list[Frame]:
-        """The pieces, or views of the joined block."""
-        return self._pieces
-
     def view(self) -> memoryview:
         """Return the bytes, read-only. Threads that call this at once may each join them."""
         return self.own_view().toreadonly()
@@ -218,7 +214,7 @@ class Pieces:
 
     def _joined(self) -> memoryview:
         block = new_block(self.nbytes)
-        pieces = self._pieces
+        pieces = self.pieces
         end = self.nbytes
         # From the end, because the C library returns memory freed in this order to the system.
         for place in range(len(pieces) - 1, -1, -1):

@@ -139,24 +139,13 @@ class KnownDefinitions(Generic[T]):
             self._on_drop(digest)
 
 
-class SentDefinitions:
-    """The sender's end of a connection: which definitions the receiver has."""
-
-    def __init__(
-        self,
-        length_max: int = DEFINITIONS_MAX,
-        nbytes_max: int = DEFINITIONS_BYTES_MAX,
-        on_drop: Callable[[Digest], object] = lambda _: None,
-    ) -> None:
-        self._known: KnownDefinitions[None] = KnownDefinitions(length_max, nbytes_max, on_drop)
-
-    def __iter__(self) -> Iterator[Digest]:
-        return iter(self._known)
+class SentDefinitions(KnownDefinitions[None]):
+    """The sender's end of a connection: a replica of the receiver's, without meanings."""
 
     def has(self, digest: Digest) -> bool:
         """Return whether the receiver has a definition. Call this once per task, then `add`."""
         try:
-            self._known.get(digest)
+            self.get(digest)
         except UnknownFunction:
             return False
         return True
@@ -165,16 +154,9 @@ class SentDefinitions:
         self, digest: Digest, nbytes: int = 0, parts: Sequence[tuple[Digest, int]] = ()
     ) -> list[Digest]:
         """Record that a definition is sent; return the parts that must be sent before it."""
-        missing = [(part, size) for part, size in parts if part not in self._known]
+        missing = [(part, size) for part, size in parts if part not in self]
         for part, size in missing:
-            self._known.put(part, None, size)
-        self._known.put(digest, None, nbytes, [part for part, _ in parts])
-        self._known.get(digest)
+            self.put(part, None, size)
+        self.put(digest, None, nbytes, [part for part, _ in parts])
+        self.get(digest)
         return [part for part, _ in missing]
-
-    def need(self, digest: Digest) -> bool:
-        """Return whether to send a definition without parts, and note that it is sent."""
-        if self.has(digest):
-            return False
-        self.add(digest)
-        return True

@@ -907,7 +907,8 @@ def test_both_ends_of_a_connection_remember_the_same_definitions(
     known: KnownDefinitions[int] = KnownDefinitions(length_max)
     for number in numbers:
         digest = Digest(bytes([number]))
-        if sent.need(digest):
+        if not sent.has(digest):
+            sent.add(digest)
             known.put(digest, number)
         assert known.get(digest) == number
         assert list(known) == list(sent)
@@ -950,7 +951,8 @@ def test_both_ends_agree_when_all_definitions_are_sent_before_the_next_task() ->
         known.put(Digest(name), "function", parts=[data])
     assert list(known) == list(sent)
     for name in (b"h", b"i"):
-        assert sent.need(Digest(name))
+        assert not sent.has(Digest(name))
+        sent.add(Digest(name))
         known.put(Digest(name), "function")
         known.get(Digest(name))
     assert sent.has(Digest(b"g"))
@@ -976,7 +978,8 @@ def test_nothing_is_missing_after_earlier_tasks_were_sent_again(
     sent = SentDefinitions(length_max)
     for number in later:
         digest = Digest(bytes([number]))
-        if sent.need(digest):
+        if not sent.has(digest):
+            sent.add(digest)
             known.put(digest, number)
         assert known.get(digest) == number
     assert len(list(known)) <= max(length_max, 0 if later else 10)
