@@ -56,9 +56,9 @@ BUGS = [
     Bug(
         "a task ends as impossible if an earlier one in its chain failed",
         "core/board",
-        "            if task_id in self.waits.by_task:\n                news",
+        "            if task_id in self.waits.by_task:\n                self._news",
         "            if task_id in self.waits.by_task and status != 'impossible':\n"
-        "                news",
+        "                self._news",
     ),
     Bug(
         "`follow` chooses among the allowed engines",
@@ -94,8 +94,8 @@ BUGS = [
     Bug(
         "tasks with a higher priority start first",
         "core/fairness",
-        "for priority in reversed(priorities):",
-        "for priority in priorities:",
+        "for priority in reversed(self._priorities):\n            level",
+        "for priority in self._priorities:\n            level",
     ),
     Bug(
         "clients take turns",
@@ -142,8 +142,8 @@ BUGS = [
     Bug(
         "the rest of a batch keeps its place",
         "core/batch",
-        "self.chain.put_behind(self, rest)",
-        "self.chain.append(rest)\n            self.chain.count -= rest.count",
+        "self.chain.insert(rest, self)",
+        "self.chain.insert(rest, self.chain.last)",
     ),
     Bug(
         "cancelling a task kills its engine only if the task is running there",
@@ -197,8 +197,8 @@ BUGS = [
     Bug(
         "both parts of a held slice stay held",
         "core/batch",
-        "rest.hold = self.hold",
-        "rest.hold = None",
+        "number=self.number + count)",
+        "number=self.number + count, hold=None)",
     ),
     Bug(
         "a result that leaves its slice keeps the head",
@@ -239,7 +239,7 @@ BUGS = [
     Bug(
         "no task starts before all known engines have reported",
         "core/recovery",
-        "self._absent = {engine.session_id: engine for engine in engines}",
+        "self._absent = {engine.session_id: engine for engine in event.engines}",
         "self._absent = {}",
     ),
     Bug(

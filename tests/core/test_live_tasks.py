@@ -60,7 +60,7 @@ def test_splitting_and_removing_lose_nothing(
     for count in counts:
         new = batch(first, count)
         tasks.add(new)
-        chain.append(new)
+        chain.insert(new, chain.last)
         first += count + count % 3
     live = {number for each in chain for number in range(each.number, each.end)}
     for number, count, is_end in cuts:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 from simulation.invariants import validate, validate_locations
 
-from parallelz.core.events import EngineArrived, EngineLost, PlaceBatch, Tick, ValueProvided
+from parallelz.core.events import EngineArrived, PlaceBatch, Tick, ValueProvided
 from parallelz.core.locations import CONTROLLER, Fetch, Locations
 from parallelz.core.scheduler import Scheduler
 from parallelz.protocol.messages import (
+    EngineDied,
     EngineInfo,
     PeerInfo,
     SubmitMap,
@@ -109,7 +110,7 @@ def test_measured_speed_decides() -> None:
 def test_task_does_not_wait_for_a_host_without_engines() -> None:
     hosts = TwoHosts()
     hosts.submit(), hosts.submit()
-    assert hosts.handle(EngineLost("b", "killed", 1)) == [0]
+    assert hosts.handle(EngineDied("b", "killed", 1)) == [0]
 
 
 def test_value_for_many_hosts_leaves_its_origin_once_and_survives_a_break() -> None:

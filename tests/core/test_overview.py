@@ -44,7 +44,7 @@ class Seen:
         self.core.handle(event, source, self.now_s)
 
     def look(self) -> Overview:
-        self.core.board.function_of = lambda task: f"f{task.number}"
+        self.core.roster.function_of = lambda task: f"f{task.number}"
         return overview(self.core, self.now_s + 1.0, str.upper)
 
 

@@ -45,7 +45,7 @@ class Play:
 
     def __init__(self, *counts, **peer):
         self.core = Scheduler()
-        self.core.board.function_of = lambda batch: batch.digest.decode()
+        self.core.roster.function_of = lambda batch: batch.digest.decode()
         self.now_s, self.count, self.joined_count = 0.0, 0, 0
         self.running, self.warnings = {}, []
         for host, count in enumerate(counts):

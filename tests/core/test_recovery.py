@@ -24,12 +24,10 @@ from simulation.invariants import validate
 
 from parallelz.core.events import (
     Action,
-    AnnounceLoss,
     AskValues,
     ClientReturned,
     ClientReturns,
     EndBatch,
-    EngineLost,
     PlaceBatch,
     RecoveryBegan,
     RecoveryLoaded,
@@ -44,6 +42,8 @@ from parallelz.core.story import why
 from parallelz.ids import SessionId, ranges
 from parallelz.protocol.messages import (
     AbortTasks,
+    EngineDied,
+    EngineLeft,
     EngineReturned,
     SubmitDirect,
     SubmitTask,
@@ -80,9 +80,9 @@ def ends_of(actions: list[Action]) -> list[EndBatch]:
     return [action for action in actions if isinstance(action, EndBatch)]
 
 
-def died(number: int, *started: int) -> EngineLost:
+def died(number: int, *started: int) -> EngineDied:
     ids = [task(n) for n in started]
-    return EngineLost(engine_session(number), "killed", len(ids), ids)
+    return EngineDied(engine_session(number), "killed", len(ids), ids)
 
 
 def test_nothing_runs_until_all_engines_have_said_what_they_had_started():
@@ -111,7 +111,7 @@ def test_a_task_of_an_engine_that_died_meanwhile_ends_if_it_had_started():
     actions = cluster.do(died(0, 0, 2))
     assert ended(actions) == [(0, "engine-lost")]
     assert placed(actions) == [(1, 1)]
-    assert any(isinstance(action, AnnounceLoss) for action in actions)
+    assert any(isinstance(action, EngineLeft) for action in actions)
     assert placed(cluster.do(finish(1), engine_session(1))) == [(2, 1)]
 
 
@@ -356,7 +356,7 @@ def test_how_many_an_engine_has_started_is_counted_on(count: int):
     cluster.returns(0, 0, count=count)
     cluster.do(submit(1), ME)
     cluster.do(arrive(1), engine_session(1))
-    event = EngineLost(engine_session(0), "killed", count, [task(0)])
+    event = EngineDied(engine_session(0), "killed", count, [task(0)])
     assert ended(cluster.do(event)) == [(0, "engine-lost")]
 
 

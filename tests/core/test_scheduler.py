@@ -24,7 +24,6 @@ from simulation.invariants import validate
 from parallelz.core.credit import PLACED_COUNT_MAX
 from parallelz.core.events import (
     Action,
-    AnnounceLoss,
     EndsFound,
     EnginesDismissed,
     Event,
@@ -47,6 +46,7 @@ from parallelz.protocol.messages import (
     BatchFinished,
     CancelTasks,
     DrainEngines,
+    EngineLeft,
     ErrorInfo,
     RunMeanwhile,
     SubmitTask,
@@ -248,13 +248,13 @@ def test_an_engine_that_was_told_to_end_gets_nothing_and_is_announced_once() -> 
     play = Play(2)
     play(submit(0))
     told = play(EnginesDismissed([EngineId(0)], "a client asked for it"))
-    assert [type(action) for action in told] == [AnnounceLoss]
+    assert [type(action) for action in told] == [EngineLeft]
     assert placed(play(submit(1))) == [(1, 1)]
     assert ended(play(submit_direct(2, [0]))) == [(2, "engine-lost")]
     assert placed(play(submit(3))) == []
     lost = play(lose(0, "SIGTERM"))
     assert ended(lost) == [(0, "engine-lost")]
-    assert not any(isinstance(action, AnnounceLoss) for action in lost)
+    assert not any(isinstance(action, EngineLeft) for action in lost)
 
 
 def test_lost_engine_ends_its_task_with_the_cause() -> None:

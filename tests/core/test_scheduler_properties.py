@@ -17,7 +17,6 @@ from hypothesis.stateful import (
 from parallelz.core.events import (
     ClientForgotten,
     EndsFound,
-    EngineLost,
     EnginesDismissed,
     EnginesMissed,
     PastEnd,
@@ -32,6 +31,7 @@ from parallelz.protocol.messages import (
     CancelTasks,
     Dependency,
     DrainEngines,
+    EngineDied,
     RunMeanwhile,
     SubmitDirect,
     SubmitMap,
@@ -263,7 +263,7 @@ class SchedulerMachine(RuleBasedStateMachine):
                 is_unsure = not counted and delay_s
                 known.not_before_s = self.cluster.now_s + 0.004 if is_unsure else 0.0
         count = engine.started_count if counted else -1
-        self.cluster.feed(EngineLost(engine_session(number), "killed", count))
+        self.cluster.feed(EngineDied(engine_session(number), "killed", count))
 
     @precondition(lambda self: self.cluster.engines)
     @rule(data=st.data())

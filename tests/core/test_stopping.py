@@ -62,19 +62,19 @@ def test_an_order_is_forgotten_when_all_that_it_is_for_has_come() -> None:
     core = scheduler()
     core.handle(AbortTasks(1, None, number_end=5), ME, 1.0)
     core.handle(submit(4), ME, 2.0)
-    assert core._intake.early_stops
+    assert core.intake.early_stops
     core.handle(submit(5), ME, 3.0)
-    assert not core._intake.early_stops
+    assert not core.intake.early_stops
 
 
 def test_only_tasks_that_an_order_may_be_for_are_taken_in_one_by_one() -> None:
     core = scheduler()
     core.handle(AbortTasks(1, None, number_end=5), ME, 1.0)
     core.handle(AbortTasks(2, [task(9)]), ME, 1.0)
-    assert not core.takes_whole(submit_map(4, 2), ME)
-    assert not core.takes_whole(submit_map(8, 2), ME)
-    assert core.takes_whole(submit_map(5, 4), ME)
-    assert core.takes_whole(submit_map(0, 20), SessionId("somebody else"))
+    assert not core.intake.takes_whole(submit_map(4, 2), ME)
+    assert not core.intake.takes_whole(submit_map(8, 2), ME)
+    assert core.intake.takes_whole(submit_map(5, 4), ME)
+    assert core.intake.takes_whole(submit_map(0, 20), SessionId("somebody else"))
 
 
 def test_an_abort_for_some_engines_leaves_direct_tasks_of_others() -> None:
@@ -87,7 +87,7 @@ def test_orders_of_others_and_for_what_has_ended_are_not_kept() -> None:
     core = scheduler()
     core.handle(AbortTasks(1, [task(3)]), SessionId("you"), 1.0)
     assert placed(core.handle(submit(3), ME, 2.0)) == [(3, 0)]
-    assert not core._intake.early_stops
+    assert not core.intake.early_stops
 
 
 def test_orders_of_a_client_that_is_gone_do_not_delay_others() -> None:
@@ -95,7 +95,7 @@ def test_orders_of_a_client_that_is_gone_do_not_delay_others() -> None:
     core.handle(AbortTasks(1, [task(3)]), ME, 1.0)
     core.handle(AbortTasks(2, None, number_end=5), ME, 1.0)
     core.handle(ClientForgotten(ME), NOBODY, 2.0)
-    assert not core._intake.early_stops
+    assert not core.intake.early_stops
 
 
 def test_tasks_that_depend_on_each_other_are_all_aborted() -> None:

@@ -23,16 +23,17 @@ from parallelz.controller.history.recording import Recording
 from parallelz.controller.links.sessions import Sessions
 from parallelz.controller.links.throttled_log import ThrottledLog
 from parallelz.controller.tasks import Tasks
-from parallelz.core.events import EngineLost, Tick
+from parallelz.core.events import Tick
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import number_of
 from parallelz.protocol import messages as m
 from parallelz.protocol import transfers as t
 from parallelz.protocol.envelope import Envelope
+from parallelz.protocol.messages import EngineDied
 from parallelz.protocol.roles import ToClient, ToDepot, ToEngine
 from parallelz.transport.security import ClusterSecrets
 from simulation.host_models import Client, Disk, Engine, Host
-from simulation.invariants import validate
+from simulation.invariants import payload_count, validate
 
 STEPS_MAX = 100_000
 DECODERS = {
@@ -77,9 +78,7 @@ class World:
         self.seen["results from disk"] += len(self.disk.files)
         self.tasks.data.begin_recovery(self.now_s)
         for task_id, status in self.client.ends.items():  # as the history knows them
-            self.scheduler.board.ended.of("client").add(
-                number_of(task_id), 0, ok=status == "ok"
-            )
+            self.scheduler.board.ended["client"].add(number_of(task_id), 0, ok=status == "ok")
         for peer in self.peers.values():
             if peer.is_alive:
                 peer.connect()
@@ -127,7 +126,7 @@ class World:
         if session.id in self.sessions.by_id:
             cause = f"{session.peer.host} is unreachable"
             if session.role == "engine":
-                self.handle(EngineLost(session.id, cause, started_count))
+                self.handle(EngineDied(session.id, cause, started_count))
             self.sessions.forget(session, cause, may_return=False)
             if session.role == "depot":
                 self.tasks.data.transfers.part(session, cause, is_final=True)
@@ -230,7 +229,7 @@ class World:
         for host in self.living():  # their regular reports
             host.depot.say(t.HoldValues({key: len(data) for key, data in host.files.items()}))
         self.settle(
-            lambda: not (self.tasks.payload_count or any(h.files for h in self.hosts.values()))
+            lambda: not (payload_count(self.tasks) or any(h.files for h in self.hosts.values()))
         )
         self.settle(lambda: not self.disk.files)
         assert not locations.results

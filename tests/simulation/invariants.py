@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from parallelz.controller.controller import Controller
+from parallelz.controller.tasks import Tasks
 from parallelz.core.batch import is_particular
 from parallelz.core.credit import PLACED_COUNT_MAX
 from parallelz.core.hosts import options_of
@@ -46,7 +47,7 @@ def validate(scheduler: Scheduler) -> None:
     validate_locations(board.locations)
     _validate_planner(board.planner)
     for lane in board.roster.lanes.values():
-        head, barred = lane.queue.head(), getattr(lane.room, "barred", ())
+        head, barred = lane.queue.head(), lane.barred
         idle = [e for e in lane.engines.values() if e.rank == 0 and e.id not in barred]
         assert head is None or not idle or lane.needs.is_planned, f"idle engine for {head}"
 
@@ -69,12 +70,12 @@ def validate_tasks(tasks: LiveTasks) -> None:
 
 def _validate_roster(roster: Roster) -> None:
     """Check all invariants. Takes time proportional to engines times tasks."""
-    assert roster._load_count == sum(each.placed.count for each in roster.engines.values())
-    assert roster._idle_count == sum(engine.rank == 0 for engine in roster.engines.values())
+    assert roster.load_count == sum(each.placed.count for each in roster.engines.values())
+    assert roster.idle_count == sum(engine.rank == 0 for engine in roster.engines.values())
     for engine in roster.engines.values():
         count = len(engine.placed)
         is_prefetching = count > 1 and roster.hwm is None
-        assert (engine.id in roster._prefetching) == is_prefetching, engine.id
+        assert (engine.id in roster.prefetching) == is_prefetching, engine.id
         assert engine.rank == roster._rank_of(engine), engine.id
         count_max = PLACED_COUNT_MAX + engine.adopted_count
         assert roster.hwm is not None or count <= count_max, engine.id
@@ -104,6 +105,11 @@ def _validate_planner(planner: Planner) -> None:
     assert count == sum(limits.total() for limits in planner.hosts.groups.values())
 
 
+def payload_count(tasks: Tasks) -> int:
+    """Return how many submissions and results a controller keeps."""
+    return len(tasks._work) + len(tasks.data.inputs.wanted) + len(tasks.data.locations.values)
+
+
 def remains(controller: Controller) -> dict[str, int]:
     """Return the sizes of all temporary state; all are 0 when the cluster is idle."""
     links = [link for session in controller._sessions.by_id.values() for link in session.links]
@@ -111,7 +117,7 @@ def remains(controller: Controller) -> dict[str, int]:
     rejoining = controller._rejoining
     return {
         "live tasks": len(controller._scheduler.tasks),
-        "payloads": controller._tasks.payload_count,
+        "payloads": payload_count(controller._tasks),
         "messages to send": sum(len(link.sender.waiting) for link in links),
         "envelopes kept": sum(link.sender.kept_count for link in links),
         "envelopes not acknowledged": recording.held_count,

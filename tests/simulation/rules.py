@@ -2,7 +2,7 @@
 
 Each of these can be told exactly, as they compare what was decided with what was known then
 (`watch.Snapshot`), with what the engines saw (`work.Witness`), or with the moves of all tasks
-in their order (`core.board.Board.last_moves`).
+in their order (`core.board.Board.moves`).
 """
 
 from __future__ import annotations

@@ -454,7 +454,7 @@ class Simulation:
             is_forgetful=is_forgetful,
         ).broken()
         rules = MoveRules(plans, watch, watch.engines, late_s)
-        lines = scheduler.board.last_moves(STORY_LENGTH_MAX)
+        lines = [*scheduler.board.moves]
         if len(lines) < STORY_LENGTH_MAX:  # otherwise the oldest are missing
             yield from rules.broken(transitions_of(lines))
 

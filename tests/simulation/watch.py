@@ -11,11 +11,9 @@ from typing import NamedTuple
 
 from parallelz.core.events import (
     Action,
-    AnnounceLoss,
     ClientForgotten,
     EndBatch,
     EngineArrived,
-    EngineLost,
     Event,
     PlaceBatch,
 )
@@ -27,7 +25,9 @@ from parallelz.protocol.messages import (
     AbortTasks,
     CancelTasks,
     DrainEngines,
+    EngineDied,
     EngineInfo,
+    EngineLeft,
     Status,
     SubmitDirect,
     SubmitMap,
@@ -133,7 +133,7 @@ class Snapshot:
                 self.engines[engine.engine_id] = self.infos[engine.session_id] = engine
                 self.joined_s.setdefault(engine.session_id, now_s)
                 self.joined_as.setdefault(engine.session_id, {})[engine.engine_id] = None
-            case EngineLost():
+            case EngineDied():
                 lost = self.infos.get(event.session_id)  # it may have joined another controller
                 if lost is not None:
                     before = self.losses.get(lost.engine_id)  # it was given up, and came back
@@ -217,7 +217,7 @@ class Snapshot:
                     )
                     for task_id in action.task_ids():
                         self.ends.setdefault(task_id, []).append(decision)
-                case AnnounceLoss():
+                case EngineLeft():
                     self.given_up[action.engine_id] = None
                 case _:
                     pass

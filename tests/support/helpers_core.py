@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from parallelz.core.events import Action, EndBatch, EngineArrived, EngineLost, PlaceBatch
+from parallelz.core.events import Action, EndBatch, EngineArrived, PlaceBatch
 from parallelz.ids import Digest, EngineId, SessionId, TaskId, number_of
 from parallelz.protocol.messages import (
     Dependency,
+    EngineDied,
     EngineInfo,
     ErrorInfo,
     PeerInfo,
@@ -41,8 +42,8 @@ def arrive(
     return EngineArrived(info)
 
 
-def lose(number: int, cause: str = "killed", started_count: int = -1) -> EngineLost:
-    return EngineLost(engine_session(number), cause, started_count)
+def lose(number: int, cause: str = "killed", started_count: int = -1) -> EngineDied:
+    return EngineDied(engine_session(number), cause, started_count)
 
 
 def submit(

@@ -6,6 +6,7 @@ envelope to each peer. Batches arise because a turn drains the socket, never fro
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import time
@@ -221,8 +222,8 @@ class Controller:
         if now_s >= due_s or self._rejoining.is_open or not self._restoring.is_over:
             self._check_timers(now_s)
         self._memory.update(len(self._scheduler.tasks), self._requests.received_bytes, now_s)
-        if self._recording.notices:
-            self._pass_on_notices()
+        while self._recording.notices:
+            self._sessions.tell_clients(Notice(self._recording.notices.popleft()))
         self._flush()
         if self._requests.hub_is_to_stop and not self._stop_reason:
             self._stop_reason = "a client shut it down"
@@ -282,24 +283,15 @@ class Controller:
         except DECODE_ERRORS as error:
             text = "dropped a message of %r: %s"
             self._throttled_log.log(self._clock(), text, link.session, error)
-            self._skip(link, arrival)
+            with contextlib.suppress(*DECODE_ERRORS):  # or its link would wait for it
+                link.receiver.accept(decode_raw(arrival.first).number)
             return None
         except BlockingIOError as error:  # after its hello, the peer sends the envelope again
             self._throttled_log.log(self._clock(), "%r must wait: %s", link.session, error)
             self._router.send(arrival.routing_id, [pack(0, 0, [SayHello()])])
             return None
-        self._requests.received_bytes += len(arrival.first)
-        if buffers:
-            self._requests.received_bytes += sum(map(size_of, buffers))
+        self._requests.received_bytes += sum(map(size_of, buffers), len(arrival.first))
         return envelope, buffers
-
-    def _skip(self, link: Link, arrival: Arrival) -> None:
-        """Accept an undecodable envelope, because its link would otherwise wait for it."""
-        try:
-            number = decode_raw(arrival.first).number
-        except DECODE_ERRORS:
-            return
-        link.receiver.accept(number)
 
     def _handle(  # noqa: C901, PLR0912 - one arm for each kind of message, and nothing else
         self, link: Link, message: Message, buffers: Sequence[Buffer], now_s: float
@@ -387,12 +379,6 @@ class Controller:
         self._deadlock.check_timers(now_s)
         if self._parent_pid is not None and os.getppid() != self._parent_pid:
             self._stop_reason = "the process that started it is gone"
-
-    def _pass_on_notices(self) -> None:
-        while self._recording.notices:
-            notice = Notice(self._recording.notices.popleft())
-            for session in self._sessions.of_role("client"):
-                session.control.put(notice)
 
     def _flush(self) -> None:
         self._flushed_s = now_s = self._clock()

@@ -23,8 +23,8 @@ from parallelz.controller.links.throttled_log import ThrottledLog
 from parallelz.controller.options import USUAL_LIMITS, ControllerLimits
 from parallelz.controller.requests import Requests
 from parallelz.controller.tasks import Tasks
-from parallelz.core.events import ClientForgotten, EngineArrived, EngineLost, EngineReachability
-from parallelz.ids import NOWHERE, SessionId, TaskId
+from parallelz.core.events import ClientForgotten, EngineArrived, EngineReachability
+from parallelz.ids import SessionId
 from parallelz.protocol.envelope import DECODE_ERRORS, Envelope, decode_raw, pack
 from parallelz.protocol.messages import (
     EngineDied,
@@ -212,7 +212,7 @@ class Membership:
         welcome = Welcome(
             session.controller_id,
             link.receiver.received if is_resumed else start,
-            NOWHERE if session.engine is None else session.engine.engine_id,
+            session.engine_id,
             self._engines() if hello.role == "client" else [],
             self.limits.peer_bytes_max,
         )
@@ -440,12 +440,9 @@ class Membership:
         """Handle the loss of an engine."""
         logger.warning("! lost %r: %s", session, death.cause)
         self._suspects.pop(session.id, None)
-        if session.engine is not None:
-            started: list[TaskId] = death.started
-            lost = EngineLost(session.id, death.cause, death.started_count, started)
-            self._tasks.handle(lost, session.id, now_s)
-            self._requests.engine_is_gone(session.engine.engine_id)
-            self.after_loss(session, death)
+        self._tasks.handle(death, session.id, now_s)
+        self._requests.engine_is_gone(session.engine_id)
+        self.after_loss(session, death)
         self._sessions.forget(session, death.cause, may_return=may_return)
 
     def _forget(
@@ -475,8 +472,7 @@ class Membership:
                     f" would be lost with the controller: {complaint}"
                 )
 
-        self._tasks.keep_arguments(client.id)
-        self._recording.spilled.when_stored(client.id, tell)
+        self._tasks.keep_arguments(client.id, tell)
 
     def _stop_waiting_for(self, supervisor: Session, now_s: float) -> None:
         """Stop waiting for the reports of a lost supervisor about its dead engines."""

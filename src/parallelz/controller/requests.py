@@ -172,9 +172,8 @@ class Requests:
             case AskHistory():
                 if not self._recording.ask(session, message):
                     text = "this cluster keeps no history: it was started with --store none"
-                    session.control.put(
-                        Reply(message.request_id, error=ErrorInfo("NoStore", text))
-                    )
+                    error = ErrorInfo("NoStore", text)
+                    session.control.put(Reply(message.request_id, error=error))
             case TellDebugger():
                 self._send_to_engines([message.engine_id], message)
             case ConfirmTasks():
@@ -198,8 +197,7 @@ class Requests:
                 session.control.put(Notice(LEFT_BEHIND.format(complaint)))
             self._recording.when_recorded(say)
 
-        self._tasks.keep_arguments(session.id)
-        self._recording.spilled.when_stored(session.id, tell)
+        self._tasks.keep_arguments(session.id, tell)
 
     def check_postponed(self, now_s: float) -> None:
         """Retry requests that waited for supervisors to join."""
@@ -241,10 +239,9 @@ class Requests:
 
     def dismiss(self, engine: Session, reason: str, now_s: float) -> None:
         """Stop relying on an engine that is about to end."""
-        if engine.engine is not None:
-            engine.is_dismissed = True
-            dismissed = EnginesDismissed([engine.engine.engine_id], reason, takes_direct=True)
-            self._tasks.handle(dismissed, engine.id, now_s)
+        engine.is_dismissed = True
+        dismissed = EnginesDismissed([engine.engine_id], reason, takes_direct=True)
+        self._tasks.handle(dismissed, engine.id, now_s)
 
     def _state(self, session: Session, message: AskState, now_s: float) -> object:
         match message.question:
@@ -319,12 +316,16 @@ class Requests:
 
     def _order(self, session: Session, message: ClearEngines | SignalEngines) -> None:
         """Pass a request on to engines; reply when each has confirmed it or is gone."""
-        waiting = {e for e in message.engine_ids if e in self._sessions.by_engine}
-        key = self._await(_Order(session, message.request_id, waiting))
-        if isinstance(message, SignalEngines):
-            self._signal(key, message)
-        else:
-            self._send_to_engines(message.engine_ids, ClearNamespace(key))
+        by_engine = self._sessions.by_engine
+        engines = [by_engine[e] for e in message.engine_ids if e in by_engine]
+        key = self._await(_Order(session, message.request_id, {e.engine_id for e in engines}))
+        for engine in engines:
+            if isinstance(message, SignalEngines):
+                # A supervisor can send the signal even if the engine is stopped.
+                control = (self._sessions.supervisor_of(engine) or engine).control
+                control.put(SendSignal(key, engine.id, message.signal))
+            else:
+                engine.control.put(ClearNamespace(key))
 
     def _ask_stacks(self, session: Session, message: AskStacks) -> None:
         """Ask an engine, or its supervisor, what the engine is doing."""
@@ -341,40 +342,27 @@ class Requests:
         key = self._await(_Order(session, message.request_id, {message.engine_id}, loss))
         told.control.put(TakeStacks(key, engine.id, message.seconds))
 
-    def _signal(self, key: str, message: SignalEngines) -> None:
-        for engine_id in message.engine_ids:
-            engine = self._sessions.by_engine.get(engine_id)
-            if engine is not None:
-                # A supervisor can send the signal even if the engine is stopped.
-                control = (self._sessions.supervisor_of(engine) or engine).control
-                control.put(SendSignal(key, engine.id, message.signal))
-
     def _show_live(self, engine: Session, message: LiveOutput) -> None:
         """Pass live output of a task on to its client, unless the client is absent or slow."""
         client = self._sessions.by_id.get(session_of(message.task_id))
-        if client is None or client.role != "client" or engine.engine is None:
+        if client is None or client.role != "client":
             return
         link = client.control
         if link.routing_id is not None and link.sender.kept_count <= LIVE_KEPT_MAX:
-            link.put(structs.replace(message, engine_id=engine.engine.engine_id))
+            link.put(structs.replace(message, engine_id=engine.engine_id))
 
     def _show_widgets(self, engine: Session, message: WidgetsChanged) -> None:
         """Pass on how widgets have changed, or tell the engine that the client is gone."""
-        if engine.engine is None:
-            return
-        engine_id = engine.engine.engine_id
         client = self._sessions.by_id.get(message.session_id)
         if client is None or client.role != "client":
-            gone = WidgetsUsed(engine_id, is_shown=False, session_id=message.session_id)
+            gone = WidgetsUsed(engine.engine_id, is_shown=False, session_id=message.session_id)
             engine.control.put(gone)
         else:
-            client.control.put(structs.replace(message, engine_id=engine_id))
+            client.control.put(structs.replace(message, engine_id=engine.engine_id))
 
     def _pass_on_debugger(self, engine: Session, message: DebuggerSaid) -> None:
         """Forward the output of a task's debugger; if its client is gone, answer for it."""
-        if engine.engine is None:
-            return
-        task_id, engine_id = message.task_id, engine.engine.engine_id
+        task_id, engine_id = message.task_id, engine.engine_id
         client = self._sessions.by_id.get(session_of(task_id))
         if client is None or client.role != "client":
             self._send_to_engines([engine_id], TellDebugger(task_id, engine_id, "nobody"))

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import itertools
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import assert_never
 
 from parallelz.controller.history.lookups import LookUps
@@ -23,8 +23,6 @@ from parallelz.controller.work import KeptResult, Work
 from parallelz.core.batch import Batch
 from parallelz.core.events import (
     Action,
-    AnnounceEngine,
-    AnnounceLoss,
     AskValues,
     EndBatch,
     EndsFound,
@@ -65,7 +63,6 @@ from parallelz.protocol.messages import (
     EngineLeft,
     ErrorInfo,
     InterruptTask,
-    Message,
     Notice,
     StopEngine,
     SubmitDirect,
@@ -118,7 +115,7 @@ class Tasks:
         self._saving = Saving(recording.notify, recording.unix_time_s)
         self.data = HostData(scheduler, sessions, recording, limits, self._later, self._rerun)
         self._inputs, self._locations = self.data.inputs, self.data.locations
-        scheduler.board.function_of = self.function_of
+        scheduler.roster.function_of = self.function_of
         self.lookups = LookUps(scheduler, sessions, recording, self._take_ends)
 
     def function_of(self, batch: Batch) -> str:
@@ -131,11 +128,6 @@ class Tasks:
         running = (engine.current for engine in self._scheduler.roster.engines.values())
         works = (self._work.get((batch.session_id, batch.origin)) for batch in running if batch)
         return self._tallies.progress((w.tally for w in works if w and w.tally), now_s)
-
-    @property
-    def payload_count(self) -> int:
-        """Number of submissions and results that are kept."""
-        return len(self._work) + len(self._inputs.wanted) + len(self._locations.values)
 
     def define(
         self, session: Session, message: DefineFunction, buffers: Sequence[Buffer]
@@ -210,8 +202,11 @@ class Tasks:
                 if (work := self._work.get((session.id, number))) is not None:
                     self._recording.spilled.add(session.id, number, work)
 
-    def keep_arguments(self, client: SessionId) -> None:
-        """Spill the data that the history lacks for the tasks of a departing client."""
+    def keep_arguments(self, client: SessionId, tell: Callable[[str], None]) -> None:
+        """Spill the data that the history lacks for the tasks of a departing client.
+
+        Afterwards, call `tell` with what has gone wrong, or with "".
+        """
         for input_id, result in self._inputs.values.items():
             if not result.is_large:
                 continue
@@ -220,6 +215,7 @@ class Tasks:
                     number = number_of(task_id)
                     self._recording.spilled.add(client, number, self._work[client, number])
         self._recording.spilled.keep(client, self._inputs.values)
+        self._recording.spilled.when_stored(client, tell)
 
     def restore(self, task: RestoredTask, definition: Definition | None, now_s: float) -> bool:
         """Accept an unfinished task from the history, after a restart.
@@ -277,7 +273,7 @@ class Tasks:
                 first = message.first_number
                 items = with_frames(message.items, buffers)[:]  # the original is to be recorded
                 buffers = ()
-                if items and self._scheduler.takes_whole(message, client):
+                if items and self._scheduler.intake.takes_whole(message, client):
                     work = Work(message.digest, definition, items, len(items))
                     work.options = message.options
                     work.trace = _trace_of(message, message.options)
@@ -290,10 +286,8 @@ class Tasks:
                 first, items = message.first_number, [message.data] * len(message.engine_ids)
             case SubmitTask():
                 first, items = number_of(message.task_id), [message.data]
-            case _:
-                assert_never(message)
         board, options = self._scheduler.board, message.options
-        are_new = board.ended.of(client).is_new(first)
+        are_new = board.ended[client].is_new(first)
         each_options = message.each_options if isinstance(message, SubmitMap) else ()
         for index in range(len(items)):
             number = first + index
@@ -307,14 +301,9 @@ class Tasks:
                 options = each_options[index]
             if options is not None:
                 work.options, work.trace = options, _trace_of(message, options, index)
-                if options.inputs:
-                    self._want(work, options.inputs, task_id_of(client, number))
-
-    def _want(self, work: Work, inputs: Sequence[TaskId], task_id: TaskId) -> None:
-        """Keep the results that a task needs, when they arrive."""
-        work.inputs = inputs
-        for input_id in inputs:
-            self.data.want(input_id, task_id)
+                work.inputs = options.inputs
+                for input_id in work.inputs:
+                    self.data.want(input_id, task_id_of(client, number))
 
     def _rerun(self, task_id: TaskId, work: Work) -> None:
         """Submit a task that computes a lost result again."""
@@ -377,8 +366,7 @@ class Tasks:
                     self._perform(action, None, ())
             for engine_id, placed in by_engine.items():
                 self._place(engine_id, placed)
-        if self._later or self._locations.actions or self.data.staging.is_due:
-            self._catch_up(now_s)
+        self._catch_up(now_s)
 
     def _perform(  # noqa: C901, PLR0912 - one arm for each action, and nothing else
         self, action: Action, event: Event | None, buffers: Sequence[Buffer]
@@ -389,11 +377,13 @@ class Tasks:
             case EndBatch():
                 self._end(action, event, buffers)
             case RecallTasks():
-                self._put_control(action.engine_id, DropTasks(action.task_ids, action.runs))
+                engine = self._sessions.by_engine[action.engine_id]
+                engine.control.put(DropTasks(action.task_ids, action.runs))
                 runs = zip(action.task_ids, action.runs, strict=True)
-                self.data.staging.recall(self._sessions.by_engine[action.engine_id], runs)
+                self.data.staging.recall(engine, runs)
             case StopTask():
-                self._put_control(action.engine_id, InterruptTask(action.task_id, action.run))
+                engine = self._sessions.by_engine[action.engine_id]
+                engine.control.put(InterruptTask(action.task_id, action.run))
             case KillEngine():
                 self.end_engine(action.engine_id, action.reason, grace_s=0.0)
             case ReleaseEngine():
@@ -404,11 +394,11 @@ class Tasks:
                     self._later.append((found, SessionId("")))
             case AskValues():
                 self._inputs.ask(action)
-            case AnnounceEngine():
-                self._send_to_clients(EngineJoined(action.engine))
+            case EngineJoined():
+                self._sessions.tell_clients(action)
                 self._recording.engine_changed(action.engine, "")
-            case AnnounceLoss():
-                self._send_to_clients(EngineLeft(action.engine_id, action.cause))
+            case EngineLeft():
+                self._sessions.tell_clients(action)
             case Warn():
                 session = self._sessions.by_id.get(action.session_id)
                 if session is not None:
@@ -421,29 +411,20 @@ class Tasks:
 
     def end_engine(
         self, engine_id: EngineId, reason: str, *, grace_s: float, restart: bool = True
-    ) -> bool:
+    ) -> None:
         """Tell the supervisor to end an engine, and to replace it if `restart` is set.
 
-        Returns
-        -------
-        bool
-            False if the engine has no supervisor. Then the engine itself is asked to end,
-            with `restart` by a crash, after which a launcher replaces all MPI ranks.
+        An engine without a supervisor is asked itself. With `restart` it crashes, after which a
+        launcher replaces all MPI ranks. They are asked, too, because it may hold the GIL.
         """
-        session = self._sessions.by_engine[engine_id]
-        supervisor = self._sessions.supervisor_of(session)
-        if supervisor is None:
-            self._end_unsupervised(session, StopEngine(reason, restart))
-            return False
-        supervisor.control.put(EndEngine(session.id, reason, grace_s, restart))
-        return True
-
-    def _end_unsupervised(self, engine: Session, order: StopEngine) -> None:
-        """End an engine. Ask its fellow MPI ranks, too, because it may hold the GIL."""
-        program = engine.peer.mpi_program if order.restart else ""
+        engine = self._sessions.by_engine[engine_id]
+        if (supervisor := self._sessions.supervisor_of(engine)) is not None:
+            supervisor.control.put(EndEngine(engine.id, reason, grace_s, restart))
+            return
+        program = engine.peer.mpi_program if restart else ""
         for each in self._sessions.by_engine.values():
             if each is engine or (program and each.peer.mpi_program == program):
-                each.control.put(order)
+                each.control.put(StopEngine(reason, restart))
 
     # -- the way to the engine and back ----------------------------------------------------
 
@@ -564,33 +545,26 @@ class Tasks:
         buffers: Sequence[Buffer],
         options: TaskOptions | None,
     ) -> None:
-        retries = max(action.run_count - 1, 0)
+        data, error, outputs, times_s = b"", action.error, None, (0.0, 0.0)
+        if said is not None:
+            outputs, times_s = said.outputs, (said.started_s, said.completed_s)
+        elif action.ran_s is not None:
+            now_s = self._recording.unix_time_s()
+            times_s = now_s - action.ran_s, now_s
         if said is not None and action.by_result:
-            ended = TaskEnded(
-                task_id,
-                action.status,
-                action.engine_id,
-                said.started_s,
-                said.completed_s,
-                said.data,
-                said.frame_count,
-                said.error,
-                said.outputs,
-                retries,
-            )
-            if ended.status == "ok" and task_id in self._inputs.wanted:
-                self._inputs.offer(task_id, KeptResult(said.data, buffers))
+            data, error = said.data, said.error
+            if action.status == "ok" and task_id in self._inputs.wanted:
+                self._inputs.offer(task_id, KeptResult(data, buffers))
         else:
             buffers = ()
-            ended = TaskEnded(
-                task_id,
-                action.status,
-                action.engine_id,
-                *self._times(action, said),
-                error=action.error,
-                outputs=None if said is None else said.outputs,
-                retries=retries,
-            )
+        status, engine_id, retries = (
+            action.status,
+            action.engine_id,
+            max(action.run_count - 1, 0),
+        )
+        ended = TaskEnded(
+            task_id, status, engine_id, *times_s, data, len(buffers), error, outputs, retries
+        )
         if self._saving.ending:
             self._saving.save([(ended, buffers)])
         session = self._sessions.by_id.get(action.session_id)
@@ -598,15 +572,6 @@ class Tasks:
             session.bulk.put(ended, buffers)
         engine = self._sessions.by_engine.get(action.engine_id)
         self._recording.ended(ended, buffers, engine, session, options)
-
-    def _times(self, action: EndBatch, said: TaskFinished | None) -> tuple[float, float]:
-        """Return when a task without a result started and stopped; zeros if it never ran."""
-        if said is not None:
-            return said.started_s, said.completed_s
-        if action.ran_s is None:
-            return 0.0, 0.0
-        now_s = self._recording.unix_time_s()
-        return now_s - action.ran_s, now_s
 
     def _forget(self, action: EndBatch) -> None:
         """Drop the payloads of tasks, and their inputs unless other tasks need them."""
@@ -631,14 +596,6 @@ class Tasks:
         for input_id in work.inputs:
             self._inputs.release(input_id, task_id_of(action.session_id, action.number))
 
-    def _put_control(self, engine_id: EngineId, message: Message) -> None:
-        session = self._sessions.by_engine[engine_id]
-        session.control.put(message)
-
-    def _send_to_clients(self, message: Message) -> None:
-        for session in self._sessions.of_role("client"):
-            session.control.put(message)
-
 
 def _is_own(source: SessionId, message: SubmitMessage) -> bool:
     """Whether the submitted tasks have ids that belong to this client."""
@@ -650,15 +607,9 @@ def _is_own(source: SessionId, message: SubmitMessage) -> bool:
 
 def ids_of(source: SessionId, message: SubmitMessage) -> list[TaskId]:
     """Return the ids of the tasks that a message submits."""
-    match message:
-        case SubmitTask():
-            return [message.task_id]
-        case SubmitMap():
-            count = len(message.items)
-        case SubmitDirect():
-            count = len(message.engine_ids)
-        case _:
-            assert_never(message)
+    if isinstance(message, SubmitTask):
+        return [message.task_id]
+    count = len(message.items if isinstance(message, SubmitMap) else message.engine_ids)
     return [task_id_of(source, message.first_number + index) for index in range(count)]
 
 

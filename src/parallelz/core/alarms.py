@@ -46,22 +46,17 @@ class Alarms:
 
     def next_s(self) -> float | None:
         """Return when the next alarm is due; None if none is set."""
-        if self._heap:
-            self._drop_stale()
-        return self._heap[0][0] if self._heap else None
-
-    def pop_due(self, now_s: float) -> tuple[TaskId, Alarm] | None:
-        """Remove and return the earliest alarm that is due; None if none is."""
-        self._drop_stale()
-        if not self._heap or self._heap[0][0] > now_s:
-            return None
-        _, task_id = heapq.heappop(self._heap)
-        return task_id, self.by_task.pop(task_id)[1]
-
-    def _drop_stale(self) -> None:
         while self._heap:
             due_s, task_id = self._heap[0]
             current = self.by_task.get(task_id)
             if current is not None and current[0] == due_s:
-                return
+                return due_s
             heapq.heappop(self._heap)
+        return None
+
+    def pop_due(self, now_s: float) -> tuple[TaskId, Alarm] | None:
+        """Remove and return the earliest alarm that is due; None if none is."""
+        if (due_s := self.next_s()) is None or due_s > now_s:
+            return None
+        _, task_id = heapq.heappop(self._heap)
+        return task_id, self.by_task.pop(task_id)[1]

@@ -14,11 +14,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
+import msgspec
+
 from parallelz.core.task import WAITING, Hold, Stop, TaskState
 from parallelz.ids import Digest, EngineId, SessionId, TaskId, task_id_of
 from parallelz.protocol.messages import FinishStatus, TaskOptions
-
-_GOES_ON = Stop.NO
 
 
 class Failure(NamedTuple):
@@ -28,84 +28,37 @@ class Failure(NamedTuple):
     host_id: str
 
 
-class Batch:
+class Batch(msgspec.Struct, eq=False):
     """Tasks with consecutive numbers that differ only in their arguments.
 
     Their code and data are stored elsewhere.
-
-    Parameters
-    ----------
-    number, count
-        The number of the first task, and how many there are.
-    engine_ids
-        Where they may run. None: anywhere.
-    origin
-        The number under which their arguments are stored. None: `number`.
     """
 
-    __slots__ = (
-        "before",
-        "behind",
-        "chain",
-        "count",
-        "digest",
-        "engine_id",
-        "engine_ids",
-        "expected_s",
-        "failures",
-        "hold",
-        "home",
-        "label",
-        "number",
-        "options",
-        "origin",
-        "placed_count",
-        "ready_s",
-        "refused",
-        "retries_left",
-        "run_count",
-        "session_id",
-        "state",
-        "stop",
-        "unresolved",
-    )
-
-    def __init__(
-        self,
-        session_id: SessionId,
-        number: int,
-        digest: Digest,
-        options: TaskOptions | None = None,
-        engine_ids: tuple[EngineId, ...] | None = None,
-        count: int = 1,
-        origin: int | None = None,
-    ) -> None:
-        self.session_id = session_id
-        self.number = number
-        self.count = count
-        self.origin = number if origin is None else origin
-        self.digest = digest
-        self.options = options  # None for most
-        self.label = "" if options is None else options.label
-        self.engine_ids = engine_ids
-        # The engines that refused it (`UnmetDependency`).
-        self.refused: tuple[EngineId, ...] = ()
-        self.failures: tuple[Failure, ...] = ()  # the latest is last; retries go elsewhere
-        self.home = ""  # while READY: the site for whose engines it waits; see `locality`
-        self.state: TaskState = WAITING
-        self.engine_id: EngineId | None = None  # not None if and only if PLACED
-        self.expected_s = 0.0  # what each task adds to the engine's load while PLACED
-        self.ready_s = 0.0  # when it became READY
-        self.retries_left = max(options.retries, 0) if options is not None else 0
-        self.placed_count = 0  # includes placements that an engine returned unstarted
-        self.run_count = 0
-        self.stop = _GOES_ON
-        self.hold: Hold | None = None  # while it waits for the recovery after a restart
-        self.unresolved = 0  # how many dependencies, values and delays it still waits for
-        # Its place among others: in the queue while READY, on the engine while PLACED.
-        self.chain: Chain | None = None
-        self.before: Batch | None = None
-        self.behind: Batch | None = None
+    session_id: SessionId
+    number: int  # of the first task
+    digest: Digest
+    options: TaskOptions | None = None  # None for most
+    count: int = 1
+    origin: int = 0  # the number under which their arguments are stored
+    label: str = ""
+    retries_left: int = 0
+    engine_ids: tuple[EngineId, ...] | None = None  # where they may run; None: anywhere
+    refused: tuple[EngineId, ...] = ()  # the engines that refused it (`UnmetDependency`)
+    failures: tuple[Failure, ...] = ()  # the latest is last; retries go elsewhere
+    home: str = ""  # while READY: the site for whose engines it waits; see `locality`
+    state: TaskState = WAITING
+    engine_id: EngineId | None = None  # not None if and only if PLACED
+    expected_s: float = 0.0  # what each task adds to the engine's load while PLACED
+    ready_s: float = 0.0  # when it became READY
+    placed_count: int = 0  # includes placements that an engine returned unstarted
+    run_count: int = 0
+    stop: Stop = Stop.NO
+    hold: Hold | None = None  # while it waits for the recovery after a restart
+    unresolved: int = 0  # how many dependencies, values and delays it still waits for
+    # Its place among others: in the queue while READY, on the engine while PLACED.
+    chain: Chain | None = None
+    before: Batch | None = None
+    behind: Batch | None = None
 
     @property
     def id(self) -> TaskId:
@@ -156,32 +109,11 @@ class Batch:
 
     def split(self, count: int) -> Batch:
         """Keep the first `count` tasks; return the others, which get the place behind them."""
-        rest = Batch(
-            self.session_id,
-            self.number + count,
-            self.digest,
-            self.options,
-            self.engine_ids,
-            self.count - count,
-            self.origin,
-        )
-        rest.label = self.label
-        rest.refused = self.refused
-        rest.failures = self.failures
-        rest.home = self.home
-        rest.state = self.state
-        rest.engine_id = self.engine_id
-        rest.expected_s = self.expected_s
-        rest.ready_s = self.ready_s
-        rest.retries_left = self.retries_left
-        rest.placed_count = self.placed_count
-        rest.run_count = self.run_count
-        rest.stop = self.stop
-        rest.hold = self.hold
-        rest.unresolved = self.unresolved
-        self.count = count
+        rest = msgspec.structs.replace(self, number=self.number + count)
+        self.count, rest.count = count, self.count - count
         if self.chain is not None:
-            self.chain.put_behind(self, rest)
+            self.chain.count -= rest.count
+            self.chain.insert(rest, self)
         return rest
 
     def __repr__(self) -> str:
@@ -235,39 +167,18 @@ class Chain:
             yield batch
             batch = batch.behind
 
-    def append(self, batch: Batch) -> None:
-        """Add a batch behind all others."""
-        last = self.last
-        batch.chain = self
-        batch.before = last
-        if last is None:
-            self.first = batch
+    def insert(self, batch: Batch, before: Batch | None) -> None:
+        """Add a batch right behind `before`; None: in front of all others."""
+        if before is None:
+            behind, self.first = self.first, batch
         else:
-            last.behind = batch
-        self.last = batch
-        self.count += batch.count
-
-    def prepend(self, batch: Batch) -> None:
-        """Add a batch before all others."""
-        first = self.first
-        batch.chain = self
-        batch.behind = first
-        if first is None:
+            behind, before.behind = before.behind, batch
+        if behind is None:
             self.last = batch
         else:
-            first.before = batch
-        self.first = batch
+            behind.before = batch
+        batch.chain, batch.before, batch.behind = self, before, behind
         self.count += batch.count
-
-    def put_behind(self, batch: Batch, rest: Batch) -> None:
-        """Add the rest of a batch that was split; its tasks are counted already."""
-        behind = batch.behind
-        rest.chain, rest.before, rest.behind = self, batch, behind
-        batch.behind = rest
-        if behind is None:
-            self.last = rest
-        else:
-            behind.before = rest
 
     def remove(self, batch: Batch) -> None:
         """Remove a batch of this chain."""

@@ -9,15 +9,15 @@ each move is a single call.
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
-from itertools import islice, starmap
-from typing import NamedTuple
+
+import msgspec
 
 from parallelz.core.alarms import Alarm, Alarms
 from parallelz.core.batch import Batch
-from parallelz.core.dependencies import News, Wait, Waits
-from parallelz.core.ended import Blame, EndedTasksByClient
+from parallelz.core.dependencies import Wait, Waits
+from parallelz.core.ended import HOW, EndedTasks, News
 from parallelz.core.events import Action, EndBatch, PlaceBatch, RecallTasks
 from parallelz.core.live_tasks import LiveTasks
 from parallelz.core.locality import Locality
@@ -29,12 +29,13 @@ from parallelz.core.task import (
     ENDED,
     PLACED,
     READY,
+    TRANSITIONS,
     InvalidTransition,
     Stop,
     TaskState,
 )
 from parallelz.ids import NOWHERE, EngineId, SessionId, TaskId, parse_task_id
-from parallelz.protocol.answers import CANCELLED
+from parallelz.protocol.answers import CANCELLED, FailedTask
 from parallelz.protocol.messages import ErrorInfo, Status
 from parallelz.protocol.states import is_failure
 
@@ -42,19 +43,8 @@ STORY_LENGTH_MAX = 10_000
 FAILURES_KEPT_MAX = 50
 CAUSE_LENGTH_MAX = 300
 
-HOW = {
-    "ok": "ended well",
-    "error": "failed",
-    "aborted": "was aborted",
-    "engine-lost": "was lost with its engine",
-    "impossible": "could not run",
-    "timeout": "timed out",
-    "lost": "got lost",
-}
-"""By status: how messages to dependent tasks describe the end of a task."""
 
-
-class Move(NamedTuple):
+class Move(msgspec.Struct, frozen=True, gc=False):
     """A line of the story: a batch has changed its state."""
 
     now_s: float
@@ -65,20 +55,6 @@ class Move(NamedTuple):
     finish: TaskState
     cause: str
     engine_id: EngineId | None
-
-
-_Move = tuple[float, SessionId, int, int, TaskState, TaskState, str, EngineId | None]
-
-
-class RecentFailure(NamedTuple):
-    """A task that did not end well, as cluster overviews list it."""
-
-    now_s: float
-    name: str
-    status: Status
-    cause: str
-    engine_id: EngineId
-    function: str
 
 
 class Board:
@@ -103,7 +79,7 @@ class Board:
         self.homeless: list[Batch] = []
         self.waits = Waits()  # for tasks to end
         self.fetches = Waits()  # for values that a client holds
-        self.ended = EndedTasksByClient()
+        self.ended = defaultdict[SessionId, EndedTasks](EndedTasks)  # until a client is gone
         # Placed tasks that must wait for their inputs again if they return to a queue.
         self.without_inputs: dict[TaskId, None] = {}
         # Direct tasks have no options. They wait for these in their queue, to keep their order.
@@ -111,17 +87,15 @@ class Board:
         # By task: the reason of the last engine that refused it.
         self.refusals: dict[TaskId, str] = {}
         self.fetch_inputs: Callable[[Batch, str], None]  # `Intake` sets it
-        self.function_of: Callable[[Batch], str] = lambda _: ""  # only the controller knows
-        roster.function_of = lambda batch: self.function_of(batch)
         self.alarms = Alarms()
         self.ended_counts: Counter[Status] = Counter()
         self.queued_s = 0.0  # how long all placed tasks were READY before
-        self.failed: deque[RecentFailure] = deque(maxlen=FAILURES_KEPT_MAX)  # the latest
+        # The latest failures, and when they happened.
+        self.failed: deque[tuple[float, FailedTask]] = deque(maxlen=FAILURES_KEPT_MAX)
         self.now_s = 0.0
         self.actions: list[Action] = []
-        # The fields of each `Move`, because plain tuples are made in half the time.
-        self._moves: deque[_Move] = deque(maxlen=STORY_LENGTH_MAX)
-        self._news: deque[News] = deque()  # of ended tasks, for the tasks that wait for them
+        self.moves: deque[Move] = deque(maxlen=STORY_LENGTH_MAX)  # the latest, of all tasks
+        self._news: deque[tuple[TaskId, News]] = deque()  # for the tasks that wait for these
         # Engines with direct tasks, or about to end.
         self.to_check: dict[EngineId, Engine] = {}
 
@@ -132,11 +106,11 @@ class Board:
     ) -> None:
         """Change the state of a batch. No other code does."""
         start, number = batch.state, batch.number
-        if not start.successors & finish.bit:
+        if finish not in TRANSITIONS[start]:
             raise InvalidTransition(f"{batch!r} -> {finish.value} ({cause})")
         end = number + batch.count
-        self._moves.append(
-            (self.now_s, batch.session_id, number, end, start, finish, cause, engine_id)
+        self.moves.append(
+            Move(self.now_s, batch.session_id, number, end, start, finish, cause, engine_id)
         )
         batch.state = finish
         batch.engine_id = engine_id
@@ -144,12 +118,8 @@ class Board:
     def story(self, task_id: TaskId) -> list[Move]:
         """Return what happened to a task, oldest first, as far back as the story reaches."""
         session_id, number = parse_task_id(task_id) or (SessionId(""), -1)
-        moves = starmap(Move, self._moves)
-        return [m for m in moves if m.number <= number < m.end and m.session_id == session_id]
-
-    def last_moves(self, count: int) -> list[Move]:
-        """Return the latest changes of all tasks, oldest first."""
-        return [*starmap(Move, islice(self._moves, max(len(self._moves) - count, 0), None))]
+        moves = (move for move in self.moves if move.number <= number < move.end)
+        return [move for move in moves if move.session_id == session_id]
 
     def make_ready(self, batch: Batch, cause: str, *, first: bool = False) -> None:
         """Queue a batch for engines, or end it if no engine can ever run it."""
@@ -157,7 +127,7 @@ class Board:
         batch.ready_s = self.now_s
         if self.without_inputs and self._awaits_inputs(batch, cause):
             return
-        if self.roster.prefetches and not first:
+        if self.roster.prefetching and not first:
             for stocked in self.roster.overtaken_by(batch, self.now_s):
                 self.recall_waiting(stocked, is_direct=False)
         if options is None and batch.engine_ids is not None:
@@ -182,7 +152,7 @@ class Board:
             self.planner.expect(batch, lane, self.now_s)
         self.move(batch, READY, cause)
         lane.queue.push(batch, first=first)
-        self.roster.awake[lane.number] = lane
+        self.roster.awake[lane] = None
         if options is None or options.wait_timeout_s <= 0:
             return
         if batch.id not in self.alarms.by_task:
@@ -242,7 +212,7 @@ class Board:
     def notify_dependents(self) -> None:
         """Tell dependent tasks which tasks have ended."""
         while self._news:
-            self.settle(self.waits.settle(self._news.popleft()))
+            self.settle(self.waits, *self._news.popleft())
 
     def place(self, batch: Batch, engine: Engine) -> None:
         """Place a ready batch, which has left its queue, on an engine."""
@@ -257,8 +227,7 @@ class Board:
         self.roster.shares.serve(batch.session_id, batch.expected_s * batch.count)
         if self.alarms.by_task:
             self.alarms.clear(batch.id)
-        if batch.options is not None and batch.options.max_runtime_s > 0:
-            engine.has_limits = True
+        if batch.options is not None:
             self._limit(engine)
         self.actions.append(
             PlaceBatch(
@@ -282,19 +251,17 @@ class Board:
         self.roster.place(engine, task)
         self.planner.book(task, engine)
         engine.placed.remove(task)
-        engine.placed.prepend(task)
+        engine.placed.insert(task, None)
         engine.adopted_count += 1
         engine.ended_count = max(engine.ended_count - 1, 0)
         engine.since_s = self.now_s
         if options is not None and options.inputs:
             self.without_inputs[task.id] = None
-        if options is not None and options.max_runtime_s > 0:
-            engine.has_limits = True
-            self._limit(engine)
+        self._limit(engine)
 
     def is_known(self, session_id: SessionId, number: int) -> bool:
         """Whether a task of a client has arrived before, or is known to have ended."""
-        ended = self.ended.of(session_id)
+        ended = self.ended[session_id]
         if ended.is_new(number):
             return False
         return number in ended or self.tasks.at(session_id, number) is not None
@@ -302,37 +269,31 @@ class Board:
     def has_ended(self, task_id: TaskId) -> bool:
         """Whether a task is known to have ended."""
         parsed = parse_task_id(task_id)
-        return parsed is not None and parsed[1] in self.ended.of(parsed[0])
+        return parsed is not None and parsed[1] in self.ended[parsed[0]]
 
-    def release(self, batch: Batch, engine: Engine, *, sorts: bool = True) -> None:
-        """Remove a batch from its engine; the caller decides what happens to it.
+    def news_of(self, session_id: SessionId, number: int, task_id: TaskId) -> News | None:
+        """Return how a task ended; None if it has not, or if that has been forgotten."""
+        ended = self.ended.get(session_id)
+        return None if ended is None else ended.news_of(number, task_id)
 
-        Parameters
-        ----------
-        sorts
-            False: the caller must call `Roster.sort` later.
-        """
+    def release(self, batch: Batch, engine: Engine) -> None:
+        """Remove a batch from its engine. The caller moves it on, and calls `Roster.sort`."""
         is_current = engine.placed.first is batch
         self.roster.release(engine, batch)
         if engine.is_held:
             self.planner.release(batch, engine)
-        if sorts:
-            self.roster.sort(engine)
         if self.alarms.by_task:
             self.alarms.clear(batch.id)
         if is_current:
             engine.since_s = self.now_s
-            if engine.has_limits:
-                self._limit(engine)
+            self._limit(engine)
         if engine.direct.count or engine.is_draining:
             self.check_direct_tasks(engine)
 
     def _limit(self, engine: Engine) -> None:
         """Enforce the time limit of the task that is running now."""
-        task = engine.current
-        if task is None:
-            engine.has_limits = False
-        elif task.options is not None and task.options.max_runtime_s > 0:
+        task = engine.placed.first
+        if task is not None and task.options is not None and task.options.max_runtime_s > 0:
             due_s = engine.since_s + task.options.max_runtime_s
             if task.id not in self.alarms.by_task:
                 self.alarms.set(task.id, Alarm.OVERRUN, due_s)
@@ -401,7 +362,6 @@ class Board:
         engine_id: EngineId = NOWHERE,
         error: ErrorInfo | None = None,
         by_result: bool = False,
-        how: str = "",
         root: str = "",
         raised: ErrorInfo | None = None,
         ran_s: float | None = None,
@@ -410,8 +370,8 @@ class Board:
 
         Parameters
         ----------
-        how, root
-            For dependent tasks: see `News`. "": derived from the status.
+        root
+            What has kept it from running, if that is the end of another task; see `News`.
         raised
             The error that the task's own result reports; `error` is one of the controller's.
         ran_s
@@ -430,7 +390,7 @@ class Board:
         ok = status == "ok"
         session_id, number, count = batch.session_id, batch.number, batch.count
         self.ended_counts[status] += count
-        if (ended := self.ended.by_client.get(session_id)) is not None:
+        if (ended := self.ended.get(session_id)) is not None:
             ended.add(number, engine_id, ok=ok, count=count)
         self.actions.append(
             EndBatch(
@@ -447,12 +407,11 @@ class Board:
             )
         )
         if not ok:
-            self._note_failures(batch, status, engine_id, error or raised, how, root)
+            self._note_failures(batch, status, engine_id, error or raised, root)
         elif awaited := self.waits.by_task:
             for task_id in (batch.id,) if count == 1 else batch.task_ids():
                 if task_id in awaited:
-                    news = News(task_id, ok, engine_id, task_id, HOW["ok"], task_id)
-                    self._news.append(news)
+                    self._news.append((task_id, News(task_id, HOW["ok"], ok, engine_id)))
 
     def _note_failures(
         self,
@@ -460,34 +419,27 @@ class Board:
         status: Status,
         engine_id: EngineId,
         error: ErrorInfo | None,
-        how: str,
         root: str,
     ) -> None:
         """Keep the details of failed tasks for their dependents and for overviews."""
         cause = HOW[status] if error is None else f"{error.ename}: {error.evalue}"
-        how = how or HOW[status]
+        how = f"could not run as {root}" if root else HOW[status]
+        where = engine_id if engine_id >= 0 else None
+        function = self.roster.function_of(batch)
         for number, task_id in enumerate(batch.task_ids(), batch.number):
             name = batch.name_of(task_id)
             if is_failure(status):
-                failed = RecentFailure(
-                    self.now_s,
-                    name,
-                    status,
-                    cause[:CAUSE_LENGTH_MAX],
-                    engine_id,
-                    self.function_of(batch),
-                )
-                self.failed.append(failed)
-            blame = Blame(name, how, root or f"{name} {how}")
-            if (ended := self.ended.by_client.get(batch.session_id)) is not None:
-                ended.blames.put(number, blame)
+                failed = FailedTask(0.0, name, where, cause[:CAUSE_LENGTH_MAX], function)
+                self.failed.append((self.now_s, failed))
+            news = News(name, how, ok=False, engine_id=engine_id, cause=root)
+            if (ended := self.ended.get(batch.session_id)) is not None:
+                ended.failures.put(number, news)
             if task_id in self.waits.by_task:
-                news = News(task_id, ok=False, engine_id=engine_id, **blame._asdict())
-                self._news.append(news)
+                self._news.append((task_id, news))
 
-    def settle(self, waits: list[Wait]) -> None:
-        """Make tasks ready, or end them, if their dependencies are decided."""
-        for wait in waits:
+    def settle(self, waits: Waits, task_id: TaskId, news: News) -> None:
+        """Make the tasks that wait for one ready, or end them, if its end decides that."""
+        for wait in waits.settle(task_id, news):
             task = wait.task
             if task.state is ENDED or not task.unresolved:
                 continue  # another of its dependencies ended it first
@@ -497,15 +449,13 @@ class Board:
             if task.state is READY and task.engine_ids:
                 self.check_direct_tasks(self.roster.engines[task.engine_ids[0]])
             elif not task.unresolved:
-                last = wait.last
-                self.make_ready(task, "submitted" if last is None else f"after {last.task_id}")
+                self.make_ready(task, f"after {task_id}")
 
     def apply(self, wait: Wait) -> bool:
         """Act on a decided wait; return False if that has ended its task as impossible."""
         error = self._restrict(wait)
         if error is not None:
-            how = f"could not run as {wait.root}" if wait.root else ""
-            self.end(wait.task, "impossible", error=error, how=how, root=wait.root)
+            self.end(wait.task, "impossible", error=error, root=wait.root)
         return error is None
 
     def _restrict(self, wait: Wait) -> ErrorInfo | None:

@@ -8,25 +8,13 @@ still be met: a task with an impossible dependency ends at once, and so do its o
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import NamedTuple
 
 from parallelz.core.batch import Batch
-from parallelz.core.ended import GONE
+from parallelz.core.ended import GONE, News
 from parallelz.ids import EngineId, TaskId
 from parallelz.protocol.messages import Dependency, ErrorInfo
 
 NAMED_COUNT_MAX = 3
-
-
-class News(NamedTuple):
-    """What dependent tasks learn about the end of a task."""
-
-    task_id: TaskId
-    ok: bool
-    engine_id: EngineId  # where it ran; or NOWHERE, or GONE
-    name: str  # such as "'b' (client-7)"
-    how: str  # such as "failed", or "could not run as 'a' (client-3) failed"
-    root: str  # the original cause, such as "'a' (client-3) failed"
 
 
 @dataclass(slots=True, eq=False)
@@ -47,42 +35,20 @@ class Wait:
     met: int = 0
     engines: dict[EngineId, None] = field(default_factory=dict)  # where followed tasks ran
     unmet: News | None = None  # the first task whose end does not satisfy it
-    last: News | None = None
     verdict: bool | None = None
 
     def count(self, news: News) -> None:
         """Count one of the awaited tasks that has ended."""
         self.left -= 1
-        self.last = news
-        if self.dependency.success if news.ok else self.dependency.failure:
+        is_wanted = self.dependency.success if news.ok else self.dependency.failure
+        if is_wanted and news.ok is not None:
             self.met += 1
-            if self.is_place:
-                self._take_place(news.engine_id)
+            if self.is_place and news.engine_id >= 0:
+                self.engines[news.engine_id] = None
+            elif self.is_place and news.engine_id == GONE:
+                self.is_place_lost = True
         elif self.unmet is None:
             self.unmet = news
-        self._judge()
-
-    def count_success(self) -> None:
-        """Count an awaited task that succeeded earlier, if no more details are needed."""
-        self.left -= 1
-        self.met += 1
-        self._judge()
-
-    def reject(self, news: News) -> None:
-        """Count an awaited task that can never satisfy any dependency."""
-        self.left -= 1
-        self.last = news
-        if self.unmet is None:
-            self.unmet = news
-        self._judge()
-
-    def _take_place(self, engine_id: EngineId) -> None:
-        if engine_id >= 0:
-            self.engines[engine_id] = None
-        elif engine_id == GONE:
-            self.is_place_lost = True
-
-    def _judge(self) -> None:
         if not self.dependency.all:
             if self.met or not self.left:
                 self.verdict = self.met > 0
@@ -131,21 +97,12 @@ class Waits:
         """Start waiting for a task."""
         self.by_task.setdefault(task_id, []).append(wait)
 
-    def settle(self, news: News, *, is_lost: bool = False) -> list[Wait]:
-        """Count the end of a task; return the waits that it decides, in order of submission.
-
-        Parameters
-        ----------
-        is_lost
-            Whether the task did not end but can never satisfy any dependency.
-        """
+    def settle(self, task_id: TaskId, news: News) -> list[Wait]:
+        """Count the end of a task; return the waits that it decides, in order of submission."""
         settled: list[Wait] = []
-        for wait in self.by_task.pop(news.task_id, ()):
+        for wait in self.by_task.pop(task_id, ()):
             if wait.verdict is None and wait.task.unresolved:
-                if is_lost:
-                    wait.reject(news)
-                else:
-                    wait.count(news)
+                wait.count(news)
                 if wait.verdict is not None:
                     settled.append(wait)
         return settled

@@ -68,14 +68,14 @@ class Dispatcher:
             if len(awake) > 1:
                 self._fill_next_lane()
                 continue
-            (lane,) = awake.values()
+            (lane,) = awake
             queue = lane.queue
             while (batch := queue.head()) is not None:
                 found = self._roster.room_for(lane, batch.digest)
                 if found is None:
                     break
                 self._place_some(batch, found, lane)
-            awake.pop(lane.number, None)
+            awake.pop(lane, None)
 
     def _steal(self) -> None:
         homeless, self._board.homeless = self._board.homeless, []
@@ -116,11 +116,7 @@ class Dispatcher:
         self._requeue(batch, before)
 
     def _requeue(self, task: Batch, before: Lane) -> None:
-        lane = self._roster.lane_of(task)
-        if lane is not before:
-            before.queue.remove(task)
-            lane.queue.push(task, must_fetch=self._locality.must_fetch(task))
-            self._roster.awake[lane.number] = lane
+        self._roster.change_lane(task, before, must_fetch=self._locality.must_fetch(task))
 
     def _fill_next_lane(self) -> None:
         """Place the batch that comes first among the first ones of all lanes."""
@@ -128,10 +124,10 @@ class Dispatcher:
         best_rank = (0, 0.0, False)
         awake = self._roster.awake
         blocked: list[tuple[tuple[int, float, bool], Lane]] = []  # they need an idle engine
-        for number, lane in list(awake.items()):
+        for lane in list(awake):
             batch = lane.queue.head()
             if batch is None or lane.room.choose(RANK_MAX) is None:
-                del awake[number]
+                del awake[lane]
                 continue
             used_s = self._roster.shares.of(batch.session_id)
             # Tasks that can run anywhere go last.
@@ -145,7 +141,7 @@ class Dispatcher:
             return
         lane, batch, engine = best
         if engine.placed and any(r < best_rank and engine.id in b.engines for r, b in blocked):
-            del awake[lane.number]  # or the engine would never become idle for them
+            del awake[lane]  # or the engine would never become idle for them
         else:
             self._place_some(batch, engine, lane)
 

@@ -7,16 +7,9 @@ number: a million ended tasks of a client take a few hundred bytes.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import msgspec
 
-from parallelz.ids import (
-    EngineId,
-    SessionId,
-    TaskId,
-    number_of,
-    parse_task_id,
-    session_of,
-)
+from parallelz.ids import NOWHERE, EngineId, TaskId
 from parallelz.lru import LRU
 
 GONE = EngineId(-2)  # it ran on an engine that is gone
@@ -25,20 +18,31 @@ FULL_BLOCK = (1 << BLOCK_BITS) - 1
 DETAILS_COUNT_MAX = 10_000
 DETAIL_BLOCKS_MAX = 1000  # if tasks end far from each other
 
+HOW = {
+    "ok": "ended well",
+    "error": "failed",
+    "aborted": "was aborted",
+    "engine-lost": "was lost with its engine",
+    "impossible": "could not run",
+    "timeout": "timed out",
+    "lost": "got lost",
+}
+"""By status: how messages to dependent tasks describe the end of a task."""
 
-class End(NamedTuple):
-    """How a task ended."""
 
-    engine_id: EngineId  # or NOWHERE
-    ok: bool
-
-
-class Blame(NamedTuple):
-    """The cause of a task's failure, for its dependent tasks."""
+class News(msgspec.Struct, frozen=True, gc=False):
+    """What dependent tasks learn about the end of a task."""
 
     name: str  # such as "'b' (client-7)"
     how: str  # such as "failed", or "could not run as 'a' (client-3) failed"
-    root: str  # the original cause, such as "'a' (client-3) failed"
+    ok: bool | None = None  # None: it does not exist, so it satisfies no dependency
+    engine_id: EngineId = NOWHERE  # where it ran; or GONE
+    cause: str = ""  # the `root` of another task, if that has kept this one from running
+
+    @property
+    def root(self) -> str:
+        """The original cause, such as "'a' (client-3) failed"."""
+        return self.cause or f"{self.name} {self.how}"
 
 
 class EndedTasks:
@@ -48,13 +52,12 @@ class EndedTasks:
         self._full_below = 0  # blocks
         self._end = 0  # no task from this number on has ended
         self._arrived_end = 0  # no task from this number on has arrived
-        self._full: set[int] = set()
-        self._partial: dict[int, int] = {}
+        self._bits: dict[int, int] = {}  # by block, from `_full_below` on
         # By block: twice the engine, plus ok, of the latest tasks and of those before them.
         self._details: dict[int, list[int | None]] = {}
         self._earlier_details: dict[int, list[int | None]] = {}
         self._details_count = 0
-        self.blames: LRU[int, Blame] = LRU(DETAILS_COUNT_MAX)  # of the latest failures
+        self.failures: LRU[int, News] = LRU(DETAILS_COUNT_MAX)  # the latest
 
     def arrive(self, end: int) -> None:
         """Record that a task has arrived, whose number is one less than `end`."""
@@ -80,70 +83,30 @@ class EndedTasks:
         while number < end:
             block, place = divmod(number, BLOCK_BITS)
             length = min(end - number, BLOCK_BITS - place)
-            self._fill(block, ((1 << length) - 1) << place)
+            self._bits[block] = self._bits.get(block, 0) | ((1 << length) - 1) << place
             if code is not None:
                 if (codes := self._details.get(block)) is None:
                     codes = self._details[block] = [None] * BLOCK_BITS
                 codes[place : place + length] = [code] * length
             number += length
-
-    def _fill(self, block: int, bits: int) -> None:
-        bits |= self._partial.get(block, 0)
-        if bits == FULL_BLOCK:
-            self._partial.pop(block, None)
-            self._full.add(block)
-            while self._full_below in self._full:
-                self._full.discard(self._full_below)
-                self._full_below += 1
-        else:
-            self._partial[block] = bits
+        while self._bits.get(self._full_below) == FULL_BLOCK:
+            del self._bits[self._full_below]
+            self._full_below += 1
 
     def is_passed(self, number: int) -> bool:
         """Whether a later task has ended, so that this one cannot arrive any more."""
         return number < self._end
 
     def __contains__(self, number: int) -> bool:
-        if number >= self._end:
-            return False
         block, bit = divmod(number, BLOCK_BITS)
-        if block < self._full_below or block in self._full:
-            return True
-        return bool(self._partial.get(block, 0) >> bit & 1)
+        return block < self._full_below or bool(self._bits.get(block, 0) >> bit & 1)
 
-    def details(self, number: int) -> End | None:
+    def news_of(self, number: int, task_id: TaskId) -> News | None:
         """Return how a task ended, if that is still known."""
         block, place = divmod(number, BLOCK_BITS)
         for details in (self._details, self._earlier_details):
             if block in details and (code := details[block][place]) is not None:
-                return End(EngineId(code // 2), bool(code % 2))
+                engine_id, ok = EngineId(code // 2), bool(code % 2)
+                how = HOW["ok" if ok else "error"]
+                return self.failures.get(number) or News(task_id, how, ok, engine_id)
         return None
-
-
-class EndedTasksByClient:
-    """The ended tasks of all clients that may still refer to them."""
-
-    def __init__(self) -> None:
-        self.by_client: dict[SessionId, EndedTasks] = {}
-
-    def of(self, session_id: SessionId) -> EndedTasks:
-        """Return the ended tasks of a client; callers may add to them."""
-        ended = self.by_client.get(session_id)
-        if ended is None:
-            ended = self.by_client[session_id] = EndedTasks()
-        return ended
-
-    def blame_of(self, task_id: TaskId) -> Blame:
-        """Return the cause of a task's failure, for its dependent tasks."""
-        ended = self.by_client.get(session_of(task_id))
-        blame = None if ended is None else ended.blames.get(number_of(task_id))
-        return blame or Blame(task_id, "failed", f"{task_id} failed")
-
-    def find(self, task_id: TaskId) -> End | None:
-        """Return how a task ended; None if it has not, or if that has been forgotten."""
-        parsed = parse_task_id(task_id)
-        return None if parsed is None else self.details(*parsed)
-
-    def details(self, session_id: SessionId, number: int) -> End | None:
-        """Return how a task of a client ended; see `find`."""
-        ended = self.by_client.get(session_id)
-        return None if ended is None else ended.details(number)

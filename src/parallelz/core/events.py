@@ -1,6 +1,7 @@
 """Events that the controller itself reports to the core, and the actions that the core orders.
 
-Messages of peers are events, too. Actions must be performed in order.
+Messages of peers are events, too, and messages for all clients are actions. Actions must be
+performed in order.
 """
 
 from __future__ import annotations
@@ -15,7 +16,10 @@ from parallelz.protocol.messages import (
     BatchFinished,
     CancelTasks,
     DrainEngines,
+    EngineDied,
     EngineInfo,
+    EngineJoined,
+    EngineLeft,
     EngineReturned,
     ErrorInfo,
     FinishStatus,
@@ -48,15 +52,6 @@ class EngineReachability(Item, frozen=True):
     session_id: SessionId
     is_reachable: bool
     trouble: str = ""  # what to tell clients whose tasks wait for this engine
-
-
-class EngineLost(Item, frozen=True):
-    """An engine is gone permanently."""
-
-    session_id: SessionId
-    cause: str
-    started_count: int = -1  # how many tasks it started in all; -1: unknown
-    started: list[TaskId] = []  # the latest of them
 
 
 class EnginesDismissed(Item, frozen=True):
@@ -170,6 +165,16 @@ class Tick(Item, frozen=True):
     """The deadline that the core asked for has passed."""
 
 
+RecoveryEvent = (
+    EngineReturned
+    | RecoveryBegan
+    | RecoveryLoaded
+    | RecoveryMayEnd
+    | ClientReturns
+    | ClientReturned
+    | EndsKnown
+    | ResultKept
+)
 Event = (
     SubmitTask
     | SubmitMap
@@ -187,17 +192,10 @@ Event = (
     | InputLost
     | EngineArrived
     | EngineReachability
-    | EngineLost
+    | EngineDied
     | EnginesDismissed
     | EnginesMissed
-    | EngineReturned
-    | RecoveryBegan
-    | RecoveryLoaded
-    | RecoveryMayEnd
-    | ClientReturns
-    | ClientReturned
-    | EndsKnown
-    | ResultKept
+    | RecoveryEvent
     | ClientForgotten
     | Tick
 )
@@ -280,19 +278,6 @@ class AskValues(Item, frozen=True):
     task_ids: list[TaskId]
 
 
-class AnnounceEngine(Item, frozen=True):
-    """Tell all clients that an engine has joined."""
-
-    engine: EngineInfo
-
-
-class AnnounceLoss(Item, frozen=True):
-    """Tell all clients that an engine is gone, and why."""
-
-    engine_id: EngineId
-    cause: str
-
-
 class Warn(Item, frozen=True):
     """Show the user of one client a warning."""
 
@@ -309,7 +294,7 @@ Action = (
     | ReleaseEngine
     | LookUpTasks
     | AskValues
-    | AnnounceEngine
-    | AnnounceLoss
+    | EngineJoined
+    | EngineLeft
     | Warn
 )

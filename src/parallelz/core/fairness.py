@@ -12,6 +12,7 @@ from __future__ import annotations
 import heapq
 from bisect import bisect_left, insort
 from collections import Counter
+from dataclasses import dataclass, field
 
 from parallelz.core.batch import Batch, Chain
 from parallelz.ids import Digest, SessionId
@@ -54,6 +55,7 @@ class Shares:
         self._used_s.pop(session_id, None)
 
 
+@dataclass(slots=True)
 class _Line:
     """The ready tasks of one client with one priority.
 
@@ -61,25 +63,20 @@ class _Line:
     these results be freed. Those with the same function keep their order.
     """
 
-    __slots__ = ("batches", "consumers", "has_turn", "number")
-
-    def __init__(self, number: int) -> None:
-        self.number = number  # breaks ties
-        self.batches = Chain()
-        self.consumers: dict[Digest, Batch] = {}  # the last one with each function
-        self.has_turn = False  # it has an entry in `_Level.turns`
+    number: int  # breaks ties
+    batches: Chain = field(default_factory=Chain)
+    consumers: dict[Digest, Batch] = field(default_factory=dict)  # the last of each function
+    has_turn: bool = False  # it has an entry in `_Level.turns`
 
 
+@dataclass(slots=True)
 class _Level:
     """All ready tasks with one priority."""
 
-    __slots__ = ("lines", "ready_count", "turns")
-
-    def __init__(self) -> None:
-        self.lines: dict[SessionId, _Line] = {}
-        # A heap: the clock of each line, which may have gone on since, or nothing may be ready.
-        self.turns: list[tuple[float, int, SessionId]] = []
-        self.ready_count = 0
+    lines: dict[SessionId, _Line] = field(default_factory=dict)
+    # A heap: the clock of each line, which may have gone on since, or nothing may be ready.
+    turns: list[tuple[float, int, SessionId]] = field(default_factory=list)
+    ready_count: int = 0
 
 
 class FairQueue:
@@ -112,18 +109,12 @@ class FairQueue:
             if not line.has_turn:
                 line.has_turn = True
                 heapq.heappush(level.turns, (used_s, line.number, session_id))
-        if first:
-            line.batches.prepend(batch)
-        elif options is not None and options.inputs:
+        before = None if first else line.batches.last
+        if options is not None and options.inputs and not first:
             oldest = next(iter(line.consumers.values()), None) if must_fetch else None
-            if (before := line.consumers.get(batch.digest, oldest)) is None:
-                line.batches.prepend(batch)
-            else:
-                line.batches.put_behind(before, batch)
-                line.batches.count += batch.count
+            before = line.consumers.get(batch.digest, oldest)
             line.consumers[batch.digest] = batch
-        else:
-            line.batches.append(batch)
+        line.batches.insert(batch, before)
         level.ready_count += batch.count
         self.count += batch.count
 
@@ -161,10 +152,7 @@ class FairQueue:
         This must not change the order, because decisions would then depend on who observes the
         queue.
         """
-        priorities = self._priorities
-        if len(priorities) == 1:
-            return self._levels[priorities[0]]
-        for priority in reversed(priorities):
+        for priority in reversed(self._priorities):
             level = self._levels[priority]
             if level.ready_count:
                 return level
@@ -196,11 +184,6 @@ class FairQueue:
                 if line.batches.count:
                     counts[session_id] += line.batches.count
         return counts
-
-    def clients(self) -> list[SessionId]:
-        """Return the clients that have ready tasks."""
-        lines = (line for level in self._levels.values() for line in level.lines.items())
-        return list(dict.fromkeys(client for client, line in lines if line.batches.count))
 
     def first_of(self, session_id: SessionId) -> Batch | None:
         """Return the ready batch of a client that comes before its others."""

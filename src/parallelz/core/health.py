@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterator
 
 from parallelz.core.batch import Batch, Failure
 from parallelz.core.events import Warn
-from parallelz.core.placement import Candidate, Room
 from parallelz.ids import EngineId, SessionId
 from parallelz.lru import LRU
 from parallelz.protocol.messages import EngineInfo
@@ -199,33 +198,3 @@ def key_of(name: str, batch: Batch) -> str:
 def name_in(key: str) -> str:
     """Return how messages name the function with this key."""
     return key.partition("\n")[0] or "a function"
-
-
-class Barring(Room):
-    """Chooses as another room does, but never one of the engines that are barred."""
-
-    def __init__(self, room: Room) -> None:
-        self._room = room
-        self._engines: dict[EngineId, Candidate] = {}  # with room
-        self.barred: frozenset[EngineId] = frozenset()
-
-    def move(self, engine: Candidate, old: int, new: int) -> None:
-        """See `Room.move`."""
-        if new < 0:
-            self._engines.pop(engine.id, None)
-        else:
-            self._engines[engine.id] = engine
-        if engine.id not in self.barred:
-            self._room.move(engine, old, new)
-
-    def choose(self, rank_max: int, avoid: EngineId | None = None) -> Candidate | None:
-        """See `Room.choose`."""
-        return self._room.choose(rank_max, avoid)
-
-    def bar(self, barred: frozenset[EngineId]) -> None:
-        """Replace the engines that are barred."""
-        for engine_id in sorted(self.barred ^ barred):
-            if (engine := self._engines.get(engine_id)) is not None:
-                ranks = (engine.rank, -1) if engine_id in barred else (-1, engine.rank)
-                self._room.move(engine, *ranks)
-        self.barred = barred

@@ -12,13 +12,12 @@ from itertools import dropwhile
 
 from parallelz.core.alarms import Alarm
 from parallelz.core.batch import Batch, is_particular
-from parallelz.core.board import HOW, Board
-from parallelz.core.dependencies import News, Wait
-from parallelz.core.ended import GONE, End
+from parallelz.core.board import Board
+from parallelz.core.dependencies import Wait
+from parallelz.core.ended import GONE, News
 from parallelz.core.events import (
     AskValues,
     EndsFound,
-    EndsKnown,
     InputLost,
     LookUpTasks,
     ValueProvided,
@@ -51,7 +50,6 @@ class Intake:
         self._tasks = board.tasks
         self.early_stops = EarlyStops()
         self.recovery = Recovery(board, self._admit)
-        self._looked_up: dict[TaskId, None] = {}
         self._warned: set[tuple[SessionId, str]] = set()  # membership only
 
     def engine_joined(self) -> None:
@@ -63,39 +61,54 @@ class Intake:
         self._submit(source, number_of(event.task_id), event.digest, event.options)
         self._warn_without_engines(source)
 
-    def _submit(
-        self, source: SessionId, number: int, digest: Digest, options: TaskOptions | None
-    ) -> None:
-        """Accept a balanced task. Ignore one that is known already."""
-        board = self._board
-        ended = board.ended.of(source)
-        if not ended.is_new(number) and board.is_known(source, number):
-            return  # a client repeats submissions after a broken connection
-        ended.arrive(number + 1)
-        task = Batch(source, number, digest, options)
-        self._tasks.add(task)
-        if self.early_stops and self.early_stops.take(task.id, source, number, None):
-            board.end(task, "aborted")
-        elif not (self.recovery.is_needed and self.recovery.takes(task)):
-            self._admit(task)
-
     def submit_map(self, event: SubmitMap, source: SessionId) -> None:
         """Accept balanced tasks with the same function."""
-        first, end = event.first_number, event.first_number + len(event.items)
-        if not self.takes_whole(event, source):
-            for index in range(len(event.items)):
+        first, count = event.first_number, len(event.items)
+        if self.takes_whole(event, source):
+            self._roster.expect(event.following_count, self._board.now_s)
+            self._submit(source, first, event.digest, event.options, count)
+        else:
+            for index in range(count):
                 self._submit(source, first + index, event.digest, event.options_of(index))
-            self._warn_without_engines(source)
-            return
-        self._board.ended.of(source).arrive(end)
-        self._roster.expect(event.following_count, self._board.now_s)
-        for number in range(first, end, BATCH_COUNT_MAX):
-            count = min(BATCH_COUNT_MAX, end - number)
-            batch = Batch(source, number, event.digest, event.options, None, count, first)
-            self._tasks.add(batch)
-            if not (self.recovery.is_needed and self.recovery.takes(batch)):
-                self._admit(batch)
         self._warn_without_engines(source)
+
+    def _submit(
+        self,
+        source: SessionId,
+        first: int,
+        digest: Digest,
+        options: TaskOptions | None,
+        count: int = 1,
+    ) -> None:
+        """Accept balanced tasks that are alike, unless they are known already."""
+        if self._board.is_known(source, first):
+            return  # a client repeats submissions after a broken connection
+        for number in range(first, first + count, BATCH_COUNT_MAX):
+            size = min(BATCH_COUNT_MAX, first + count - number)
+            batch = Batch(source, number, digest, options, size, first)
+            if options is not None:
+                batch.label, batch.retries_left = options.label, max(options.retries, 0)
+            self._accept(batch)
+
+    def submit_direct(self, event: SubmitDirect, source: SessionId) -> None:
+        """Accept one task for each of the named engines."""
+        for number, engine_id in enumerate(event.engine_ids, event.first_number):
+            if self._board.is_known(source, number):
+                continue
+            task = Batch(source, number, event.digest, origin=number, engine_ids=(engine_id,))
+            task.label = "" if event.options is None else event.options.label
+            if event.options is not None and event.options.inputs:
+                self._board.direct_inputs[task.id] = event.options.inputs
+                self._board.without_inputs[task.id] = None
+            self._accept(task)
+
+    def _accept(self, batch: Batch) -> None:
+        self._board.ended[batch.session_id].arrive(batch.number + batch.count)
+        self._tasks.add(batch)
+        if self.early_stops and self.early_stops.take(batch):
+            self._board.end(batch, "aborted")
+        elif not (self.recovery.is_needed and self.recovery.takes(batch)):
+            self._admit(batch)
 
     def takes_whole(self, event: SubmitMap, source: SessionId) -> bool:
         """Whether the tasks of a map can be in the same batch, because all of them are alike.
@@ -107,7 +120,7 @@ class Intake:
             event.each_options
             or is_particular(event.options)
             or (self.recovery.is_needed and self.recovery.tells_apart(source))
-            or not self._board.ended.of(source).is_new(first)
+            or not self._board.ended[source].is_new(first)
             or (self.early_stops and self.early_stops.may_be_for(source, first, end))
         )
 
@@ -167,7 +180,6 @@ class Intake:
         if options.inputs:
             waits += self._waits_for_inputs(task, options.inputs)
         if unknown:
-            self._looked_up.update(dict.fromkeys(unknown))
             self._board.actions.append(LookUpTasks(unknown))
         return waits
 
@@ -198,52 +210,25 @@ class Intake:
     def _wait(
         self, task: Batch, dependency: Dependency, unknown: list[TaskId], *, is_place: bool
     ) -> Wait:
-        waits, tasks, ended = self._board.waits, self._tasks, self._board.ended
-        own_id = task.id
+        board, own_id = self._board, task.id
         ids = dict.fromkeys(dependency.task_ids)
         wait = Wait(task, dependency, len(ids), is_place=is_place)
         for task_id in ids:
             if task_id == own_id:
-                wait.reject(_news(task_id, "is that task itself"))
+                wait.count(News(task_id, "is that task itself"))
                 continue
-            if task_id in waits.by_task:
-                waits.add(wait, task_id)
+            if task_id in board.waits.by_task:
+                board.waits.add(wait, task_id)
                 continue
             client, number = parse_task_id(task_id) or (SessionId(""), -1)
-            if tasks.at(client, number) is not None:
-                waits.add(wait, task_id)
-            elif (end := ended.details(client, number)) is None:
-                waits.add(wait, task_id)
-                if task_id not in self._looked_up:
-                    unknown.append(task_id)
-            elif end.ok and dependency.success and not is_place:
-                wait.count_success()
+            if self._tasks.at(client, number) is not None:
+                board.waits.add(wait, task_id)
+            elif (news := board.news_of(client, number, task_id)) is not None:
+                wait.count(news)
             else:
-                wait.count(self._past_news(task_id, end))
+                board.waits.add(wait, task_id)
+                unknown.append(task_id)
         return wait
-
-    def _past_news(self, task_id: TaskId, end: End) -> News:
-        if end.ok:
-            return News(task_id, end.ok, end.engine_id, task_id, HOW["ok"], task_id)
-        return News(task_id, end.ok, end.engine_id, *self._board.ended.blame_of(task_id))
-
-    def submit_direct(self, event: SubmitDirect, source: SessionId) -> None:
-        """Accept one task for each of the named engines."""
-        ended = self._board.ended.of(source)
-        for number, engine_id in enumerate(event.engine_ids, event.first_number):
-            if self._board.is_known(source, number):
-                continue
-            ended.arrive(number + 1)
-            task = Batch(source, number, event.digest, None, (engine_id,))
-            task.label = "" if event.options is None else event.options.label
-            self._tasks.add(task)
-            if event.options is not None and event.options.inputs:
-                self._board.direct_inputs[task.id] = event.options.inputs
-                self._board.without_inputs[task.id] = None
-            if self.early_stops and self.early_stops.take(task.id, source, number, engine_id):
-                self._board.end(task, "aborted")
-            elif not (self.recovery.is_needed and self.recovery.takes(task)):
-                self._admit_direct(task, engine_id)
 
     def _admit_direct(self, task: Batch, engine_id: EngineId) -> None:
         engine = self._roster.engines.get(engine_id)
@@ -255,39 +240,28 @@ class Intake:
             text = f"engine {engine_id} is being drained: it takes nothing new"
         self._board.end(task, "engine-lost", error=ErrorInfo("EngineError", text))
 
-    def note_ends(self, event: EndsKnown) -> None:
-        """Record which tasks of a client have ended and must not run again."""
-        ended = self._board.ended.of(event.session_id)
-        for number in event.numbers:
-            ended.mark(number)
-
     def take_ends(self, event: EndsFound) -> None:
         """Apply what the history says about tasks.
 
         A task that it does not know does not exist.
         """
         for task_id in event.task_ids:
-            self._looked_up.pop(task_id, None)
             if task_id in self._tasks or task_id not in self._board.waits.by_task:
                 continue  # submitted meanwhile, or no longer awaited
-            end = event.ends.get(task_id)
-            if end is None:
+            if (end := event.ends.get(task_id)) is None:
                 doubt = f" ({event.trouble})" if event.trouble else ""
-                news = _news(task_id, f"nobody knows{doubt}")
-                self._board.settle(self._board.waits.settle(news, is_lost=True))
-                continue
-            engine = self._roster.by_session.get(end.engine_session)
-            engine_id = GONE if end.engine_session else NOWHERE
-            if engine is not None:
-                engine_id = engine.id
-            news = _news(task_id, end.how, ok=end.ok, engine_id=engine_id)
-            self._board.settle(self._board.waits.settle(news))
+                news = News(task_id, f"nobody knows{doubt}")
+            elif (engine := self._roster.by_session.get(end.engine_session)) is None:
+                news = News(task_id, end.how, end.ok, GONE if end.engine_session else NOWHERE)
+            else:
+                news = News(task_id, end.how, end.ok, engine.id)
+            self._board.settle(self._board.waits, task_id, news)
 
     def take_value(self, event: ValueProvided) -> None:
         """Record that an input value has arrived, or that no peer has it."""
         how = "ended well" if event.is_held else event.loss or "has no value any more"
-        news = _news(event.task_id, how, ok=event.is_held)
-        self._board.settle(self._board.fetches.settle(news))
+        news = News(event.task_id, how, event.is_held)
+        self._board.settle(self._board.fetches, event.task_id, news)
 
     def await_inputs(self, event: InputLost) -> None:
         """Recall a task that must wait for its inputs again, and the tasks behind it."""
@@ -301,7 +275,7 @@ class Intake:
 
     def forget(self, session_id: SessionId) -> None:
         """Forget a client that is gone; ask others for the input values that it held."""
-        self._board.ended.by_client.pop(session_id, None)
+        self._board.ended.pop(session_id, None)
         self._roster.shares.forget(session_id)
         self.early_stops.forget(session_id)
         self.recovery.client_has_returned(session_id)
@@ -318,9 +292,3 @@ class Intake:
         if (session_id, text) not in self._warned:
             self._warned.add((session_id, text))
             self._board.actions.append(Warn(session_id, text))
-
-
-def _news(
-    task_id: TaskId, how: str, *, ok: bool = False, engine_id: EngineId = NOWHERE
-) -> News:
-    return News(task_id, ok, engine_id, task_id, how, f"{task_id} {how}")

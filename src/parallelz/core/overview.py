@@ -11,6 +11,8 @@ from collections.abc import Callable
 from heapq import nlargest
 from typing import Literal, NamedTuple
 
+from msgspec.structs import replace
+
 from parallelz.core.batch import Batch
 from parallelz.core.fairness import FairQueue
 from parallelz.core.hosts import options_of
@@ -19,7 +21,7 @@ from parallelz.core.roster import Engine, Lane
 from parallelz.core.scheduler import Scheduler
 from parallelz.core.story import why_queued, why_some_wait
 from parallelz.ids import SessionId
-from parallelz.protocol.answers import EngineLoad, FailedTask, Overview, Queue, Totals
+from parallelz.protocol.answers import EngineLoad, Overview, Queue, Totals
 from parallelz.protocol.states import call_name
 
 QUEUES_SHOWN_MAX = 50
@@ -36,29 +38,17 @@ def overview(
     `client_of` returns the displayed name of a client.
     """
     roster, board = scheduler.roster, scheduler.board
-    function_of = board.function_of
-    engines = list(roster.engines.values())
     ready_count, queues = _queues(scheduler, now_s, client_of)
-    placed_count = sum(len(engine.placed) for engine in engines)
-    waiting_count = len(scheduler.tasks) - ready_count - placed_count
+    waiting_count = len(scheduler.tasks) - ready_count - roster.load_count
     wishes = [_wish(scheduler, lane, now_s) for lane in roster.lanes.values()]
     return Overview(
         0,
-        [_load(engine, now_s, function_of) for engine in engines],
+        [_load(engine, now_s, roster.function_of) for engine in roster.engines.values()],
         queues,
         ready_count,
         waiting_count,
         {str(status): count for status, count in board.ended_counts.items()},
-        [
-            FailedTask(
-                now_s - failed.now_s,
-                failed.name,
-                failed.engine_id if failed.engine_id >= 0 else None,
-                failed.cause,
-                failed.function,
-            )
-            for failed in reversed(board.failed)
-        ],
+        [replace(failed, ago_s=now_s - at_s) for at_s, failed in reversed(board.failed)],
         "",
         why_some_wait(scheduler, now_s) if waiting_count else "",
         Totals(board.queued_s, roster.placed_count, roster.ran_s, roster.ran_count),
@@ -101,7 +91,7 @@ def _queues(
             client_of(who),
             count,
             causes[needs],
-            _calls(queues[needs, who].first_of(who), scheduler.board.function_of),
+            _calls(queues[needs, who].first_of(who), roster.function_of),
         )
         for (needs, who), count in longest
     ]

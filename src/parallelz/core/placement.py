@@ -7,8 +7,8 @@ higher rank less room, and -1 no room.
 
 from __future__ import annotations
 
-import heapq
 from abc import ABC, abstractmethod
+from bisect import bisect_left, insort
 from collections.abc import Callable
 from typing import Annotated, Protocol
 
@@ -28,21 +28,10 @@ TRIES_MAX = 8
 class Candidate(Protocol):
     """What a scheme may know about an engine."""
 
-    @property
-    def id(self) -> EngineId:
-        """Its id."""
-
-    @property
-    def rank(self) -> int:
-        """How much room it has."""
-
-    @property
-    def load_s(self) -> float:
-        """The expected duration of all tasks placed there, in seconds."""
-
-    @property
-    def placed_number(self) -> int:
-        """Increases with each placement on any engine: the smallest was used least recently."""
+    id: EngineId
+    rank: int  # how much room it has
+    load_s: float  # the expected duration of all tasks placed there
+    placed_number: int  # grows with each placement anywhere; the smallest was used longest ago
 
 
 class Room(ABC):
@@ -113,110 +102,53 @@ class LeastLoad(Room):
         return None
 
 
-class Lru(Room):
+_Entry = tuple[int, EngineId, Candidate]  # begins with `Candidate.placed_number`
+
+
+class _Listing(Room):
+    """Lists the engines with room, the least recently used first."""
+
+    def __init__(self, draw: Draw) -> None:
+        super().__init__(draw)
+        self._entries: dict[EngineId, _Entry] = {}
+        self._all: list[_Entry] = []
+        self._idle: list[_Entry] = []
+
+    def move(self, engine: Candidate, old: int, new: int) -> None:
+        """See `Room.move`."""
+        if old >= 0:
+            entry = self._entries.pop(engine.id)
+            for listed in (self._all,) if old else (self._all, self._idle):
+                del listed[bisect_left(listed, entry)]
+        if new >= 0:
+            entry = self._entries[engine.id] = (engine.placed_number, engine.id, engine)
+            for listed in (self._all,) if new else (self._all, self._idle):
+                insort(listed, entry)
+
+    def _pick(self, rank_max: int, avoid: EngineId | None, draw: Draw) -> Candidate | None:
+        """Return the engine at the place that `draw` chooses, or the next if it is `avoid`."""
+        listed = self._all if rank_max else self._idle
+        if not listed:
+            return None
+        place = draw(len(listed))
+        found = (listed[place][2], listed[(place + 1) % len(listed)][2])
+        return next((engine for engine in found if engine.id != avoid), None)
+
+
+class Lru(_Listing):
     """Chooses the least recently used engine, whatever its load."""
 
-    def __init__(self, draw: Draw) -> None:
-        super().__init__(draw)
-        self._members: dict[EngineId, Candidate] = {}
-        # Heaps; entries that do not match `_members` are stale.
-        self._idle: list[tuple[int, EngineId]] = []
-        self._all: list[tuple[int, EngineId]] = []
-
-    def move(self, engine: Candidate, old: int, new: int) -> None:
-        """See `Room.move`."""
-        if new < 0:
-            self._members.pop(engine.id, None)
-            return
-        self._members[engine.id] = engine
-        entry = (engine.placed_number, engine.id)
-        for heap in (self._idle, self._all) if new == 0 else (self._all,):
-            heapq.heappush(heap, entry)
-            if len(heap) > 4 * len(self._members) + TRIES_MAX:
-                current = {(e.placed_number, e.id) for e in self._members.values()}
-                heap[:] = sorted(current & set(heap))
-
     def choose(self, rank_max: int, avoid: EngineId | None = None) -> Candidate | None:
         """See `Room.choose`."""
-        heap = self._all if rank_max else self._idle
-        avoided: tuple[int, EngineId] | None = None
-        found = None
-        while heap and found is None:
-            placed_number, engine_id = heap[0]
-            engine = self._members.get(engine_id)
-            fits = engine is not None and engine.placed_number == placed_number
-            if engine is None or not fits or (engine.rank and not rank_max):
-                heapq.heappop(heap)
-            elif engine_id == avoid:
-                avoided = heapq.heappop(heap)
-            else:
-                found = engine
-        if avoided is not None:
-            heapq.heappush(heap, avoided)
-        return found
+        return self._pick(rank_max, avoid, lambda count: 0)
 
 
-class _Bag:
-    """A set of engines from which a random one can be drawn."""
-
-    def __init__(self) -> None:
-        self._members: list[Candidate] = []
-        self._places: dict[EngineId, int] = {}
-
-    def __len__(self) -> int:
-        return len(self._members)
-
-    def add(self, engine: Candidate) -> None:
-        if engine.id not in self._places:
-            self._places[engine.id] = len(self._members)
-            self._members.append(engine)
-
-    def discard(self, engine: Candidate) -> None:
-        place = self._places.pop(engine.id, None)
-        if place is None:
-            return
-        last = self._members.pop()
-        if last.id != engine.id:
-            self._members[place] = last
-            self._places[last.id] = place
-
-    def draw(self, draw: Draw, avoid: EngineId | None) -> Candidate | None:
-        """Return a random engine, but not `avoid`."""
-        count = len(self._members)
-        if not count:
-            return None
-        place = draw(count)
-        engine = self._members[place]
-        if engine.id != avoid:
-            return engine
-        return self._members[(place + 1) % count] if count > 1 else None
-
-
-class PlainRandom(Room):
+class PlainRandom(_Listing):
     """Chooses any engine at random."""
 
-    def __init__(self, draw: Draw) -> None:
-        super().__init__(draw)
-        self._idle = _Bag()
-        self._all = _Bag()
-
-    def move(self, engine: Candidate, old: int, new: int) -> None:
-        """See `Room.move`."""
-        if new < 0:
-            self._all.discard(engine)
-        else:
-            self._all.add(engine)
-        if new == 0:
-            self._idle.add(engine)
-        else:
-            self._idle.discard(engine)
-
     def choose(self, rank_max: int, avoid: EngineId | None = None) -> Candidate | None:
         """See `Room.choose`."""
-        return self._draw_one(rank_max, avoid)
-
-    def _draw_one(self, rank_max: int, avoid: EngineId | None) -> Candidate | None:
-        return (self._all if rank_max else self._idle).draw(self._draw, avoid)
+        return self._pick(rank_max, avoid, self._draw)
 
 
 class TwoBin(PlainRandom):
@@ -227,8 +159,8 @@ class TwoBin(PlainRandom):
 
     def choose(self, rank_max: int, avoid: EngineId | None = None) -> Candidate | None:
         """See `Room.choose`."""
-        one = self._draw_one(rank_max, avoid)
-        other = self._draw_one(rank_max, avoid)
+        one = super().choose(rank_max, avoid)
+        other = super().choose(rank_max, avoid)
         if one is None or other is None:
             return one
         return min(one, other, key=lambda engine: (engine.rank, engine.load_s))
@@ -241,7 +173,7 @@ class Weighted(PlainRandom):
         """See `Room.choose`."""
         best: Candidate | None = None
         for _ in range(TRIES_MAX):
-            drawn = self._draw_one(rank_max, avoid)
+            drawn = super().choose(rank_max, avoid)
             if drawn is None or self._draw(1 + drawn.rank) == 0:
                 return drawn
             if best is None or drawn.rank < best.rank:

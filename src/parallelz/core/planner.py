@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from parallelz.core.batch import Batch
 from parallelz.core.events import Warn
-from parallelz.core.health import Barring, Health, Place, Record
+from parallelz.core.health import Health, Place, Record
 from parallelz.core.hosts import Host, Hosts, memory_limit_of, options_of
 from parallelz.core.needs import Needs
 from parallelz.core.roster import Engine, Lane, Roster
@@ -35,7 +35,7 @@ PASSES_MAX = 3  # tasks that may overtake a claim; so few fill most gaps
 LENDING_S = 0.5  # a task that waits for others offers its engine more often than this
 NOBODY: frozenset[EngineId] = frozenset()
 
-Rank = tuple[int, float, bool, float, int, int, SessionId]
+Rank = tuple[int, float, bool, float, int, SessionId]
 
 
 class Claim(NamedTuple):
@@ -125,7 +125,7 @@ class Planner:
 
     def expect(self, task: Batch, lane: Lane, now_s: float) -> None:
         """Note a task that enters a lane."""
-        if lane.number in self._roster.planned:
+        if lane.is_planned:
             self.is_needed = True
             self.has_misfits = self.has_misfits or not self._exists(Choice(task, lane, now_s))
 
@@ -174,7 +174,7 @@ class Planner:
     def plan_rest(self, now_s: float) -> Iterator[tuple[Batch, Engine]]:
         """Yield tasks for the engines that other lanes have left; if any, `plan` again."""
         self.is_needed = bool(self.paused) or any(
-            lane.queue.count for lane in self._roster.planned.values()
+            lane.queue.count for lane in self._roster.planned
         )
         if self._has_yielded:
             yield from self._serve(now_s, None)
@@ -202,7 +202,7 @@ class Planner:
             if task is not None:
                 heapq.heappush(turns, (self._rank(task, lane, claimants), depth, task, lane))
 
-        lanes = self._roster.planned.values()
+        lanes = self._roster.planned
         # A task that must wait holds up only those of its client and priority.
         for head, lane in [(first, each) for each in lanes for first in each.queue.heads()]:
             enter(head, lane, 0)
@@ -241,7 +241,7 @@ class Planner:
         # A task keeps its claim although its client's other tasks use up its share.
         used_s = -math.inf if task in claimants else self._roster.shares.of(task.session_id)
         is_new = not task.failures
-        ties = task.number, lane.number, task.session_id  # no two tasks have the same
+        ties = task.number, task.session_id  # no two tasks have the same
         return -task.priority, used_s, is_new, task.ready_s, *ties
 
     def _rivals(self) -> list[tuple[tuple[int, float], Lane]]:
@@ -250,7 +250,7 @@ class Planner:
         return [
             ((-head.priority, shares.of(head.session_id)), lane)
             for lane in self._roster.lanes.values()
-            if not lane.needs.is_planned and (head := lane.queue.head()) is not None
+            if not lane.is_planned and (head := lane.queue.head()) is not None
         ]
 
     def _uncontested(self, hosts: list[Host], ahead: list[Lane]) -> list[Host]:
@@ -403,13 +403,13 @@ class Planner:
                 roster.watched = {*self.paused, *(roster.watched & {*self.health.by_function})}
                 roster.requeue()
         for lane in roster.lanes.values() if roster.watched else ():
-            if isinstance(lane.room, Barring):
+            if lane.needs.function and not lane.is_planned:
                 barred = self._barred.get(lane.needs.function, NOBODY)
                 if not any(e.takes_tasks and e.id not in barred for e in lane.engines.values()):
                     barred = NOBODY
-                if barred is not lane.room.barred:
-                    lane.room.bar(barred)
-                    roster.awake[lane.number] = lane
+                if barred is not lane.barred:
+                    lane.bar(barred)
+                    roster.awake[lane] = None
 
     def _engines_in(self, places: list[Place]) -> frozenset[EngineId]:
         hosts = (self.hosts.on_machine(place) for place in places if isinstance(place, str))
@@ -428,7 +428,7 @@ class Planner:
         Waiting tasks lend their cores, or nothing might ever move. They keep their memory.
         """
         lane, host = self._roster.lane_of(task), self.hosts.of[engine.id]
-        if not lane.needs.is_planned:
+        if not lane.is_planned:
             return True
         choice = self.choice_for(task, lane, now_s)
         chosen = [each for other in self.hosts.by_key.values() for each in choice.on(other)]

@@ -28,13 +28,25 @@ from typing import NamedTuple
 
 from parallelz.core.batch import Batch
 from parallelz.core.board import Board
-from parallelz.core.events import AnnounceLoss, EngineLost, ResultKept, StopTask
+from parallelz.core.events import (
+    ClientReturned,
+    ClientReturns,
+    EndsKnown,
+    RecoveryBegan,
+    RecoveryEvent,
+    RecoveryLoaded,
+    RecoveryMayEnd,
+    ResultKept,
+    StopTask,
+)
 from parallelz.core.needs import needs_of
 from parallelz.core.roster import Engine, loss_message
 from parallelz.core.task import PLACED, WAITING, Hold, Stop
 from parallelz.ids import NOWHERE, EngineId, SessionId, TaskId, session_of
 from parallelz.protocol.messages import (
+    EngineDied,
     EngineInfo,
+    EngineLeft,
     EngineReturned,
     ErrorInfo,
     FinishStatus,
@@ -132,6 +144,31 @@ class Recovery:
             "the controller was restarted, and nobody knows yet whether this task has started,"
             f" because {missing} not returned"
         )
+
+    def handle(self, event: RecoveryEvent, source: SessionId) -> None:  # noqa: C901 - one arm for each event
+        """Handle news of the history, or of a peer that returns."""
+        match event:
+            case RecoveryBegan():
+                self._is_loading = self._waits_for_clients = self.is_needed = True
+                self._absent = {engine.session_id: engine for engine in event.engines}
+                self._engine_ids = {each.session_id: each.engine_id for each in event.engines}
+            case RecoveryLoaded():
+                self._is_loading = False
+            case RecoveryMayEnd():
+                self._waits_for_clients = False
+                if not self.is_holding:
+                    self._release()
+            case EngineReturned():
+                self._take_back(event, source)
+            case ClientReturns():
+                self._client_returns(event)
+            case ClientReturned():
+                self.client_has_returned(event.session_id)
+            case EndsKnown():
+                for number in event.numbers:
+                    self._board.ended[event.session_id].mark(number)
+            case ResultKept():
+                self._claim(event.task_id, Claim(source, event.run, event.status))
 
     # -- tasks -----------------------------------------------------------------------------
 
@@ -264,23 +301,7 @@ class Recovery:
 
     # -- engines ---------------------------------------------------------------------------
 
-    def begin(self, engines: Sequence[EngineInfo]) -> None:
-        """Start to hold all tasks. These engines existed before the restart."""
-        self._is_loading = self._waits_for_clients = self.is_needed = True
-        self._absent = {engine.session_id: engine for engine in engines}
-        self._engine_ids = {engine.session_id: engine.engine_id for engine in engines}
-
-    def loaded(self) -> None:
-        """Record that all tasks from the history have arrived."""
-        self._is_loading = False
-
-    def stop_waiting_for_clients(self) -> None:
-        """Stop waiting for clients."""
-        self._waits_for_clients = False
-        if not self.is_holding:
-            self._release()
-
-    def take_back(self, event: EngineReturned, source: SessionId) -> None:
+    def _take_back(self, event: EngineReturned, source: SessionId) -> None:
         """Handle the report of a returned engine about the tasks that it has started."""
         engine = self._roster.by_session.get(source)
         if engine is None:
@@ -316,6 +337,7 @@ class Recovery:
         assert task.engine_id is not None
         other = self._roster.engines[task.engine_id]
         self._board.release(task, other)
+        self._roster.sort(other)
         other.ended_count += 1
         return True
 
@@ -345,10 +367,6 @@ class Recovery:
         claims[task_id] = error
         self.is_needed = True
 
-    def keep(self, event: ResultKept, source: SessionId) -> None:
-        """Record that a result has arrived for a task that is unknown here."""
-        self._claim(event.task_id, Claim(source, event.run, event.status))
-
     def finish(self, event: TaskFinished, source: SessionId) -> None:
         """End a held task with a result from an engine that has left."""
         task = self._held_task(event.task_id)
@@ -363,7 +381,7 @@ class Recovery:
             raised=event.error,
         )
 
-    def lose(self, event: EngineLost) -> None:
+    def lose(self, event: EngineDied) -> None:
         """Handle the loss of an engine that was expected to return, or that is unknown."""
         info = self._absent.get(event.session_id)
         text = f"its engine is gone: {event.cause}"
@@ -372,7 +390,7 @@ class Recovery:
             engine_id = info.engine_id
             text = loss_message(info, event.cause)
             self._roster.note_gone(info.engine_id, text)
-            self._board.actions.append(AnnounceLoss(info.engine_id, event.cause))
+            self._board.actions.append(EngineLeft(info.engine_id, event.cause))
             if event.started_count < 0:
                 doubt = f"{text}; nobody can say whether it had started this task"
                 self._losses[event.session_id] = Loss(info, ErrorInfo("EngineError", doubt))
@@ -394,11 +412,12 @@ class Recovery:
 
     # -- clients ---------------------------------------------------------------------------
 
-    def client_returns(self, session_id: SessionId, awaited: Sequence[tuple[int, int]]) -> None:
+    def _client_returns(self, event: ClientReturns) -> None:
         """Record that a client is about to send tasks again."""
+        session_id = event.session_id
         self._returning[session_id] = None
         self.is_needed = True
-        self._awaited[session_id] = NumberRanges(awaited)
+        self._awaited[session_id] = NumberRanges(event.awaited)
         for engine in self._roster.engines.values():
             for batch in [each for each in engine.placed if each.session_id == session_id]:
                 for task in self._split_if_answered(batch):

@@ -13,7 +13,9 @@ room, its lanes are *awake* until the room is used. *Planned* lanes are served b
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from itertools import islice
 
 from parallelz.core import credit
@@ -21,9 +23,9 @@ from parallelz.core.batch import Batch, Chain
 from parallelz.core.credit import PLACED_COUNT_MAX, PREFETCH_S
 from parallelz.core.events import Warn
 from parallelz.core.fairness import FairQueue, Shares
-from parallelz.core.health import Barring, key_of
+from parallelz.core.health import key_of
 from parallelz.core.needs import ANY, Needs, needs_of
-from parallelz.core.placement import Candidate, Draw, LeastLoad, Room
+from parallelz.core.placement import Draw, LeastLoad, Room
 from parallelz.errors import InitializerFailed
 from parallelz.ids import Digest, EngineId, SessionId, TaskId
 from parallelz.lru import LRU
@@ -66,7 +68,6 @@ class Engine:
         # The last task that it reported as started when asked to return it.
         self.kept_id: TaskId | None = None
         self.failed_for: set[SessionId] = set()  # clients told that an initializer failed here
-        self.has_limits = False  # a task with `max_runtime` was placed
         self.may_be_needed = False  # a task was for it; see `EngineLoad`
         self.since_s = 0.0  # when the first task in `placed` moved to that position
         self.task_s = 0.0  # how long each of its latest tasks took, or is expected to
@@ -109,40 +110,41 @@ class Engine:
         )
 
 
-class NoRoom(Room):
-    """The room of a planned lane, whose tasks do not simply take the next engine."""
-
-    def move(self, engine: Candidate, old: int, new: int) -> None:
-        """See `Room.move`."""
-
-    def choose(self, rank_max: int, avoid: EngineId | None = None) -> Candidate | None:
-        """See `Room.choose`."""
-        return None
-
-
+@dataclass(slots=True, eq=False)
 class Lane:
     """Ready tasks with the same needs, and the engines that meet them."""
 
-    __slots__ = ("engines", "needs", "number", "queue", "room")
-
-    def __init__(self, number: int, needs: Needs, queue: FairQueue, room: Room) -> None:
-        self.number = number
-        self.needs = needs
-        self.queue = queue
-        self.room = room
-        self.engines: dict[EngineId, Engine] = {}
+    needs: Needs
+    queue: FairQueue
+    room: Room  # empty if the lane is planned, because its tasks do not take the next engine
+    is_planned: bool = False
+    engines: dict[EngineId, Engine] = field(default_factory=dict)
+    barred: frozenset[EngineId] = frozenset()  # they are kept out of `room`; see `health`
 
     def add(self, engine: Engine) -> None:
         """Add an engine that meets the needs."""
         self.engines[engine.id] = engine
         engine.lanes.append(self)
-        self.room.move(engine, -1, engine.rank)
+        self.move(engine, -1, engine.rank)
 
     def discard(self, engine: Engine) -> None:
         """Remove an engine."""
         del self.engines[engine.id]
         engine.lanes.remove(self)
-        self.room.move(engine, engine.rank, -1)
+        self.move(engine, engine.rank, -1)
+
+    def move(self, engine: Engine, old: int, new: int) -> None:
+        """See `Room.move`."""
+        if not (self.is_planned or engine.id in self.barred):
+            self.room.move(engine, old, new)
+
+    def bar(self, barred: frozenset[EngineId]) -> None:
+        """Replace the engines that are barred."""
+        for engine_id in sorted(self.barred ^ barred):
+            if (engine := self.engines.get(engine_id)) is not None:
+                ranks = (engine.rank, -1) if engine_id in barred else (-1, engine.rank)
+                self.room.move(engine, *ranks)
+        self.barred = barred
 
 
 class Roster:
@@ -175,20 +177,19 @@ class Roster:
         self.placed_count = 0  # of all tasks that were ever placed
         self.ran_s = 0.0  # how long all tasks ran
         self.ran_count = 0
-        self.open = Lane(0, ANY, FairQueue(self.shares), scheme(draw))
-        self._lanes_made_count = 1
+        self.open = Lane(ANY, FairQueue(self.shares), scheme(draw))
         self.lanes: dict[Needs, Lane] = {ANY: self.open}
-        self.planned: dict[int, Lane] = {}  # by number
-        self.function_of: Callable[[Batch], str] = lambda _: ""  # see `Board`
+        self.planned: dict[Lane, None] = {}
+        self.function_of: Callable[[Batch], str] = lambda _: ""  # only the controller knows
         # After a change of these two, call `requeue`.
         self.watched: set[str] = set()  # functions with lanes of their own; see `key_of`
         self.has_job_ends = False
-        self._amounts: dict[str, set[float]] = {}  # by resource: what engines have had of it
-        self.awake: dict[int, Lane] = {}  # by number: lanes with tasks and possibly with room
+        self._amounts = defaultdict[str, set[float]](set)  # by resource: what engines have had
+        self.awake: dict[Lane, None] = {}  # lanes with tasks and possibly with room
         self._lanes_max = EMPTY_LANES_MAX  # beyond this many, drop empty lanes
-        self._prefetching: dict[EngineId, Engine] = {}  # engines with more than one placed task
-        self._idle_count = 0
-        self._load_count = 0  # of the tasks on all engines
+        self.prefetching: dict[EngineId, Engine] = {}  # engines with more than one placed task
+        self.idle_count = 0  # of the engines that have nothing to do and may get tasks
+        self.load_count = 0  # of the tasks on all engines
         self._stocked_by: tuple[SessionId, int] | None = None  # the client and priority
         self._contested_until_s = -math.inf
         self._following = (0, 0.0)  # tasks that a client has announced, and until when
@@ -219,9 +220,9 @@ class Roster:
         self.by_site[engine.site].remove(engine)
         if not self.by_site[engine.site]:
             del self.by_site[engine.site]
-        self._prefetching.pop(engine.id, None)
-        self._idle_count -= engine.rank == 0
-        self._load_count -= engine.placed.count
+        self.prefetching.pop(engine.id, None)
+        self.idle_count -= engine.rank == 0
+        self.load_count -= engine.placed.count
         for lane in list(engine.lanes):
             lane.discard(engine)
 
@@ -287,12 +288,12 @@ class Roster:
             for batch in before.queue.batches():
                 self.change_lane(batch, before)
 
-    def change_lane(self, batch: Batch, before: Lane) -> Lane:
+    def change_lane(self, batch: Batch, before: Lane, *, must_fetch: bool = False) -> Lane:
         """Move a ready batch to the lane in which it belongs now, and return that."""
         if (lane := self.lane_of(batch)) is not before:
             before.queue.remove(batch)
-            lane.queue.push(batch)
-            self.awake[lane.number] = lane
+            lane.queue.push(batch, must_fetch=must_fetch)
+            self.awake[lane] = None
         return lane
 
     def lane_for(self, needs: Needs) -> Lane:
@@ -309,12 +310,9 @@ class Roster:
 
     def _note_amounts(self, resources: Mapping[str, float]) -> None:
         """Take in what a new engine has, and move the tasks for which this is another step."""
-        names: set[str] = set()
-        for name, amount in resources.items():
-            amounts = self._amounts.setdefault(name, set())
-            if amount not in amounts:
-                amounts.add(amount)
-                names.add(name)
+        names = {name for name, has in resources.items() if has not in self._amounts[name]}
+        for name in names:
+            self._amounts[name].add(resources[name])
         moved: list[Batch] = []
         for lane in list(self.lanes.values()):
             if names.intersection(name for name, _ in lane.needs.resources):
@@ -325,20 +323,15 @@ class Roster:
         for batch in sorted(moved, key=lambda batch: batch.number):
             lane = self.lane_of(batch)
             lane.queue.push(batch)
-            self.awake[lane.number] = lane
+            self.awake[lane] = None
 
     def _new_lane(self, needs: Needs) -> Lane:
         if len(self.lanes) > self._lanes_max:
             self._drop_empty_lanes()
-        number = self._lanes_made_count
-        room = NoRoom(self._draw) if needs.is_planned else self.scheme(self._draw)
-        if needs.function and not needs.is_planned:
-            room = Barring(room)
-        lane = Lane(number, needs, FairQueue(self.shares), room)
-        if needs.is_planned:
-            self.planned[number] = lane
-        self._lanes_made_count += 1
-        self.lanes[needs] = lane
+        room = self.scheme(self._draw)
+        lane = self.lanes[needs] = Lane(needs, FairQueue(self.shares), room, needs.is_planned)
+        if lane.is_planned:
+            self.planned[lane] = None
         if needs.engine_ids is None:
             engines = list(self.engines.values())
         else:
@@ -359,19 +352,17 @@ class Roster:
     def drop(self, lane: Lane) -> None:
         """Remove a lane whose tasks have been moved elsewhere."""
         del self.lanes[lane.needs]
-        self.awake.pop(lane.number, None)
-        self.planned.pop(lane.number, None)
+        self.awake.pop(lane, None)
+        self.planned.pop(lane, None)
         for engine in list(lane.engines.values()):
             lane.discard(engine)
 
     # -- room ------------------------------------------------------------------------------
 
-    def room_for(
-        self, lane: Lane, digest: Digest, avoid: EngineId | None = None
-    ) -> Engine | None:
+    def room_for(self, lane: Lane, digest: Digest) -> Engine | None:
         """Return the engine of a lane that should run a task with this function now, if any."""
         rank_max = RANK_MAX if self.hwm is not None or digest in self._durations else 0
-        chosen = lane.room.choose(rank_max, avoid)
+        chosen = lane.room.choose(rank_max, None)
         return None if chosen is None else self.engines[chosen.id]
 
     def expect(self, count: int, now_s: float) -> None:
@@ -404,7 +395,7 @@ class Roster:
             credit_s = credit.credit_s(
                 task_s,
                 waiting_count + following_count,
-                self._load_count,
+                self.load_count,
                 engine_count,
                 is_contested=is_contested,
             )
@@ -416,7 +407,7 @@ class Roster:
         )
         count = max(min(batch.count, room_count), 0)
         if count > 1:
-            takers = min(self._idle_count, engine_count)
+            takers = min(self.idle_count, engine_count)
             least_s = credit.idle_part_s(following_count * task_s, engine_count)
             if engine.placed:
                 takers, least_s = engine_count, credit_s / credit.PARTS_MAX
@@ -442,7 +433,7 @@ class Roster:
         needs = needs_of(batch)
         stocked = (
             engine
-            for engine in self._prefetching.values()
+            for engine in self.prefetching.values()
             if engine.load_s > 2 * credit.CONTESTED_CREDIT_S
             and not engine.recall_count
             and engine.meets(needs)
@@ -462,19 +453,17 @@ class Roster:
 
     def place(self, engine: Engine, batch: Batch) -> None:
         """Record that a batch is placed on an engine."""
-        expected_s = self._durations.get(batch.digest)
-        if expected_s is None:
-            expected_s = PREFETCH_S
+        expected_s = self._durations.get(batch.digest, PREFETCH_S)
         before_count = engine.placed.count
         if not before_count:
             engine.task_s = expected_s
-        engine.placed.append(batch)
-        self._load_count += batch.count
+        engine.placed.insert(batch, engine.placed.last)
+        self.load_count += batch.count
         batch.expected_s = expected_s
         engine.load_s += expected_s * batch.count
         self.placed_count = engine.placed_number = self.placed_count + batch.count
         if before_count < 2 <= engine.placed.count and self.hwm is None:
-            self._prefetching[engine.id] = engine
+            self.prefetching[engine.id] = engine
             engine.seen_count = -1
         # Even if it is the same: the engine moves to the end of its rank.
         self._set_rank(engine, self._rank_of(engine))
@@ -483,13 +472,13 @@ class Roster:
         """Record that a batch has left its engine. The caller must call `sort` afterwards."""
         placed = engine.placed
         placed.remove(batch)
-        self._load_count -= batch.count
+        self.load_count -= batch.count
         load_s = engine.load_s - batch.expected_s * batch.count
         engine.load_s = load_s if placed.count else 0.0
         if not placed.count:
             engine.credit_s = PREFETCH_S
         if placed.count < 2:
-            self._prefetching.pop(engine.id, None)
+            self.prefetching.pop(engine.id, None)
 
     def duration_s(self, digest: Digest) -> float | None:
         """Return the expected duration of a function; None: it has not run yet."""
@@ -506,7 +495,7 @@ class Roster:
             # Tasks with this function may be prefetched from now on.
             for lane in self.lanes.values():
                 if lane.queue.count:
-                    self.awake[lane.number] = lane
+                    self.awake[lane] = None
         else:
             weight = DURATION_WEIGHT if count == 1 else 1 - (1 - DURATION_WEIGHT) ** count
             self._durations[digest] = before_s + weight * (duration_s - before_s)
@@ -519,14 +508,14 @@ class Roster:
         if rank >= 0:
             for lane in engine.lanes:
                 if lane.queue.count:
-                    self.awake[lane.number] = lane
+                    self.awake[lane] = None
 
     def _set_rank(self, engine: Engine, new: int) -> None:
         old = engine.rank
         engine.rank = new
-        self._idle_count += (new == 0) - (old == 0)
+        self.idle_count += (new == 0) - (old == 0)
         for lane in engine.lanes:
-            lane.room.move(engine, old, new)
+            lane.move(engine, old, new)
 
     def _rank_of(self, engine: Engine) -> int:
         if engine.is_away or engine.is_held:
@@ -553,7 +542,7 @@ class Roster:
         got more has more time, because it reports its results less often.
         """
         found: list[Engine] = []
-        for engine in self._prefetching.values():
+        for engine in self.prefetching.values():
             is_due = now_s - engine.since_s >= min(engine.load_s, credit.CREDIT_MAX_S)
             if is_due and not engine.recall_count and engine.ended_count == engine.seen_count:
                 found.append(engine)
@@ -563,8 +552,8 @@ class Roster:
     def surpluses(self, now_s: float) -> list[tuple[Engine, int]]:
         """Return the busiest engines, and how many of their last tasks idle ones should get."""
         found: list[tuple[float, Engine]] = []
-        is_wanted = self._idle_count and not self._following_count(now_s)
-        for engine in self._prefetching.values() if is_wanted else ():
+        is_wanted = self.idle_count and not self._following_count(now_s)
+        for engine in self.prefetching.values() if is_wanted else ():
             left_s = engine.placed.count * engine.task_s - (now_s - engine.since_s)
             last = engine.placed.last
             if (
@@ -574,24 +563,9 @@ class Roster:
             ):
                 found.append((left_s, engine))
         found.sort(key=lambda each: -each[0])
-        del found[self._idle_count :]
-        share = self._idle_count / (self._idle_count + len(found) or 1)
+        del found[self.idle_count :]
+        share = self.idle_count / (self.idle_count + len(found) or 1)
         return [(engine, int(left_s * share / engine.task_s)) for left_s, engine in found]
-
-    @property
-    def load_count(self) -> int:
-        """How many tasks are placed on all engines."""
-        return self._load_count
-
-    @property
-    def has_idle_engine(self) -> bool:
-        """Whether any engine has nothing to do and may get tasks."""
-        return bool(self._idle_count)
-
-    @property
-    def prefetches(self) -> bool:
-        """Whether any engine has prefetched tasks that wait behind another one there."""
-        return bool(self._prefetching)
 
 
 def loss_message(engine: EngineInfo, cause: str) -> str:
@@ -603,8 +577,8 @@ def loss_message(engine: EngineInfo, cause: str) -> str:
 def clients_waiting_for(engine: Engine) -> list[SessionId]:
     """Return the clients that have tasks on this engine, or tasks that only it can run now."""
     clients = [batch.session_id for batch in engine.placed]
-    clients += engine.direct.clients()
+    clients += engine.direct.counts()
     for lane in engine.lanes:
         if lane.queue.count and all(other.is_away for other in lane.engines.values()):
-            clients += lane.queue.clients()
+            clients += lane.queue.counts()
     return list(dict.fromkeys(clients))

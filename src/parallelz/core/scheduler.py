@@ -22,25 +22,15 @@ from parallelz.core.credit import PREFETCH_S
 from parallelz.core.dispatch import Dispatcher
 from parallelz.core.events import (
     Action,
-    AnnounceEngine,
-    AnnounceLoss,
     ClientForgotten,
-    ClientReturned,
-    ClientReturns,
     EndsFound,
-    EndsKnown,
     EngineArrived,
-    EngineLost,
     EngineReachability,
     EnginesDismissed,
     EnginesMissed,
     Event,
     InputLost,
     InputsAwaited,
-    RecoveryBegan,
-    RecoveryLoaded,
-    RecoveryMayEnd,
-    ResultKept,
     Tick,
     ValueProvided,
     Warn,
@@ -65,7 +55,9 @@ from parallelz.protocol.messages import (
     BatchFinished,
     CancelTasks,
     DrainEngines,
-    EngineReturned,
+    EngineDied,
+    EngineJoined,
+    EngineLeft,
     ErrorInfo,
     RunMeanwhile,
     SubmitDirect,
@@ -75,17 +67,6 @@ from parallelz.protocol.messages import (
     TasksDropped,
 )
 from parallelz.protocol.safe_strings import clip
-
-RecoveryEvent = (
-    EngineReturned
-    | RecoveryBegan
-    | RecoveryLoaded
-    | RecoveryMayEnd
-    | ClientReturns
-    | ClientReturned
-    | EndsKnown
-    | ResultKept
-)
 
 STUCK_PERIOD_S = 2 * PREFETCH_S
 BUSY_PERIOD_S = 0.1  # the same while no engine could take over any task
@@ -116,8 +97,8 @@ class Scheduler:
         self.board = Board(self.roster, first_run)
         self.tasks = self.board.tasks
         self._dispatcher = Dispatcher(self.board)
-        self._intake = Intake(self.board)
-        self.recovery = self._intake.recovery
+        self.intake = Intake(self.board)
+        self.recovery = self.intake.recovery
         self.shortage = Shortage(self.board)
         self._stuck_check_s = 0.0
         self._clients_in_tasks: set[SessionId] = set()
@@ -149,17 +130,17 @@ class Scheduler:
             case TaskFinished():
                 self._finish(event, source)
             case SubmitMap():
-                self._intake.submit_map(event, source)
+                self.intake.submit_map(event, source)
             case SubmitTask():
-                self._intake.submit_task(event, source)
+                self.intake.submit_task(event, source)
             case SubmitDirect():
-                self._intake.submit_direct(event, source)
+                self.intake.submit_direct(event, source)
             case TasksDropped():
                 self._take_back(event, source)
             case AbortTasks():
-                stopping.abort(board, self._intake.early_stops, event, source)
+                stopping.abort(board, self.intake.early_stops, event, source)
             case CancelTasks():
-                stopping.cancel(board, self._intake.early_stops, event, source)
+                stopping.cancel(board, self.intake.early_stops, event, source)
             case DrainEngines():
                 self._drain(event)
             case RunMeanwhile():
@@ -168,27 +149,27 @@ class Scheduler:
                 self._join(event)
             case EngineReachability():
                 self._note_reachability(event)
-            case EngineLost():
+            case EngineDied():
                 self._lose(event)
             case EnginesDismissed():
                 self._dismiss(event)
             case EnginesMissed():
                 self.shortage.check(event)
             case EndsFound():
-                self._intake.take_ends(event)
+                self.intake.take_ends(event)
             case ValueProvided():
-                self._intake.take_value(event)
+                self.intake.take_value(event)
             case InputsAwaited():
                 self.board.postpone_limit(event.task_id, event.next_s)
             case InputLost():
-                self._intake.await_inputs(event)
+                self.intake.await_inputs(event)
             case ClientForgotten():
-                self._intake.forget(event.session_id)
+                self.intake.forget(event.session_id)
                 self._clients_in_tasks.discard(event.session_id)
             case Tick():
                 self._tick()
             case _:
-                self._recover(event, source)
+                self.recovery.handle(event, source)
         board.notify_dependents()
         if places:
             self._dispatcher.fill()
@@ -205,10 +186,6 @@ class Scheduler:
         self._dispatcher.fill()
         return actions
 
-    def takes_whole(self, event: SubmitMap, source: SessionId) -> bool:
-        """See `Intake.takes_whole`."""
-        return self._intake.takes_whole(event, source)
-
     def next_deadline_s(self) -> float | None:
         """Return when the next `Tick` is due; None if no timer is set."""
         alarm_s = self.board.alarms.next_s()
@@ -217,33 +194,11 @@ class Scheduler:
         if self.board.planner.paused:
             due_s = max(self.board.planner.health.due_s, self.board.now_s)
             alarm_s = due_s if alarm_s is None else min(due_s, alarm_s)
-        if not self.roster.prefetches:
+        if not self.roster.prefetching:
             return alarm_s
-        period_s = STUCK_PERIOD_S if self.roster.has_idle_engine else BUSY_PERIOD_S
+        period_s = STUCK_PERIOD_S if self.roster.idle_count else BUSY_PERIOD_S
         stuck_s = self._stuck_check_s + period_s
         return stuck_s if alarm_s is None else min(stuck_s, alarm_s)
-
-    def _recover(self, event: RecoveryEvent, source: SessionId) -> None:
-        recovery = self.recovery
-        match event:
-            case RecoveryBegan():
-                recovery.begin(event.engines)
-            case RecoveryLoaded():
-                recovery.loaded()
-            case RecoveryMayEnd():
-                recovery.stop_waiting_for_clients()
-            case EngineReturned():
-                recovery.take_back(event, source)
-            case ClientReturns():
-                recovery.client_returns(event.session_id, event.awaited)
-            case ClientReturned():
-                recovery.client_has_returned(event.session_id)
-            case EndsKnown():
-                self._intake.note_ends(event)
-            case ResultKept():
-                recovery.keep(event, source)
-            case _:
-                assert_never(event)
 
     # -- ends ------------------------------------------------------------------------------
 
@@ -267,27 +222,12 @@ class Scheduler:
                 batch = self.tasks.cut(batch, number, number + end - place)
             ran_s, place = event.ran_s(place, end), end
             if event.run == batch.placed_count:
-                self._succeed(batch, engine, ran_s / batch.count)
+                engine.task_s = max(DURATION_MIN_S, ran_s / batch.count)
+                self._learn(batch, engine, engine.task_s, None)
+                self._release(batch, engine)
+                self.board.end(batch, "ok", engine_id=engine.id, by_result=True)
         if engine is not None:
             self.roster.sort(engine)
-
-    def _succeed(self, batch: Batch, engine: Engine, ran_s: float) -> None:
-        """End a batch whose results have arrived; each of its tasks ran for `ran_s`.
-
-        The caller must call `Roster.sort` afterwards.
-        """
-        engine.is_late = False
-        engine.ended_count += batch.count
-        engine.task_s = max(DURATION_MIN_S, ran_s)
-        self.roster.learn(batch.digest, ran_s, batch.count)
-        if ran_s > batch.expected_s:
-            more_s = (ran_s - batch.expected_s) * batch.count
-            self.roster.shares.charge(batch.session_id, more_s)
-        self.board.release(batch, engine, sorts=False)
-        batch.run_count += 1
-        if self.board.planner.health.by_function:
-            self._note_run(batch, engine, None)
-        self.board.end(batch, "ok", engine_id=engine.id, by_result=True)
 
     def _finish(self, event: TaskFinished, source: SessionId) -> None:
         engine = self.roster.by_session.get(source)
@@ -299,18 +239,11 @@ class Scheduler:
         task = self.tasks.alone(task, event.task_id)
         if event.run and event.run != task.placed_count:
             return  # the engine repeats its answer about an earlier run
-        engine.is_late = False
-        engine.ended_count += 1
-        ran_s = event.completed_s - event.started_s
         if event.status != "unmet":
-            self.roster.learn(task.digest, ran_s)
-            self._note_run(
-                task, engine, None if event.status == "ok" else event.error or FAILED
-            )
-            if ran_s > task.expected_s:
-                self.roster.shares.charge(task.session_id, ran_s - task.expected_s)
-        self.board.release(task, engine)
-        task.run_count += 1
+            error = None if event.status == "ok" else event.error or FAILED
+            self._learn(task, engine, event.completed_s - event.started_s, error)
+        self._release(task, engine)
+        self.roster.sort(engine)
         if event.status == "ok":
             self.board.end(task, "ok", engine_id=engine.id, by_result=True)
         elif task.stop is Stop.CANCEL:
@@ -326,14 +259,31 @@ class Scheduler:
                 task, "error", engine_id=engine.id, by_result=True, raised=event.error
             )
 
+    def _learn(
+        self, batch: Batch, engine: Engine, ran_s: float, error: ErrorInfo | None
+    ) -> None:
+        """Take in how the run of a batch has ended; each of its tasks ran for `ran_s`."""
+        self.roster.learn(batch.digest, ran_s, batch.count)
+        if ran_s > batch.expected_s:
+            more_s = (ran_s - batch.expected_s) * batch.count
+            self.roster.shares.charge(batch.session_id, more_s)
+        if error is not None or self.board.planner.health.by_function:
+            self._note_run(batch, engine, error)
+
+    def _release(self, batch: Batch, engine: Engine) -> None:
+        """Take a batch from the engine that has answered for it; see `Board.release`."""
+        engine.is_late = False
+        engine.ended_count += batch.count
+        batch.run_count += 1
+        self.board.release(batch, engine)
+
     def _note_run(self, batch: Batch, engine: Engine, error: ErrorInfo | None) -> None:
         """Record how a run has ended, so that retries and later tasks avoid broken engines."""
         board = self.board
         if batch.is_direct:
             return
         if error is None:
-            if board.planner.health.by_function:
-                board.actions += board.planner.note_success(batch, engine, board.now_s)
+            board.actions += board.planner.note_success(batch, engine, board.now_s)
         elif batch.options is not None and batch.options.retries > 0:
             if batch.stop is Stop.OVERRUN:
                 error = ErrorInfo("TaskTimeout", "it ran longer than max_runtime")
@@ -455,7 +405,7 @@ class Scheduler:
             engine.takes_direct = event.takes_direct
             self.roster.note_gone(engine_id, loss_message(engine.info, event.cause))
             self._take_back_balanced(engine)
-            self.board.actions.append(AnnounceLoss(engine_id, event.cause))
+            self.board.actions.append(EngineLeft(engine_id, event.cause))
 
     def _take_back_balanced(self, engine: Engine) -> None:
         """Recall the tasks that other engines can run from one that gets nothing new."""
@@ -465,8 +415,8 @@ class Scheduler:
     def _join(self, event: EngineArrived) -> None:
         engine = self.roster.add(event.engine, event.site)
         self.board.planner.add(engine, self.board.now_s + event.left_s)
-        self._intake.engine_joined()
-        self.board.actions.append(AnnounceEngine(event.engine))
+        self.intake.engine_joined()
+        self.board.actions.append(EngineJoined(event.engine))
 
     def _note_reachability(self, event: EngineReachability) -> None:
         """Place nothing on an engine that is out of reach."""
@@ -479,13 +429,13 @@ class Scheduler:
                 text = f"engine {engine.id} {event.trouble}"
                 self.board.actions += [Warn(each, text) for each in clients_waiting_for(engine)]
 
-    def _lose(self, event: EngineLost) -> None:
+    def _lose(self, event: EngineDied) -> None:
         engine = self.roster.by_session.get(event.session_id)
         if engine is None:
             self.recovery.lose(event)
             return
         if not engine.is_dismissed:
-            self.board.actions.append(AnnounceLoss(engine.id, event.cause))
+            self.board.actions.append(EngineLeft(engine.id, event.cause))
         text = loss_message(engine.info, event.cause)
         lanes = list(engine.lanes)
         self.board.planner.remove(engine)
@@ -596,7 +546,7 @@ class Scheduler:
         self._stuck_check_s = board.now_s
         for engine in self.roster.stuck(board.now_s):
             engine.is_late = True
-            if self.roster.has_idle_engine:
+            if self.roster.idle_count:
                 board.recall_waiting(engine)
             else:  # nobody could run the tasks sooner
                 self.roster.sort(engine)

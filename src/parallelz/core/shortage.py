@@ -32,10 +32,9 @@ class Shortage:
     def __init__(self, board: Board) -> None:
         self._board = board
         self._roster = board.roster
-        self._seen: dict[Needs, None] = {}  # lanes without engines at the last check
-        self._warned: dict[Needs, None] = {}
-        # Lanes that had engines when their tasks arrived.
-        self._without_engines: dict[Needs, None] = {}
+        self._seen: set[Needs] = set()  # lanes without engines at the last check
+        self._warned: set[Needs] = set()
+        self._without_engines: set[Needs] = set()  # they had some when their tasks arrived
         self._told: set[tuple[SessionId, str]] = set()  # about tasks that fit on no host
 
     @property
@@ -47,7 +46,7 @@ class Shortage:
     def note_no_engines(self, lane: Lane) -> None:
         """Record that a lane has lost its last engine."""
         if lane.queue.count:
-            self._without_engines[lane.needs] = None
+            self._without_engines.add(lane.needs)
 
     def check(self, event: EnginesMissed) -> None:
         """Warn the clients whose tasks no engine can run, or end these tasks."""
@@ -60,20 +59,18 @@ class Shortage:
             if self._is_hopeless(lane.needs, event):
                 self._end(lane, event)
             elif event.lost is None and lane.needs not in self._warned and self._is_news(lane):
-                self._warned[lane.needs] = None
+                self._warned.add(lane.needs)
                 self._warn(lane, event)
-        self._seen = {lane.needs: None for lane in short}
-        self._warned = {needs: None for needs in self._warned if needs in self._seen}
-        self._without_engines = {
-            needs: None for needs in self._without_engines if needs in self._seen
-        }
+        self._seen = {lane.needs for lane in short}
+        self._warned &= self._seen
+        self._without_engines &= self._seen
 
     def _check_misfits(self) -> None:
         """End the tasks that no host will ever be large enough for; warn of those that wait."""
         board, planner = self._board, self._board.planner
         planner.has_misfits = False
         told, self._told = self._told, set()
-        for lane in list(self._roster.planned.values()):
+        for lane in list(self._roster.planned):
             hosts = planner.hosts.of_lane(lane)
             verdicts: dict[object, tuple[str, bool]] = {}
             for task in lane.queue.batches() if hosts else ():
@@ -132,7 +129,7 @@ class Shortage:
 
     def _warn(self, lane: Lane, event: EnginesMissed) -> None:
         text = f"tasks wait: {self._cause(lane)}; {event.outlook}"
-        for session_id in lane.queue.clients():
+        for session_id in lane.queue.counts():
             self._board.actions.append(Warn(session_id, text))
 
     def _cause(self, lane: Lane) -> str:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Container
 
 from parallelz.core.alarms import Alarm
 from parallelz.core.batch import Batch
 from parallelz.core.board import Board
-from parallelz.core.ended import EndedTasksByClient
 from parallelz.core.events import (
     KillEngine,
     StopTask,
@@ -16,7 +16,15 @@ from parallelz.core.roster import (
     Engine,
 )
 from parallelz.core.task import ENDED, Stop
-from parallelz.ids import EngineId, SessionId, TaskId, parse_task_id, session_of, task_id_of
+from parallelz.ids import (
+    EngineId,
+    SessionId,
+    TaskId,
+    number_of,
+    parse_task_id,
+    session_of,
+    task_id_of,
+)
 from parallelz.protocol.messages import (
     AbortTasks,
     CancelTasks,
@@ -44,22 +52,12 @@ class EarlyStops:
     def __bool__(self) -> bool:
         return bool(self._by_id or self._below)
 
-    def add(
-        self,
-        task_ids: list[TaskId],
-        source: SessionId,
-        engine_ids: list[EngineId] | None,
-        ended: EndedTasksByClient,
-    ) -> None:
-        """Keep a client's order for those of its own tasks that have not arrived yet."""
+    def add(self, task_id: TaskId, engine_ids: list[EngineId] | None) -> None:
+        """Keep an order for one task."""
         only = None if engine_ids is None else frozenset(engine_ids)
-        known = ended.of(source)
-        for task_id in task_ids:
-            session_id, number = parse_task_id(task_id) or ("", 0)
-            if session_id == source and number not in known:
-                self._by_id.setdefault(task_id, set()).add(only)
-                if len(self._by_id) > ORDERS_COUNT_MAX:
-                    self._by_id.popitem(last=False)
+        self._by_id.setdefault(task_id, set()).add(only)
+        if len(self._by_id) > ORDERS_COUNT_MAX:
+            self._by_id.popitem(last=False)
 
     def add_below(
         self, number_end: int, source: SessionId, engine_ids: list[EngineId] | None
@@ -76,20 +74,14 @@ class EarlyStops:
         if len(ends) > RANGES_COUNT_MAX:
             del ends[next(iter(ends))]
 
-    def take(
-        self, task_id: TaskId, source: SessionId, number: int, engine_id: EngineId | None
-    ) -> bool:
+    def take(self, task: Batch) -> bool:
         """Return whether a task that has just arrived must be aborted, and drop that order."""
-        orders: list[EngineIds] = []
-        ends = self._below.get(source)
-        if ends is not None:
-            orders = [only for only, end in ends.items() if number < end]
-            if not orders:
-                # Tasks arrive in order, so none with a smaller number is missing.
-                del self._below[source]
-        if task_id in self._by_id:
-            orders.extend(self._by_id.pop(task_id))
-        return any(only is None or engine_id in only for only in orders)
+        ends = self._below.get(task.session_id, {})
+        orders = [only for only, end in ends.items() if task.number < end]
+        if not orders:  # tasks arrive in order, so none with a smaller number is missing
+            self._below.pop(task.session_id, None)
+        orders += self._by_id.pop(task.id, ())
+        return any(only is None or _bound_for(task, only) for only in orders)
 
     def may_be_for(self, source: SessionId, first: int, end: int) -> bool:
         """Whether any order may be for one of these consecutive tasks of a client."""
@@ -115,19 +107,17 @@ def abort(board: Board, early_stops: EarlyStops, event: AbortTasks, source: Sess
         early_stops.add_below(end, source, event.engine_ids)
     else:
         batches = board.tasks.exactly(event.task_ids)
-        absent = [task_id for task_id in event.task_ids if task_id not in board.tasks]
-        early_stops.add(absent, source, event.engine_ids, board.ended)
+        for task_id in _yet_to_arrive(board, event.task_ids, source):
+            early_stops.add(task_id, event.engine_ids)
     recalls: dict[EngineId, list[Batch]] = {}
-    unplaced: list[Batch] = []
     for batch in batches:
         if event.engine_ids is not None and not _bound_for(batch, event.engine_ids):
             continue
         batch.ask_to_stop(Stop.ABORT)
         if batch.engine_id is not None:
             recalls.setdefault(batch.engine_id, []).append(batch)
-        else:
-            unplaced.append(batch)
-    _give_up(board, unplaced)
+        elif batch.state is not ENDED:
+            board.end(batch, "aborted")
     for engine_id, placed in recalls.items():
         board.recall(board.roster.engines[engine_id], placed)
 
@@ -137,12 +127,13 @@ def cancel(
 ) -> None:
     """End tasks, and interrupt those that are running."""
     grace_s = min(max(event.grace_s, 0.0), CANCEL_GRACE_MAX_S)
-    absent = [task_id for task_id in event.task_ids if task_id not in board.tasks]
-    early_stops.add(absent, source, None, board.ended)
+    for task_id in _yet_to_arrive(board, event.task_ids, source):
+        early_stops.add(task_id, None)
     batches = board.tasks.exactly(event.task_ids)
     for batch in batches:
         batch.ask_to_stop(Stop.CANCEL)
-    _give_up(board, [batch for batch in batches if batch.engine_id is None])
+        if batch.engine_id is None and batch.state is not ENDED:
+            board.end(batch, "aborted")
     for batch in batches:
         if batch.engine_id is not None:
             engine = board.roster.engines[batch.engine_id]
@@ -150,14 +141,10 @@ def cancel(
                 interrupt(board, task, engine, grace_s)
 
 
-def _give_up(board: Board, unplaced: list[Batch]) -> None:
-    """Abort unplaced tasks that were asked to stop.
-
-    Some may depend on others in the list.
-    """
-    for batch in unplaced:
-        if batch.state is not ENDED:
-            board.end(batch, "aborted")
+def _yet_to_arrive(board: Board, task_ids: list[TaskId], source: SessionId) -> list[TaskId]:
+    """Return those of these tasks that are a client's own, and are not known yet."""
+    own = (each for each in task_ids if parse_task_id(each) and session_of(each) == source)
+    return [task_id for task_id in own if not board.is_known(source, number_of(task_id))]
 
 
 def interrupt(board: Board, task: Batch, engine: Engine, grace_s: float) -> None:
@@ -181,7 +168,7 @@ def kill(board: Board, task: Batch) -> None:
         board.actions.append(KillEngine(engine.id, reason))
 
 
-def _bound_for(batch: Batch, engine_ids: list[EngineId]) -> bool:
+def _bound_for(batch: Batch, engine_ids: Container[EngineId]) -> bool:
     if batch.engine_id is not None:
         return batch.engine_id in engine_ids
     return batch.engine_ids is not None and any(e in engine_ids for e in batch.engine_ids)

@@ -22,7 +22,16 @@ from parallelz.core.roster import Engine, Lane, Roster
 from parallelz.core.scheduler import Scheduler
 from parallelz.core.shortage import NO_TIME
 from parallelz.core.task import Stop, TaskState
-from parallelz.ids import Digest, EngineId, SessionId, TaskId, number_of, session_of, task_id_of
+from parallelz.ids import (
+    Digest,
+    EngineId,
+    SessionId,
+    TaskId,
+    number_of,
+    parse_task_id,
+    session_of,
+    task_id_of,
+)
 from parallelz.options.values import size_text
 from parallelz.protocol.answers import NO_ENGINES, EngineQueue, QueueStatus, StoryLine
 from parallelz.protocol.safe_strings import span_text
@@ -134,7 +143,7 @@ def why(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
 
 
 def _name_of(scheduler: Scheduler, batch: Batch, task_id: TaskId) -> str:
-    function = scheduler.board.function_of(batch)
+    function = scheduler.roster.function_of(batch)
     return (
         f"{call_name(function, batch.label)} ({task_id})"
         if function
@@ -149,10 +158,9 @@ def _lacks_engines(scheduler: Scheduler, batch: Batch) -> bool:
 def is_running(scheduler: Scheduler, task_id: TaskId) -> bool:
     """Return whether an engine is running a task now."""
     batch = scheduler.tasks.find(task_id)
-    if batch is None or batch.state is not TaskState.PLACED or batch.engine_id is None:
+    if batch is None or batch.engine_id is None:
         return False
-    placed = scheduler.roster.engines[batch.engine_id].placed
-    return not _tasks_before(placed, batch, number_of(task_id) - batch.number)
+    return scheduler.roster.engines[batch.engine_id].current is batch and batch.id == task_id
 
 
 def _why_over(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
@@ -164,7 +172,8 @@ def _why_over(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
         )
         how = step_text(StoryLine(0.0, "", last.finish.value, last.cause, None))
         return f"{task_id} finished {span_text(now_s - last.now_s)} ago{where}: {how}"
-    end = scheduler.board.ended.find(task_id)
+    parsed = parse_task_id(task_id)
+    end = None if parsed is None else scheduler.board.news_of(*parsed, task_id)
     if end is None:
         return ""
     where = "" if end.engine_id < 0 else f" on engine {end.engine_id}"
@@ -278,9 +287,9 @@ def why_some_wait(scheduler: Scheduler, now_s: float) -> str:
     """
     awaited = next(iter(scheduler.board.waits.by_task), None)
     if awaited is not None:
-        waiting = [wait.task for wait in scheduler.board.waits.by_task[awaited][:1]]
-        names = [call_name(scheduler.board.function_of(task), task.label) for task in waiting]
-        return f"{''.join(names) or 'one'} waits for {_standing(scheduler, awaited, now_s)}"
+        task = scheduler.board.waits.by_task[awaited][0].task
+        name = call_name(scheduler.roster.function_of(task), task.label) or "one"
+        return f"{name} waits for {_standing(scheduler, awaited, now_s)}"
     if scheduler.board.fetches.by_task:
         return "one waits for a client to send values"
     return "one waits for another attempt"
@@ -468,7 +477,7 @@ def dump(scheduler: Scheduler, now_s: float) -> dict[str, object]:
                 "cause": line.cause,
                 "engine": line.engine_id,
             }
-            for line in board.last_moves(1000)
+            for line in [*board.moves][-1000:]
         ],
     }
 

@@ -18,31 +18,13 @@ import enum
 from parallelz.errors import ParallelzError
 
 
-class TaskState(enum.Enum):
-    """The states of a task.
-
-    Attributes
-    ----------
-    bit, successors
-        This state, and the states that may follow it, as bits: a fast form of `TRANSITIONS`.
-    """
+class TaskState(enum.StrEnum):
+    """The states of a task."""
 
     WAITING = "waiting"
     READY = "ready"
     PLACED = "placed"
     ENDED = "ended"
-
-    def __init__(self, _: str) -> None:
-        self.bit = 1 << len(type(self).__members__)
-        self.successors = 0
-
-
-TRANSITIONS: dict[TaskState, frozenset[TaskState]] = {
-    TaskState.WAITING: frozenset({TaskState.READY, TaskState.ENDED}),
-    TaskState.READY: frozenset({TaskState.PLACED, TaskState.ENDED}),
-    TaskState.PLACED: frozenset({TaskState.WAITING, TaskState.READY, TaskState.ENDED}),
-    TaskState.ENDED: frozenset(),
-}
 
 
 # Plain names, because looking up an enum member is several times slower (Python 3.11).
@@ -51,8 +33,12 @@ READY = TaskState.READY
 PLACED = TaskState.PLACED
 ENDED = TaskState.ENDED
 
-for _state, _successors in TRANSITIONS.items():
-    _state.successors = sum(successor.bit for successor in _successors)
+TRANSITIONS = {
+    WAITING: (READY, ENDED),
+    READY: (PLACED, ENDED),
+    PLACED: (WAITING, READY, ENDED),
+    ENDED: (),
+}
 
 
 class InvalidTransition(ParallelzError):

@@ -75,7 +75,7 @@ def test_what_no_client_here_can_submit_is_unknown_at_once(play: Play, task_id: 
 
 
 def test_what_a_client_has_left_out_is_unknown_at_once(play: Play) -> None:
-    play.scheduler.board.ended.of(YOU).mark(4)
+    play.scheduler.board.ended[YOU].mark(4)
     found = play.lookups.ask([YOURS], 0.0)
     assert found is not None
     assert found.task_ids == [YOURS]

@@ -15,7 +15,7 @@ import msgspec
 
 from parallelz.controller.history.recording import Recording
 from parallelz.controller.links.sessions import Sessions
-from parallelz.core.board import HOW
+from parallelz.core.ended import HOW
 from parallelz.core.events import EndsFound, PastEnd
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import SessionId, TaskId, parse_task_id
@@ -117,7 +117,7 @@ class LookUps:
         session = self._sessions.by_id.get(session_id)
         if session is None or session.role != "client":
             return False
-        if self._scheduler.board.ended.of(session_id).is_passed(number):
+        if self._scheduler.board.ended[session_id].is_passed(number):
             return False
         return now_s < self._coming.setdefault(task_id, now_s + ON_ITS_WAY_S)
 

@@ -15,10 +15,12 @@ Envelopes are acknowledged by number, so one that is held also holds all later o
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -27,24 +29,14 @@ from parallelz.ids import SessionId, TaskId, TaskIds, parse_task_id, ranges
 from parallelz.store.record import RecordItem
 
 
+@dataclass(slots=True, eq=False)
 class Hold:
-    """An envelope that is held until all reasons are gone, and perhaps some before it.
+    """An envelope that is held until all reasons are gone, and perhaps some before it."""
 
-    Attributes
-    ----------
-    number
-        The number of the last of these envelopes.
-    target
-        Number of the recorder's envelope if that is the only reason; -1: there are others.
-    """
-
-    __slots__ = ("link", "number", "reasons_count", "target")
-
-    def __init__(self, link: Link, number: int) -> None:
-        self.link = link
-        self.number = number
-        self.reasons_count = 0
-        self.target = -1
+    link: Link
+    number: int = 0  # of the last of these envelopes
+    reasons_count: int = 0
+    target: int = -1  # the recorder's envelope if that is the only reason; -1: there are others
 
 
 class _Undelivered(NamedTuple):
@@ -73,14 +65,12 @@ class PendingAcks:
     """All envelopes that are held, in order, for each link."""
 
     def __init__(self) -> None:
-        self._links: dict[int, tuple[Link, deque[Hold]]] = {}
-        # By the recorder's envelope they wait for.
-        self._recorded: deque[tuple[int, Hold]] = deque()
-        # Callbacks, by the same key.
+        self._links: dict[Link, deque[Hold]] = {}
+        # What to do when the recorder has acknowledged its envelope with this number.
         self._calls: deque[tuple[int, Callable[[], None]]] = deque()
         self._until_ended: dict[TaskId, list[Hold]] = {}
         self._slices: dict[SessionId, list[_Slice]] = {}  # the same, sorted, for whole slices
-        self._undelivered: dict[int, tuple[Link, deque[_Undelivered]]] = {}
+        self._undelivered: dict[Link, deque[_Undelivered]] = {}
         # Of the envelope that is being handled, by session. It may bring a task whose result
         # had been kept; then that engine has a hold, too.
         self._next: dict[Session, Hold] = {}
@@ -88,12 +78,12 @@ class PendingAcks:
     @property
     def count(self) -> int:
         """How many envelopes are held; some that wait for the same count as one."""
-        return sum(len(holds) for _, holds in self._links.values())
+        return sum(map(len, self._links.values()))
 
     @property
     def awaits_records(self) -> bool:
         """Whether any envelope or callback waits for records to be stored."""
-        return bool(self._recorded or self._calls)
+        return bool(self._calls)
 
     @property
     def awaits_ends(self) -> bool:
@@ -107,14 +97,14 @@ class PendingAcks:
 
     def is_holding(self, link: Link) -> bool:
         """Whether any envelope of this link is held."""
-        return id(link) in self._links
+        return link in self._links
 
     def awaits_delivery_from(self, engine: Session) -> bool:
         """Whether the record of a result of this engine waits for its client."""
         senders = (engine, engine.result_holder.session)
         return any(
             each.hold.link.session in senders
-            for _, waiting in self._undelivered.values()
+            for waiting in self._undelivered.values()
             for each in waiting
         )
 
@@ -149,7 +139,7 @@ class PendingAcks:
         """
         hold = self.hold_for_write(engine)
         after_count = client.sender.taken_count + 1
-        _, waiting = self._undelivered.setdefault(id(client), (client, deque()))
+        waiting = self._undelivered.setdefault(client, deque())
         waiting.append(_Undelivered(after_count, record, hold, task_ids))
 
     def hold_for_write(self, link: Link) -> Hold:
@@ -159,10 +149,7 @@ class PendingAcks:
         return hold
 
     def _current(self, link: Link) -> Hold:
-        hold = self._next.get(link.session)
-        if hold is None:
-            hold = self._next[link.session] = Hold(link, 0)
-        return hold
+        return self._next.setdefault(link.session, Hold(link))
 
     def until_recorded(self, link: Link, number: int, target: int | None) -> None:
         """Finish handling an envelope: acknowledge it, or hold it.
@@ -172,31 +159,21 @@ class PendingAcks:
         target
             Number of the recorder's envelope that must be acknowledged first. None: none.
         """
-        hold = None
-        if self._next:
-            hold = self._next.get(link.session)
-            self._next.clear()
-        if hold is not None:
-            hold.link = link  # an engine may send results on either link
-        held = self._links.get(id(link))
-        if hold is None and target is None and held is None:
-            link.receiver.settle(number)
-            return
+        hold, held = self._next.get(link.session), self._links.get(link)
+        self._next.clear()
         if hold is None:
-            last = None if held is None else held[1][-1]
-            if last is not None and last.reasons_count and last.target == target:
-                last.number = number  # they are safe at the same time
+            if target is None and held is None:
+                link.receiver.settle(number)
                 return
-            hold = Hold(link, number)
-            if target is not None:
-                hold.target = target
-        hold.number = number
+            if held is not None and held[-1].reasons_count and held[-1].target == target:
+                held[-1].number = number  # they are safe at the same time
+                return
+            hold = Hold(link, target=-1 if target is None else target)
+        hold.link, hold.number = link, number  # an engine may send results on either link
         if target is not None:
             hold.reasons_count += 1
-            self._recorded.append((target, hold))
-        if held is None:
-            held = self._links[id(link)] = (link, deque())
-        held[1].append(hold)
+            self.until_written(hold, target)
+        self._links.setdefault(link, deque()).append(hold)
         if not hold.reasons_count:
             self._advance(link)
 
@@ -208,9 +185,6 @@ class PendingAcks:
 
     def recorded(self, count: float) -> None:
         """Release envelopes after the recorder has acknowledged `count`; infinity: all."""
-        while self._recorded and self._recorded[0][0] <= count:
-            _, hold = self._recorded.popleft()
-            self.release_one(hold)
         while self._calls and self._calls[0][0] <= count:
             self._calls.popleft()[1]()
 
@@ -229,7 +203,7 @@ class PendingAcks:
             if target is None:
                 self.release_one(hold)
             else:
-                self._recorded.append((target, hold))
+                self.until_written(hold, target)
 
     def _end_in_slices(self, client: SessionId, first: int, end: int) -> list[Hold]:
         """Count the ends of consecutive tasks; return the holds of slices that are complete."""
@@ -252,14 +226,13 @@ class PendingAcks:
         The caller writes each, and then calls `until_written` with its hold and `ended` with
         its tasks. `all_of_them`: the client is gone.
         """
-        _, waiting = self._undelivered.get(id(client), (client, deque()))
+        waiting = self._undelivered.get(client, deque())
         has_count = client.sender.acknowledged_count
         done: list[tuple[RecordItem | None, Hold, Sequence[TaskId]]] = []
         while waiting and (all_of_them or waiting[0].after_count <= has_count):
-            _, item, hold, task_ids = waiting.popleft()
-            done.append((item, hold, task_ids))
+            done.append(waiting.popleft()[1:])
         if not waiting:
-            self._undelivered.pop(id(client), None)
+            self._undelivered.pop(client, None)
         return done
 
     def not_expected(self, task_id: TaskId) -> None:
@@ -277,7 +250,7 @@ class PendingAcks:
 
     def until_written(self, hold: Hold, target: int) -> None:
         """Hold an envelope until its last record is stored."""
-        self._recorded.append((target, hold))
+        self._calls.append((target, partial(self.release_one, hold)))
 
     def release_one(self, hold: Hold) -> None:
         """Remove one reason to hold an envelope."""
@@ -286,31 +259,23 @@ class PendingAcks:
             self._advance(hold.link)
 
     def _advance(self, link: Link) -> None:
-        held = self._links.get(id(link))
-        if held is None:
+        holds = self._links.get(link)
+        if holds is None:
             return  # the envelope is still being handled
-        _, holds = held
-        number = 0
         while holds and not holds[0].reasons_count:
-            number = holds.popleft().number
-        if number:
-            link.receiver.settle(number)
+            link.receiver.settle(holds.popleft().number)
         if not holds:
-            del self._links[id(link)]
+            del self._links[link]
 
     def release_all(self) -> None:
         """Acknowledge all held envelopes, whatever the reasons."""
         self._next.clear()
-        for link, holds in self._links.values():
-            for hold in holds:
-                hold.reasons_count = 0
-                link.receiver.settle(hold.number)
+        for link, holds in self._links.items():
+            link.receiver.settle(holds[-1].number)
         self._links.clear()
-        self._recorded.clear()
         self._until_ended.clear()
         self._slices.clear()
-        while self._calls:
-            self._calls.popleft()[1]()
+        self.recorded(math.inf)
 
 
 def _spans(task_ids: Sequence[TaskId]) -> list[tuple[SessionId, int, int]]:

@@ -16,7 +16,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from parallelz.core.locations import CONTROLLER
-from parallelz.ids import Digest, EngineId, SessionId
+from parallelz.ids import NOWHERE, Digest, EngineId, SessionId
 from parallelz.lru import LRU
 from parallelz.protocol.buffers import size_of
 from parallelz.protocol.envelope import Buffer, Receiver, Sender
@@ -149,6 +149,11 @@ class Session:
         self.dead_children.intersection_update(self.children)
         self.starting = message.starting
         self.successors_count = message.successors_count
+
+    @property
+    def engine_id(self) -> EngineId:
+        """The id of this engine; `NOWHERE` for other peers."""
+        return NOWHERE if self.engine is None else self.engine.engine_id
 
     @property
     def links(self) -> tuple[Link, Link]:
@@ -299,8 +304,7 @@ class Sessions:
         self.by_id.pop(session.id, None)
         # They may hold large globals, and only the garbage collector frees the session.
         session.known = KnownDefinitions()
-        if session.engine is not None:
-            self.by_engine.pop(session.engine.engine_id, None)
+        self.by_engine.pop(session.engine_id, None)
         if may_return:
             self._lives.put(session.id, self._lives.get(session.id, 0) + 1)
         else:
@@ -349,8 +353,13 @@ class Sessions:
     def engine_ids(self, session_ids: Iterable[SessionId]) -> list[EngineId]:
         """Return the engine ids of those of these sessions that are engines."""
         found = (self.by_id.get(session_id) for session_id in session_ids)
-        return [each.engine.engine_id for each in found if each and each.engine is not None]
+        return [each.engine_id for each in found if each and each.role == "engine"]
 
     def of_role(self, role: Role) -> list[Session]:
         """Return the sessions of a role, in the order in which they joined."""
         return [session for session in self.by_id.values() if session.role == role]
+
+    def tell_clients(self, message: Message) -> None:
+        """Send a message to all clients."""
+        for client in self.of_role("client"):
+            client.control.put(message)

@@ -29,7 +29,6 @@ from parallelz.core.events import (
     ClientReturned,
     ClientReturns,
     EndsKnown,
-    EngineLost,
     ResultKept,
 )
 from parallelz.core.recovery import NumberRanges
@@ -277,9 +276,7 @@ class Rejoining:
         if session is not None:
             self._membership.lose(session, death, now_s)
         elif self.is_open:
-            started = death.started
-            lost = EngineLost(death.session_id, death.cause, death.started_count, started)
-            self._tasks.handle(lost, death.session_id, now_s)
+            self._tasks.handle(death, death.session_id, now_s)
         self._losses.add_report(link, death)
 
     def _drop_strays(self, client: SessionId) -> None:
