@@ -47,7 +47,7 @@ class Locality:
         self._locations = locations
         self.due_s: float | None = None
         self.result_bytes: dict[Digest, int] = {}
-        self._next: dict[int, Batch | None] = {}  # by lane, as `upcoming` last saw them
+        self._next: dict[Lane, Batch | None] = {}  # by lane, as `upcoming` last saw them
 
     def note_result(self, digest: Digest, nbytes: int) -> None:
         """Remember how large the results of a function are."""
@@ -133,12 +133,9 @@ class Locality:
 
     def upcoming(self) -> Iterator[tuple[Site, list[Value]]]:
         """Yield each depot that has a new task next in line, with the inputs of that task."""
-        before, self._next = (
-            self._next,
-            {lane.number: lane.queue.head() for lane in self._homes()},
-        )
-        for number, task in self._next.items():
-            if task and task is not before.get(number) and task.home in self._locations.sites:
+        before, self._next = self._next, {lane: lane.queue.head() for lane in self._homes()}
+        for lane, task in self._next.items():
+            if task and task is not before.get(lane) and task.home in self._locations.sites:
                 yield self._locations.sites[task.home], self._inputs_of(task)
 
     def thefts(self, now_s: float) -> Iterator[tuple[Batch, Engine]]:
