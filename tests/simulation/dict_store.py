@@ -5,6 +5,7 @@ The simulation uses it, too.
 
 from __future__ import annotations
 
+import contextlib
 import math
 from collections import namedtuple
 from collections.abc import Callable, Sequence
@@ -247,7 +248,7 @@ class DictStore(Store):
         limit: int | None,
         run: int | None = None,
     ) -> list[dict[str, object]]:
-        """See `Store.select`."""
+        """See `Tables.select`."""
         matches = predicate(condition)
         keys_of_runs = dict(enumerate(self._runs, start=1))
         rows = (
@@ -275,7 +276,10 @@ class DictStore(Store):
         return wanted
 
     def _tables(self, *, writes=False):
-        raise NotImplementedError
+        return contextlib.nullcontext(self)  # for `select`
+
+    def _tasks_of(self, run):
+        return run
 
     def _record(self, row: Row) -> dict[str, object]:
         record = dict(zip(COLUMNS, row, strict=True))

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import operator
+import re
 from collections.abc import Callable, Mapping
 from typing import assert_never
 
 import msgspec
 
-from parallelz.store.query import Compare, Condition, Every, Not, Some, compiled
+from parallelz.store.query import Compare, Condition, Every, Not, Some
 from parallelz.store.tags import TagValue, is_tag, name_of
 
 TaskRecord = Mapping[str, object]
@@ -56,7 +57,7 @@ def _compare(condition: Compare) -> Predicate:
 
 
 def _is_found(text: object, pattern: object) -> bool:
-    return compiled(str(pattern)).search(str(text)) is not None
+    return re.search(str(pattern), str(text)) is not None
 
 
 def _reader(key: str) -> Callable[[TaskRecord], object]:

@@ -75,6 +75,6 @@ def test_pending_tasks_are_forgotten_when_their_arguments_are_too_large(memory_s
 def test_an_error_of_the_database_loses_nothing(memory_store) -> None:
     store = memory_store()
     store.apply([submission(1)])
-    with pytest.raises(StoreError), store._transaction() as db:
+    with pytest.raises(StoreError), store._tables(writes=True) as db:
         db.execute("SELECT * FROM no_such_table")
     assert store.history() == [tid(1)]

@@ -9,10 +9,10 @@ import sys
 import time
 from pathlib import Path
 
-from parallelz.sidecars.program import answer, read_given
+from parallelz.sidecars.program import run
 
-if __name__ == "__main__":
-    given = read_given()
+
+def serve(given, answer):
     way = pickle.loads(given.options)
     print("what it prints is no answer")
     if way == "fails":
@@ -24,3 +24,7 @@ if __name__ == "__main__":
         if way == "ignores":
             time.sleep(1000)
         sys.stdin.buffer.read()
+
+
+if __name__ == "__main__":
+    run(serve)

@@ -92,7 +92,11 @@ def top(args: argparse.Namespace) -> int:
             _show_once(sampler, args)
             return common.DONE
         try:
-            (_show_on_screen if _has_screen() else _show_as_texts)(sampler, args.refresh)
+            if _has_screen():
+                locale.setlocale(locale.LC_ALL, "")  # curses uses it for encoding
+                curses.wrapper(_draw_until_quit, sampler, args.refresh)
+            else:
+                _show_as_texts(sampler, args.refresh)
         except ClusterEnded as error:
             print(error, flush=True)
         except KeyboardInterrupt:
@@ -134,11 +138,6 @@ def _has_screen() -> bool:
     except curses.error:
         return False
     return bool(curses.tigetstr("cup"))
-
-
-def _show_on_screen(sampler: Sampler, period_s: float) -> None:
-    locale.setlocale(locale.LC_ALL, "")  # curses uses it for encoding
-    curses.wrapper(_draw_until_quit, sampler, period_s)
 
 
 def _draw_until_quit(screen: curses.window, sampler: Sampler, period_s: float) -> None:

@@ -6,7 +6,7 @@ It shows the second sample, and rates between both. This module does no I/O.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from textwrap import TextWrapper
 
 from parallelz.client.performance.sampling import Moment, Rates, rates_of
@@ -73,13 +73,13 @@ def lines_of(
 
 def _head(overview: Overview, rates: Rates) -> list[str]:
     states = [each.state for each in overview.engines]
-    engines = _listed(f"{states.count(s)} {s}" for s in dict.fromkeys(sorted(states)))
+    engines = ", ".join(f"{states.count(s)} {s}" for s in dict.fromkeys(sorted(states)))
     counts = [f"{count:,} {state}" for state, count in task_counts(overview)._asdict().items()]
     rate = UNKNOWN if rates.tasks is None else _rate(rates.tasks)
     lines = [
         f"{counted(len(states), 'engine')}{f': {engines}' if engines else ''}",
-        f"{rate} tasks/s: {_listed(counts[:3])}",
-        f"since the controller {overview.controller_pid} was started: {_listed(counts[3:])}",
+        f"{rate} tasks/s: {', '.join(counts[:3])}",
+        f"since the controller {overview.controller_pid} was started: {', '.join(counts[3:])}",
     ]
     if overview.trouble:
         lines.append(f"the history is not written: {overview.trouble}")
@@ -143,7 +143,7 @@ def _bar(progress: Progress) -> str:
         parts.append(f"{progress.failed:,} failed")
     if progress.left_s is not None:
         parts.append(f"{span_text(progress.left_s)} left")
-    return _listed(parts)
+    return ", ".join(parts)
 
 
 def _waiting_lines(overview: Overview) -> list[str]:
@@ -212,10 +212,6 @@ def _table(titles: Mapping[str, str], rows: Sequence[Mapping[str, str]]) -> list
 
 def _rate(per_s: float) -> str:
     return f"{per_s:,.0f}" if per_s >= 100 else f"{per_s:.1f}"
-
-
-def _listed(parts: Iterable[str]) -> str:
-    return ", ".join(parts)
 
 
 def _printable(line: str) -> str:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -29,7 +29,7 @@ from parallelz.errors import ParallelzError
 from parallelz.ids import EngineId
 from parallelz.protocol.answers import Overview
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.protocol.messages import EngineInfo, Usage
+from parallelz.protocol.messages import EngineInfo
 from parallelz.protocol.states import queued_at, task_counts
 
 PERIOD_S = 0.9
@@ -90,21 +90,6 @@ class Sample(NamedTuple):
     memory_bytes: Spread | None
 
 
-class UsageHistory:
-    """Engine utilization in the last `SPAN_S` seconds, in the same room for any cluster."""
-
-    def __init__(self) -> None:
-        self.samples: deque[Sample] = deque()
-
-    def add(self, at_s: float, rate: float | None, usage: Mapping[EngineId, Usage]) -> None:
-        """Add a sample, and drop those that have become too old."""
-        cpu = _spread(each.cpu_percent for each in usage.values())
-        memory = _spread(each.memory_bytes for each in usage.values())
-        self.samples.append(Sample(at_s, rate, cpu, memory))
-        while self.samples[0].at_s < at_s - SPAN_S:
-            self.samples.popleft()
-
-
 def _spread(values: Iterable[float | None]) -> Spread | None:
     known = [value for value in values if value is not None]
     return Spread(sum(known) / len(known), min(known), max(known)) if known else None
@@ -121,7 +106,7 @@ class LiveState:
         self._trouble = ""  # why there is no connection
         self._retry_s = 0.0
         self._asked_s = float("-inf")
-        self._history = UsageHistory()
+        self._samples: deque[Sample] = deque()  # of the last `SPAN_S` seconds
         self._is_closed = threading.Event()
 
     def connection(self) -> Connection | None:
@@ -172,7 +157,7 @@ class LiveState:
     def usage(self) -> list[Sample]:
         """Return the samples of the last minutes, the oldest first."""
         with self._lock:
-            return list(self._history.samples)
+            return list(self._samples)
 
     def is_calm(self) -> bool:
         """Return whether few tasks arrive or end at present."""
@@ -247,8 +232,14 @@ class LiveState:
         except ParallelzError as error:
             self._disconnect(f"the cluster has ended: {error}")
             return
-        if now is not None:
-            self._history.add(time.time(), rates_of(self._sampler.before, now).tasks, now.usage)
+        if now is None:
+            return
+        at_s, rate = time.time(), rates_of(self._sampler.before, now).tasks
+        cpu = _spread(each.cpu_percent for each in now.usage.values())
+        memory = _spread(each.memory_bytes for each in now.usage.values())
+        self._samples.append(Sample(at_s, rate, cpu, memory))
+        while self._samples[0].at_s < at_s - SPAN_S:
+            self._samples.popleft()
 
     def _described(self) -> dict[str, object]:
         sampler, client = self._sampler, self._client

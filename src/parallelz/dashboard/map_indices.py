@@ -6,7 +6,7 @@ submission, function and label, so the index is the distance from the first such
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from parallelz.client.wire.queries import Record
@@ -17,8 +17,8 @@ from parallelz.store.restored import frames_in
 CALL_KEYS = ("client_uuid", "submitted", "name", "label", "queue")
 KEYS = ("msg_id", *CALL_KEYS)
 
-Find = Callable[[Mapping[str, object], Sequence[str], int], list[Record]]
-"""Returns the first records that match a query, with these keys, up to a limit."""
+Find = Callable[..., list[Record]]
+"""Finds records, like `Store.query`."""
 
 
 class Place(NamedTuple):
@@ -36,7 +36,7 @@ def places_in_maps(records: Sequence[Record], find: Find) -> dict[object, Place]
     balanced = [record for record in records if record["queue"] == "balanced"]
     # One query for all tasks finds the single calls, which need no separate query.
     beside = [_beside(record, step) for record in balanced for step in (-1, 1)]
-    neighbours = find({"msg_id": {"$in": beside}}, KEYS, len(beside)) if beside else []
+    neighbours = find({"msg_id": {"$in": beside}}, KEYS) if beside else []
     calls = {record["msg_id"]: _call(record) for record in neighbours}
     starts: dict[tuple[object, ...], tuple[int, int] | None] = {}
     places: dict[object, Place] = {}
@@ -55,8 +55,8 @@ def places_in_maps(records: Sequence[Record], find: Find) -> dict[object, Place]
 def _start(call: tuple[object, ...], find: Find) -> tuple[int, int] | None:
     """Return the number of the first task of a map, and how many items it has."""
     query = dict(zip(CALL_KEYS, call, strict=True))
-    for first in find(query, ("msg_id", "payload", "payload_frames"), 1):
-        if _number(first) and not find({"msg_id": _beside(first, -1)}, ("msg_id",), 1):
+    for first in find(query, ("msg_id", "payload", "payload_frames"), limit=1):
+        if _number(first) and not find({"msg_id": _beside(first, -1)}, ()):
             return None  # earlier tasks were deleted, perhaps some of this map
         size = chunk_length(first["payload"] or b"", frames_in(first["payload_frames"]))
         return _number(first), size or 0

@@ -24,7 +24,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import Record, ask_recorder, known_records
 from parallelz.dashboard.failures import KEYS, Failure, group, members
 from parallelz.dashboard.live_state import LiveState, WatchedCluster
-from parallelz.dashboard.map_indices import Place, places_in_maps
+from parallelz.dashboard.map_indices import places_in_maps
 from parallelz.dashboard.stream import COLUMNS, TASKS_KEPT_MAX, TaskStream
 from parallelz.errors import ParallelzError, RemoteError
 from parallelz.ids import TaskId
@@ -48,7 +48,6 @@ FOUND_KEYS = (
     *("msg_id", "name", "label", "status", "submitted", "started", "completed", "engine_id"),
     *("host", "error", "retries"),
 )
-STATUSES: dict[str, object] = {"ended": {"$ne": PENDING}}
 SEARCHED_KEYS = ("name", "label", "error", "msg_id", "host")
 ONE_KEYS = (*(set(USUAL_KEYS) - {"outputs"}), "payload", "payload_frames", "data", "frames")
 
@@ -151,13 +150,14 @@ class Records:
         count
             Return at most this many.
         """
-        parts: list[dict[str, object]] = []
+        query: dict[str, object] = {}
         if text:
-            pattern = f"(?i){re.escape(text)}"
-            parts.append({"$or": [{key: {"$regex": pattern}} for key in SEARCHED_KEYS]})
+            query["$or"] = [
+                {key: {"$regex": f"(?i){re.escape(text)}"}} for key in SEARCHED_KEYS
+            ]
         if status != "all":
-            parts.append({"status": STATUSES.get(status, status)})
-        return self._find({"$and": parts} if parts else {}, FOUND_KEYS, count, run)
+            query["status"] = {"$ne": PENDING} if status == ENDED else status
+        return self._find(query, FOUND_KEYS, count, run)
 
     def failures(self, run: int) -> list[Failure]:
         """Return the failed tasks of a run by cause, the most frequent first."""
@@ -167,18 +167,12 @@ class Records:
         """Return how many tasks a group of failures has, and some from position `after` on."""
         records = members(self._failed(run), key)
         listed = records[after : after + LISTED_COUNT]
-        places = self._places(listed)
+        places = places_in_maps(listed, self._history().query)
         tasks = [{**record, "place": places.get(record["msg_id"])} for record in listed]
         return {"count": len(records), "tasks": tasks}
 
     def _failed(self, run: int) -> list[Record]:
         return self._find({"status": FAILED}, KEYS, FAILURES_COUNT_MAX, run)
-
-    def _places(self, records: Sequence[Record]) -> dict[object, Place]:
-        history = self._history()
-        return places_in_maps(
-            records, lambda query, keys, limit: history.query(query, keys, limit=limit)
-        )
 
     def past_run(
         self, run: int, from_s: float | None, to_s: float | None, function: str
@@ -192,14 +186,11 @@ class Records:
         function
             Only calls of this function. "": of any.
         """
-        parts: list[dict[str, object]] = []
+        query: dict[str, object] = {"name": function} if function else {}
         if from_s is not None:
-            parts.append({"completed": {"$gte": from_s}})
+            query["completed"] = {"$gte": from_s}
         if to_s is not None:
-            parts.append({"started": {"$lte": to_s}})
-        if function:
-            parts.append({"name": function})
-        query: dict[str, object] = {"$and": parts} if parts else {}
+            query["started"] = {"$lte": to_s}
         history = self._history()
         changes = history.engine_changes(_chosen(history.runs(), run).number)
         found = self._find(query, PAST_KEYS, TASKS_KEPT_MAX + 1, run)
@@ -221,7 +212,8 @@ class Records:
         lines = [{**msgspec.to_builtins(step), "text": step_text(step)} for step in steps]
         more = {"story": lines, "why": cause}
         if record is not None:
-            return {**_legible(record), **more, "place": self._places([record]).get(task_id)}
+            place = places_in_maps([record], self._history().query).get(task_id)
+            return {**_legible(record), **more, "place": place}
         if not steps:
             return None
         # The cluster keeps no history.

@@ -123,17 +123,12 @@ class DashboardServer:
 
 def _listen(ip: str, port: int | None) -> socket.socket:
     family = socket.AF_INET6 if ":" in ip else socket.AF_INET
+    takes_both = ip == "::" and socket.has_dualstack_ipv6()
     for each in [USUAL_PORT, 0] if port is None else [port]:
-        listener = socket.socket(family)
         try:
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            listener.bind((ip, each))
-            listener.listen()
+            return socket.create_server((ip, each), family=family, dualstack_ipv6=takes_both)
         except OSError as error:
-            listener.close()
             trouble = error
-        else:
-            return listener
     raise ClusterError(f"the dashboard cannot listen on {ip} port {port}: {trouble}")
 
 

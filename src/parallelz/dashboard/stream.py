@@ -18,7 +18,7 @@ import statistics
 import threading
 import time
 from array import array
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -42,19 +42,11 @@ DURATIONS_KEPT = 101  # of each function
 _TYPES = "dffIIHHB"
 
 
-class _Names:
-    """Numbers names in the order in which they appear."""
-
-    def __init__(self) -> None:
-        self._numbers: dict[str, int] = {}
-
-    def number_of(self, name: str) -> int:
-        if name not in self._numbers and len(self._numbers) >= NAMES_COUNT_MAX:
-            name = OTHERS
-        return self._numbers.setdefault(name, len(self._numbers))
-
-    def all(self) -> list[str]:
-        return list(self._numbers)
+def _number_in(numbers: dict[str, int], name: str) -> int:
+    """Number names in the order in which they appear."""
+    if name not in numbers and len(numbers) >= NAMES_COUNT_MAX:
+        name = OTHERS
+    return numbers.setdefault(name, len(numbers))
 
 
 class TaskStream:
@@ -90,8 +82,14 @@ class TaskStream:
         self._first = 0  # how many tasks were dropped
         self._made_s = time.time()
         self._columns: list[array[Any]] = [array(kind) for kind in _TYPES]
-        self._functions, self._clients, self._statuses = _Names(), _Names(), _Names()
-        self._durations: dict[str, deque[float]] = {}
+        self._names: dict[str, dict[str, int]] = {
+            "functions": {},
+            "clients": {},
+            "statuses": {},
+        }
+        self._durations: dict[str, deque[float]] = defaultdict(
+            lambda: deque(maxlen=DURATIONS_KEPT)
+        )
 
     def update(self) -> None:
         """Read the tasks that have ended since the last call, unless that was a moment ago."""
@@ -136,9 +134,7 @@ class TaskStream:
                 "next": end,
                 "left_out": self._first,
                 "has_skipped": self._has_skipped(),
-                "functions": self._functions.all(),
-                "clients": self._clients.all(),
-                "statuses": self._statuses.all(),
+                **{kind: list(numbers) for kind, numbers in self._names.items()},
                 "presence": {  # JSON has null for the infinities
                     each.engine_id: presence_of(each, self._first_task_s[each.engine_id])
                     for each in self._changes
@@ -163,14 +159,11 @@ class TaskStream:
             waited.append(max(started_s - (submitted_s or started_s), 0.0))
             numbers.append(number_of(TaskId(task_id)) & 0xFFFFFFFF)
             engines.append(engine_id & 0xFFFFFFFF)
-            functions.append(self._functions.number_of(name))
-            clients.append(self._clients.number_of(session_of(TaskId(task_id))))
-            statuses.append(self._statuses.number_of(status))
+            functions.append(_number_in(self._names["functions"], name))
+            clients.append(_number_in(self._names["clients"], session_of(TaskId(task_id))))
+            statuses.append(_number_in(self._names["statuses"], status))
             if status == "ok" and len(self._durations) < NAMES_COUNT_MAX:
-                kept = self._durations.get(name)
-                if kept is None:
-                    kept = self._durations[name] = deque(maxlen=DURATIONS_KEPT)
-                kept.append(duration_s)
+                self._durations[name].append(duration_s)
 
     def _drop(self) -> None:
         surplus = len(self._columns[0]) - TASKS_KEPT_MAX

@@ -183,18 +183,13 @@ def changed(options: T, arguments: Mapping[str, object]) -> T:
     for name, field in options_of(type(options)).items():
         given = arguments.get(field.argument)
         if given is not None:
-            changes[name] = converted(field.argument, field, given)
+            changes[name] = named(field.argument, field.to_value, given)
     return msgspec.structs.replace(options, **changes)
-
-
-def converted(place: str, field: OptionField, given: object) -> object:
-    """Return the value of an option; errors start with `place`, where the user gave it."""
-    return named(place, field.to_value, given)
 
 
 def as_arguments(options: msgspec.Struct) -> list[str]:
     """Return the command line arguments that hand options to a process, but no private ones."""
-    text = to_json(_kept(options, private=False))
+    text = to_json(options, private=False)
     return [] if text == "{}" else ["--options", text]
 
 
@@ -214,7 +209,7 @@ def as_flags(**values: object) -> list[str]:
 
 def as_variables(options: msgspec.Struct) -> dict[str, str]:
     """Return the environment variables that hand private options to a process."""
-    text = to_json(_kept(options, private=True))
+    text = to_json(options, private=True)
     return {} if text == "{}" else {PRIVATE_VARIABLE: text}
 
 
@@ -230,29 +225,21 @@ def from_arguments(text: str, options_type: type[T]) -> T:
     return from_json(json.dumps(told), options_type)
 
 
-def _kept(options: T, *, private: bool) -> T:
-    """Return the options with either the private or the other ones; the rest are defaults."""
-    defaults, fields = type(options)(), options_of(type(options))
-    return msgspec.structs.replace(
-        options,
-        **{
-            name: getattr(defaults, name)
-            for name in options.__struct_fields__
-            if (name in fields and fields[name].option.is_private) != private
-        },
-    )
-
-
-def to_json(options: msgspec.Struct) -> str:
+def to_json(options: msgspec.Struct, *, private: bool | None = None) -> str:
     """Return the options that differ from their defaults, by name, as one line of ASCII.
 
-    Job scripts and remote shells may spoil other characters.
+    Job scripts and remote shells may spoil other characters. `private` chooses only the private
+    options, or only the others.
     """
     defaults = type(options)()
+    secret = {
+        name for name, each in options_of(type(options)).items() if each.option.is_private
+    }
     changes = {
         field.encode_name: getattr(options, field.name)
         for field in msgspec.structs.fields(options)
         if getattr(options, field.name) != getattr(defaults, field.name)
+        and private in (None, field.name in secret)
     }
     return json.dumps(msgspec.to_builtins(changes), separators=(",", ":"))
 

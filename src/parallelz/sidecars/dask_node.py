@@ -5,14 +5,16 @@ from __future__ import annotations
 import asyncio
 import os
 import pickle
+from collections.abc import Callable
 from typing import Any
 
-from parallelz.sidecars.program import Given, answer, read_given
+from parallelz.sidecars.program import Given, run
 from parallelz.system.cores import thread_variables, usable_core_count
 
 
-async def serve(given: Given) -> None:
+async def serve(given: Given, answer: Callable[[str], None]) -> None:
     """Run a server of dask until it ends, or must end."""
+    os.environ.update(thread_variables(1, {}))  # dask's own threads use all cores
     import dask
     import distributed
 
@@ -38,15 +40,5 @@ async def serve(given: Given) -> None:
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
 
 
-def main() -> None:
-    """Serve; report an error of the start."""
-    os.environ.update(thread_variables(1, {}))  # dask's own threads use all cores
-    try:
-        asyncio.run(serve(read_given()))
-    except Exception as error:
-        answer("", f"{type(error).__name__}: {error}")
-        raise
-
-
 if __name__ == "__main__":
-    main()
+    run(lambda given, answer: asyncio.run(serve(given, answer)))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pickle
 import sys
+from collections.abc import Callable
 from typing import NamedTuple
 
 
@@ -32,24 +33,22 @@ class Given(NamedTuple):
     socket_directory: str
 
 
-_answers: list[int] = []  # the pipe to the nanny
+def run(serve: Callable[[Given, Callable[[str], None]], None]) -> None:
+    """Run a sidecar; tell the nanny if it fails before it is ready.
 
-
-def read_given() -> Given:
-    """Read the options that the nanny has written to standard input.
-
-    It stays open until the sidecar must end, also if the nanny is killed. What the library
-    prints goes to the log.
+    `serve` gets the options, and a function to call with its address when it is ready. Standard
+    input stays open until it must end, also if the nanny is killed. What it prints is logged.
     """
-    _answers.append(os.dup(1))
+    to_nanny = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
-    given: Given = pickle.load(sys.stdin.buffer)
-    return given
 
+    def answer(address: str, error: str = "") -> None:
+        if not to_nanny.closed:
+            with to_nanny:
+                to_nanny.write(f"{address} {' '.join(error.split())}\n".encode())
 
-def answer(address: str, error: str = "") -> None:
-    """Tell the nanny the address of this sidecar, or why there is none."""
-    for pipe in _answers:
-        os.write(pipe, f"{address} {' '.join(error.split())}\n".encode())
-        os.close(pipe)
-    _answers.clear()
+    try:
+        serve(pickle.load(sys.stdin.buffer), answer)
+    except Exception as error:
+        answer("", f"{type(error).__name__}: {error}")
+        raise

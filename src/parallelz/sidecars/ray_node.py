@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 import pickle
 import sys
+from collections.abc import Callable
 from typing import NamedTuple
 
 import psutil
 
-from parallelz.sidecars.program import Given, answer, read_given
+from parallelz.sidecars.program import Given, run
 from parallelz.system.cores import THREAD_VARIABLES, usable_core_count
 
 END_TIMEOUT_S = 2.0
@@ -33,8 +34,12 @@ class RayNode(NamedTuple):
     core_share: float
 
 
-def serve(given: Given, node: RayNode) -> None:
+def serve(given: Given, answer: Callable[[str], None]) -> None:
     """Run a node until it must end."""
+    node: RayNode = pickle.loads(given.options)
+    for name in THREAD_VARIABLES:  # Ray sets them for each task
+        os.environ.pop(name, None)
+    os.environ.update(node.environment)
     core_count = round(usable_core_count() * node.core_share)
     if node.core_share:
         core_count = max(core_count, 1)
@@ -73,19 +78,5 @@ def serve(given: Given, node: RayNode) -> None:
         ray.shutdown()
 
 
-def main() -> None:
-    """Serve; report an error of the start."""
-    given = read_given()
-    node: RayNode = pickle.loads(given.options)
-    for name in THREAD_VARIABLES:  # Ray sets them for each task
-        os.environ.pop(name, None)
-    os.environ.update(node.environment)
-    try:
-        serve(given, node)
-    except Exception as error:
-        answer("", f"{type(error).__name__}: {error}")
-        raise
-
-
 if __name__ == "__main__":
-    main()
+    run(serve)

@@ -359,17 +359,9 @@ class Store(ABC):
         with self._tables() as tables:
             return [EngineChange(*row) for row in tables.execute(statement)]
 
-    def select(
-        self,
-        condition: Condition,
-        keys: Sequence[str],
-        order: Sequence[str],
-        limit: int | None,
-        run: int | None = None,
-    ) -> list[dict[str, object]]:
-        """Run a query whose arguments were checked; see `query`."""
-        with self._tables() as tables:
-            return tables.select(condition, keys, order, limit, _of(run))
+    def _tasks_of(self, run: int | None) -> str:
+        """Return SQL: whether a task belongs to a run; None: to any."""
+        return _of(run)
 
     def delete(self, condition: Condition) -> int:
         """Delete the matching tasks; return their number."""
@@ -424,7 +416,9 @@ class Store(ABC):
         check_keys([key.removeprefix("-") for key in order])
         if limit is not None and not 0 <= limit <= LIMIT_MAX:
             raise QueryError(f"the limit must be a number of tasks, not {limit}")
-        return self.select(parse(query), names, order, limit, run)
+        condition, within = parse(query), self._tasks_of(run)
+        with self._tables() as tables:
+            return tables.select(condition, names, order, limit, within)
 
     def page(
         self,

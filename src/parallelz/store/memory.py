@@ -16,7 +16,7 @@ from parallelz.store.record import Record
 from parallelz.store.rows import PENDING
 from parallelz.store.sqlite import schema
 from parallelz.store.sqlite.store import SqliteStore
-from parallelz.store.sqlite.tables import add_functions
+from parallelz.store.sqlite.tables import SqliteTables, add_functions
 
 TASKS_COUNT_MAX = 100_000
 TASKS_BYTES_MAX = 1024 * 1024 * 1024
@@ -54,7 +54,7 @@ class MemoryStore(SqliteStore):
         """Return the only connection. It stays open after errors, because it holds the data."""
         return self._memory
 
-    def _remove_folded(self, db: sqlite3.Connection) -> None:
+    def _remove_folded(self, tables: SqliteTables) -> None:
         """Do nothing, because the journal has no files."""
 
     def rest(self) -> None:

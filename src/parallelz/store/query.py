@@ -12,13 +12,12 @@ query cannot inject SQL.
 from __future__ import annotations
 
 import fnmatch
-import functools
 import math
 import re
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from enum import Enum
-from typing import NamedTuple, TypeGuard, assert_never
+from typing import NamedTuple, TypeGuard
 
 from parallelz.errors import ParallelzError
 from parallelz.options.values import nearest
@@ -95,6 +94,7 @@ _FIELD_OPERATORS = (
     *("$eq", "$ne", *ORDERINGS, "$in", "$nin"),
     *("$exists", "$regex", "$glob", "$not"),
 )
+_NAMES = ", ".join(_FIELD_OPERATORS)
 _QUERY_OPERATORS = ("$and", "$or", "$not")
 
 
@@ -215,14 +215,14 @@ def _parse_tests(key: str, tests: object, depth: int) -> Condition:
     if depth > DEPTH_MAX:
         raise QueryError(f"a query is nested at most {DEPTH_MAX} deep")
     if not tests:
-        raise QueryError(f"{key!r}: there is no operator; use one of {_names()}")
+        raise QueryError(f"{key!r}: there is no operator; use one of {_NAMES}")
     parts = tuple(_parse_test(key, name, value, depth) for name, value in tests.items())
     return parts[0] if len(parts) == 1 else Every(parts)
 
 
 def _parse_test(key: str, name: str, value: object, depth: int) -> Condition:
     if name not in _FIELD_OPERATORS:
-        raise QueryError(f"{key!r}: unknown operator {name!r}; use one of {_names()}")
+        raise QueryError(f"{key!r}: unknown operator {name!r}; use one of {_NAMES}")
     if name == "$not":
         if not isinstance(value, Mapping):
             raise QueryError(f"{key!r}: $not takes a dictionary of operators")
@@ -319,22 +319,12 @@ def _pattern(key: str, name: str, pattern: object) -> str:
     if name == "$glob":
         return rf"\A{fnmatch.translate(pattern)}"
     try:
-        compiled(pattern)
+        re.compile(pattern)
     except (re.error, OverflowError, RecursionError) as error:
         raise QueryError(
             f"{key!r}: {pattern!r:.100} is not a valid regular expression: {error}"
         ) from None
     return pattern
-
-
-def _names() -> str:
-    return ", ".join(_FIELD_OPERATORS)
-
-
-@functools.lru_cache(maxsize=64)
-def compiled(pattern: str) -> re.Pattern[str]:
-    """Compile a pattern. `$regex` matches where its `search` finds something."""
-    return re.compile(pattern)
 
 
 # -- meaning in SQL -----------------------------------------------------------------------
@@ -355,20 +345,13 @@ def to_sql(condition: Condition, compare: CompareWriter) -> tuple[str, list[obje
     `compare` writes comparisons in the dialect of the database.
     """
     values: list[object] = []
-    return _sql(condition, values, compare), values
 
+    def written(part: Condition) -> str:
+        if isinstance(part, Compare):
+            return compare(part, values)
+        if isinstance(part, Not):
+            return f"NOT {written(part.part)}"
+        joint = " AND " if isinstance(part, Every) else " OR "
+        return f"({joint.join(map(written, part.parts)) or 'TRUE'})"
 
-def _sql(condition: Condition, values: list[object], compare: CompareWriter) -> str:
-    match condition:
-        case Compare():
-            return compare(condition, values)
-        case Not(part):
-            return f"NOT {_sql(part, values, compare)}"
-        case Every(parts):
-            tests = [_sql(part, values, compare) for part in parts]
-            return f"({' AND '.join(tests) or 'TRUE'})"
-        case Some(parts):
-            tests = [_sql(part, values, compare) for part in parts]
-            return f"({' OR '.join(tests)})"
-        case _:
-            assert_never(condition)
+    return written(condition), values

@@ -292,23 +292,15 @@ def submitted(
     if isinstance(message, SubmitMap):
         if not has_room or payload_bytes(message, buffers) > RECORD_BYTES_MAX:
             sizes = sizes_of(message.items)
-            message = msgspec.structs.replace(message, items=[b""] * len(sizes), frame_count=0)
+            message = replace(message, items=[b""] * len(sizes), frame_count=0)
     else:
-        size = len(message.data)
-        count = 1
-        if buffers:
-            size += _size_of(buffers)
-            sizes = [size]
-        if isinstance(message, SubmitDirect):
-            count = len(message.engine_ids)
+        size = len(message.data) + (_size_of(buffers) if buffers else 0)
+        count = len(message.engine_ids) if isinstance(message, SubmitDirect) else 1
         if not (has_room and keeps(size, count)):
-            sizes = [size]
-            message = msgspec.structs.replace(message, data=b"")
+            sizes, message = [size], replace(message, data=b"")
         elif buffers:
-            frames = _encode_frames(buffers)
-    return msgspec.Raw(
-        _encode(SubmissionRecord(client, message, name, arrived_s, frames, sizes))
-    )
+            sizes, frames = [size], _encode_frames(buffers)
+    return encode(SubmissionRecord(client, message, name, arrived_s, frames, sizes))
 
 
 def ended(
@@ -334,12 +326,10 @@ def ended(
     if buffers or len(message.data) > PAYLOAD_BYTES_MAX:
         size = len(message.data) + _size_of(buffers)
         if size > bytes_max:
-            message = msgspec.structs.replace(message, data=b"")
+            message = replace(message, data=b"")
         else:
             frames = _encode_frames(buffers)
-    return msgspec.Raw(
-        _encode(EndRecord(message, SessionId(engine_uuid), ended_s, frames, size))
-    )
+    return encode(EndRecord(message, SessionId(engine_uuid), ended_s, frames, size))
 
 
 def ended_unclaimed(
@@ -356,14 +346,12 @@ def batch_ended(
     client: SessionId, message: BatchEnded, engine_uuid: str, ended_s: float
 ) -> msgspec.Raw:
     """Encode the record of the end of tasks that succeeded; see `ended`."""
-    return msgspec.Raw(
-        _encode(BatchEndRecord(client, message, SessionId(engine_uuid), ended_s))
-    )
+    return encode(BatchEndRecord(client, message, SessionId(engine_uuid), ended_s))
 
 
 def engine_changed(engine: EngineInfo, cause: str, changed_s: float) -> msgspec.Raw:
     """Encode the record of an engine that joined (`cause` is "") or left."""
-    return msgspec.Raw(_encode(EngineRecord(engine, cause, changed_s)))
+    return encode(EngineRecord(engine, cause, changed_s))
 
 
 def function_defined(
@@ -371,12 +359,12 @@ def function_defined(
 ) -> msgspec.Raw:
     """Encode the record of a function's definition, which includes data of any size."""
     frames = _encode_frames(buffers) if buffers else b""
-    return msgspec.Raw(_encode(FunctionRecord(digest, name, data, frames)))
+    return encode(FunctionRecord(digest, name, data, frames))
 
 
 def client_absent(client: SessionId) -> msgspec.Raw:
     """Encode the record of a client that was not there to receive a result."""
-    return msgspec.Raw(_encode(AbsenceRecord(client)))
+    return encode(AbsenceRecord(client))
 
 
 def _encode_frames(buffers: Sequence[Buffer]) -> bytes:

@@ -234,7 +234,8 @@ class Shelf:
     def refresh(self) -> None:
         """Read the index of what was added since the last call, by any process."""
         with self._lock:
-            sizes = _sizes_in(self.path) if _is_ours(self.path) else {}
+            statuses = _statuses_in(self.path) if _is_ours(self.path) else {}
+            sizes = {name: status.st_size for name, status in statuses.items()}
             if any(sizes.get(name, -1) < done for name, done in self._read_bytes.items()):
                 self._forget()  # it was cleared
             for name, size in sizes.items():
@@ -328,10 +329,7 @@ class Shelf:
         path = self.path / f"{secrets.token_hex(8)}.log"
         if not _about(self.path)[1]:
             about = {"function": name, "parts": {k: each.hex() for k, each in parts.items()}}
-            new = path.with_suffix(".new")
-            with _removed_if_empty(new), open(new, "w", opener=settings.open_private) as file:
-                json.dump(about, file, indent=1)
-            os.replace(file.name, self.path / _ABOUT)
+            _write_whole(self.path / _ABOUT, json.dumps(about, indent=1))
         return path
 
     def _make_room(self, nbytes: int) -> None:
@@ -456,11 +454,14 @@ def _store_limit(root: Path, bytes_max: int) -> None:
     """Record a limit, so that a program which chooses none does not shrink the cache."""
     with contextlib.suppress(OSError):  # storing the results will report it
         root.mkdir(0o700, parents=True, exist_ok=True)
-        with open(
-            root / f"{secrets.token_hex(8)}.new", "w", opener=settings.open_private
-        ) as file:
-            file.write(str(bytes_max))
-        os.replace(file.name, root / _LIMIT)
+        _write_whole(root / _LIMIT, str(bytes_max))
+
+
+def _write_whole(path: Path, text: str) -> None:
+    new = path.with_name(f"{secrets.token_hex(8)}.new")
+    with _removed_if_empty(new), open(new, "w", opener=settings.open_private) as file:
+        file.write(text)
+    new.replace(path)
 
 
 def _slug(name: str) -> str:
@@ -484,10 +485,6 @@ def _statuses_in(directory: Path) -> dict[str, os.stat_result]:
             with contextlib.suppress(OSError):  # it was deleted meanwhile
                 found[name] = os.lstat(directory / name)
     return found
-
-
-def _sizes_in(directory: Path) -> dict[str, int]:
-    return {name: status.st_size for name, status in _statuses_in(directory).items()}
 
 
 def _usage(root: Path) -> list[tuple[float, int, Path]]:

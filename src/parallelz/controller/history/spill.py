@@ -11,7 +11,6 @@ Results that the last host has handed to the controller are kept here, too, one 
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -23,7 +22,7 @@ import msgspec
 
 from parallelz.controller.links.sessions import Definition
 from parallelz.controller.work import KeptResult, Work
-from parallelz.ids import Digest, SessionId, TaskId, number_of
+from parallelz.ids import Digest, SessionId, TaskId, TaskIds, number_of
 from parallelz.options.values import size_text
 from parallelz.protocol.buffers import Frame, is_gone, size_of
 from parallelz.protocol.envelope import Buffer
@@ -165,8 +164,7 @@ class SpilledArguments:
         self._check_s = 0.0
         # The files of an earlier controller, until all tasks are restored.
         self._earlier_files: list[int] = []
-        self._earlier_works: dict[SessionId, dict[int, _SpilledWork]] = {}
-        self._earlier_firsts: dict[SessionId, list[int]] = {}  # their numbers, sorted
+        self._earlier_works: dict[TaskId, _SpilledWork] = {}
         self._earlier_values: dict[Digest, tuple[StoredValue, list[memoryview]]] = {}
         self._found: dict[Digest, Definition] = {}
 
@@ -384,8 +382,11 @@ class SpilledArguments:
                 continue
             self._earlier_files.append(number)
             for work in head.works:
-                places = self._earlier_works.setdefault(work.client, {})
-                places[work.first_number] = _SpilledWork(number, work, blobs)
+                numbers = range(work.first_number, work.first_number + len(work.items))
+                task_ids = TaskIds(work.client, numbers)
+                self._earlier_works |= dict.fromkeys(
+                    task_ids, _SpilledWork(number, work, blobs)
+                )
             for value in head.values:
                 self._places[value.key] = number
                 self._earlier_values[value.key] = (value, blobs)
@@ -415,7 +416,7 @@ class SpilledArguments:
         data: Frame = task.data
         buffers: Sequence[Buffer] = task.frames
         if not task.is_whole:
-            left = self._earlier_work(task)
+            left = self._earlier_works.get(task.task_id)
             if left is None:
                 return None
             files.add(left.file)
@@ -434,18 +435,6 @@ class SpilledArguments:
         value = self._value(_key_of(task_id))
         return None if value is None else KeptResult(value.data, value.buffers)
 
-    def _earlier_work(self, task: RestoredTask) -> _SpilledWork | None:
-        works = self._earlier_works.get(task.client, {})
-        number = number_of(task.task_id)
-        firsts = self._earlier_firsts.get(task.client)
-        if firsts is None:
-            firsts = self._earlier_firsts[task.client] = sorted(works)
-        place = bisect_right(firsts, number) - 1
-        if place < 0:
-            return None
-        left = works[firsts[place]]
-        return left if number - firsts[place] < len(left.work.items) else None
-
     def _value(self, key: Digest) -> Definition | None:
         known = self._found.get(key)
         if known is None and key in self._earlier_values:
@@ -462,7 +451,6 @@ class SpilledArguments:
     def loaded(self) -> None:
         """Record that all tasks are restored, and remove files that none of them needs."""
         self._earlier_works.clear()
-        self._earlier_firsts.clear()
         self._earlier_values.clear()
         self._found.clear()
         self._release(self._earlier_files)

@@ -13,7 +13,8 @@ from parallelz.errors import ClusterError
 from parallelz.launch.config.sections import SECTIONS, Configuration
 from parallelz.launch.launcher import Launcher, controller_launcher, engine_launcher
 from parallelz.launch.names import ClusterOptions
-from parallelz.options.option import converted, options_of
+from parallelz.options.option import options_of
+from parallelz.options.values import named
 from parallelz.protocol.connection import Heartbeat
 from parallelz.transport.addresses import ANY_ADDRESS
 
@@ -68,7 +69,7 @@ def with_arguments(
             keyword = field.option.keyword
             given = arguments.get(keyword) if keyword else None
             if given is not None:
-                whole.setdefault(section, {})[name] = converted(keyword, field, given)
+                whole.setdefault(section, {})[name] = named(keyword, field.to_value, given)
     return whole
 
 

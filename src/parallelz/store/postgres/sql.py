@@ -9,9 +9,9 @@ is `widened`, and the store checks the rows that it finds with `holds`.
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Iterator
 from decimal import Decimal
-from typing import assert_never
 
 from parallelz.store.query import (
     KEYS,
@@ -21,9 +21,7 @@ from parallelz.store.query import (
     Every,
     Kind,
     Not,
-    Some,
     column,
-    compiled,
 )
 from parallelz.store.tags import is_tag, name_of
 
@@ -37,13 +35,8 @@ def compare(condition: Compare, values: list[object]) -> str:
     if is_tag(key):
         return _compare_tag(condition, values)
     sql = column(key)
-    if name == "$in":
-        assert isinstance(value, tuple)
-        return _among(key, value, values)
-    if value is None:
-        return f"({sql} IS NULL)"
-    if name == "$eq":
-        return _among(key, (value,), values)
+    if name in ("$eq", "$in"):
+        return _among(key, value if isinstance(value, tuple) else (value,), values)
     values.append(_parameter(KEYS[key], name, value))
     return f"({sql} IS NOT NULL AND {sql} {ORDERINGS[name]} ?)"
 
@@ -63,12 +56,9 @@ def widened(condition: Condition, *, is_negated: bool = False) -> Condition:
             return condition
         case Not(part):
             return Not(widened(part, is_negated=not is_negated))
-        case Every(parts):
-            return Every(tuple(widened(part, is_negated=is_negated) for part in parts))
-        case Some(parts):
-            return Some(tuple(widened(part, is_negated=is_negated) for part in parts))
         case _:
-            assert_never(condition)
+            parts = tuple(widened(part, is_negated=is_negated) for part in condition.parts)
+            return condition._replace(parts=parts)
 
 
 def operand(condition: Compare, values: list[object]) -> str:
@@ -86,7 +76,7 @@ def holds(condition: Condition, operands: Iterator[object]) -> bool:
     match condition:
         case Compare(_, "$regex", pattern):
             text = next(operands)
-            return isinstance(text, str) and compiled(str(pattern)).search(text) is not None
+            return isinstance(text, str) and re.search(str(pattern), text) is not None
         case Compare():
             return bool(next(operands))
         case Not(part):

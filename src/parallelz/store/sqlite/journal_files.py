@@ -45,7 +45,6 @@ class JournalFiles:
     def __init__(self, database: Path) -> None:
         self._database = database.resolve()
         self._number = self._end = 0  # of the file that gets the next frames; 0: a new one
-        self._may_exist = True
 
     def _path(self, number: int) -> Path:
         return Path(f"{self._database}-items-{number}")
@@ -56,7 +55,7 @@ class JournalFiles:
         flags = os.O_WRONLY
         if not number or start >= FILE_BYTES:
             number, start, flags = time.time_ns(), 0, flags | os.O_CREAT | os.O_EXCL
-        self._number, self._may_exist = 0, True  # after an error, this file gets no more
+        self._number = 0  # after an error, this file gets no more
         with open(os.open(self._path(number), flags, 0o600), "wb", buffering=0) as file:
             file.seek(start)
             for frame in frames:
@@ -75,13 +74,11 @@ class JournalFiles:
 
     def keep_only(self, numbers: Collection[int]) -> None:
         """Remove all other files."""
-        if self._may_exist:
-            for number, path in files_of(self._database).items():
-                if number not in numbers:
-                    path.unlink(missing_ok=True)
-            self._may_exist = bool(numbers)
-            if self._number not in numbers:
-                self._number = 0
+        for number, path in files_of(self._database).items():
+            if number not in numbers:
+                path.unlink(missing_ok=True)
+        if self._number not in numbers:
+            self._number = 0
 
 
 def _write(fd: int, frame: Buffer) -> None:

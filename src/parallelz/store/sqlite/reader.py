@@ -19,7 +19,6 @@ from parallelz.store.interface import (
     Store,
     StoreError,
 )
-from parallelz.store.query import Condition, Every, parse
 from parallelz.store.recorder import fold_journal
 from parallelz.store.rows import PENDING, Row
 from parallelz.store.sqlite import schema
@@ -106,21 +105,13 @@ class SqliteReader(Store):
         elif version == schema.SLICES_VERSION:
             db.executescript(_WITHOUT_PEAK_MEMORY)
 
-    def select(
-        self,
-        condition: Condition,
-        keys: Sequence[str],
-        order: Sequence[str],
-        limit: int | None,
-        run: int | None = None,
-    ) -> list[dict[str, object]]:
-        """See `Store.select`. There is an index of times, but none of runs."""
+    def _tasks_of(self, run: int | None) -> str:
+        """See `Store._tasks_of`. There is an index of times, but none of runs."""
+        sql = super()._tasks_of(run)
         for each in () if run is None else self.runs():
             if each.number == run:
-                begin_s, end_s = each.submission_times()
-                in_time = parse({"submitted": {"$gte": begin_s, "$lte": end_s}})
-                condition = Every((in_time, condition))
-        return super().select(condition, keys, order, limit, run)
+                sql += " AND submitted BETWEEN {} AND {}".format(*each.submission_times())
+        return sql
 
 
 @contextlib.contextmanager

@@ -221,23 +221,15 @@ class SqliteStore(Store):
         )
 
     @contextlib.contextmanager
-    def _transaction(self) -> Iterator[sqlite3.Connection]:
+    def _tables(self, *, writes: bool = False) -> Iterator[SqliteTables]:
         with self._failures():
             db = self._connected()
-            db.execute("BEGIN IMMEDIATE")
-            try:
-                yield db
-                db.execute("COMMIT")
-            except BaseException:
-                if db.in_transaction:
-                    db.execute("ROLLBACK")
-                raise
-            self._check_place()
-
-    @contextlib.contextmanager
-    def _tables(self, *, writes: bool = False) -> Iterator[SqliteTables]:
-        with self._transaction() if writes else self._failures() as db:
-            yield SqliteTables(db or self._connected(), self._run_number)
+            if writes:
+                db.execute("BEGIN IMMEDIATE")
+            with db:  # commits, or rolls back
+                yield SqliteTables(db, self._run_number)
+            if writes:
+                self._check_place()
 
     def close(self) -> None:
         """Close the file, which another process may use afterwards."""
@@ -248,8 +240,8 @@ class SqliteStore(Store):
 
     def begin_run(self, run: Run, now_s: float) -> int:
         """See `Store.begin_run`. All runs in a file belong to one cluster."""
-        with self._transaction() as db:
-            self._remove_folded(db)  # what a killed recorder has left
+        with self._tables(writes=True) as tables:
+            self._remove_folded(tables)  # what a killed recorder has left
         return super().begin_run(run, now_s)
 
     # -- keeping ---------------------------------------------------------------------------
@@ -257,9 +249,9 @@ class SqliteStore(Store):
     def append(self, records: Sequence[msgspec.Raw], frames: Sequence[Buffer] = ()) -> None:
         """See `Store.append`."""
         data = msgspec.msgpack.encode(records)
-        with self._transaction() as db:
+        with self._tables(writes=True) as tables:
             extent = msgspec.msgpack.encode(self._files.append(frames)) if frames else None
-            db.execute(_APPEND, [self._run_number, len(records), data, record.VERSION, extent])
+            tables.execute(_APPEND, tables.run, len(records), data, record.VERSION, extent)
 
     def journaled(self, count_max: int, bytes_max: int = 2**63) -> Journaled | None:
         """See `Store.journaled`."""
@@ -288,19 +280,19 @@ class SqliteStore(Store):
 
     def fold(self, journaled: Journaled, records: Sequence[Record]) -> None:
         """See `Store.fold`."""
-        with self._transaction() as db:
-            write(SqliteTables(db, journaled.run), records)
-            db.execute("DELETE FROM journal WHERE number <= ?", [journaled.last])
+        with self._tables(writes=True) as tables:
+            tables.run = journaled.run
+            write(tables, records)
+            tables.execute("DELETE FROM journal WHERE number <= ?", journaled.last)
         if journaled.frames:
             with contextlib.suppress(sqlite3.Error):  # it is done; the next fold tries again
-                self._remove_folded(db)
+                self._remove_folded(tables)
 
-    def _remove_folded(self, db: sqlite3.Connection) -> None:
+    def _remove_folded(self, tables: SqliteTables) -> None:
         """Remove the files that no entry of the journal needs."""
         with contextlib.suppress(OSError):
-            self._files.keep_only(
-                {_decode_extent(each).file for (each,) in db.execute(_EXTENTS)}
-            )
+            extents = tables.execute(_EXTENTS)
+            self._files.keep_only({_decode_extent(each).file for (each,) in extents})
 
     def hurry(self) -> None:
         """Let the write-ahead log grow, because moving it into the file waits for the disk."""

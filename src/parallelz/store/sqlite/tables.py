@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sqlite3
 from collections.abc import Iterable, Sequence
 from itertools import groupby
@@ -11,7 +12,7 @@ from typing import Any
 
 from parallelz.ids import SessionId, TaskId
 from parallelz.store.interface import ITEM_KEYS
-from parallelz.store.query import KEYS, ORDERINGS, Compare, Condition, Kind, column, compiled
+from parallelz.store.query import KEYS, ORDERINGS, Compare, Condition, Kind, column
 from parallelz.store.rows import (
     COLUMNS,
     DATA_COLUMNS,
@@ -215,7 +216,7 @@ def add_functions(db: sqlite3.Connection) -> None:
 
 
 def _regexp(pattern: str, value: object) -> bool:
-    return value is not None and compiled(pattern).search(str(value)) is not None
+    return value is not None and re.search(pattern, str(value)) is not None
 
 
 def _taken_out(columns: dict[str, Any], name: str) -> list[Row]:
