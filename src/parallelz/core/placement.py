@@ -1,8 +1,8 @@
 """Chooses the engine for the next task: one class per scheme.
 
-A scheme keeps the engines that have room and chooses one of them. Choosing takes the same time
-with 2 engines as with 10,000. An engine's *rank* says how much room it has: 0 means idle, a
-higher rank less room, and -1 no room.
+A scheme keeps the engines that have room and chooses one of them. That takes microseconds, even
+with 10,000 engines. An engine's *rank* says how much room it has: 0 means idle, a higher
+rank less room, and -1 no room.
 """
 
 from __future__ import annotations

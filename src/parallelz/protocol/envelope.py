@@ -210,10 +210,7 @@ class Sender:
             buffers, self._buffers = self._buffers, []
             return self._make(count, acknowledged, messages, buffers)
         # Without `_make`, because most envelopes are so.
-        try:
-            first = _encoder.encode((number, acknowledged, messages))
-        except UnicodeEncodeError:
-            first = encode((number, acknowledged, messages))
+        first = encode((number, acknowledged, messages))
         frames: list[WireFrame] = [first]
         self._kept.append((number, count, len(first), frames, ()))
         self.kept_bytes += len(first)
