@@ -25,7 +25,7 @@ START = "ipclusterz start -n 1 --store=none"
 
 
 def facts_of(shell: Shell) -> ClusterFacts:
-    (facts,) = clusters.find(shell.profile_dir).clusters
+    (facts,) = clusters.find(shell.profile_dir)[0]
     return facts
 
 

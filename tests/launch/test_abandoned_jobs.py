@@ -50,7 +50,7 @@ def test_the_jobs_of_a_running_cluster_stay(profile_dir, socket_dir, tmp_path, c
     clusters.clean(profile_dir, force=True)
     with changing(profile_dir) as facts:  # now this host cannot tell whether it runs
         facts.host, facts.host_id, facts.life_lock = "node17", "another kernel", ""
-    assert clusters.clean(profile_dir, force=True).cluster_ids == [""]
+    assert clusters.clean(profile_dir, force=True)[0] == [""]
     cluster_file.release(profile_dir, "", socket_dir=socket_dir)
     assert not (tmp_path / "cancelled").exists()
     assert "the slurm jobs 1 2 3 were not cancelled" in caplog.text

@@ -163,20 +163,20 @@ def test_a_damaged_file_is_named_and_hides_no_other(text: bytes, profile_dir: Pa
     cluster_file.establish(profile_dir, "alive")
     cluster_file.establish(profile_dir, "killed")
     kill(profile_dir, "killed")
-    found = clusters.find(profile_dir)
-    assert [each.cluster_id for each in found.clusters] == ["alive", "killed"]
-    assert str(path) in str(*found.errors)
-    cleaned = clusters.clean(profile_dir, force=True)
-    assert cleaned.cluster_ids == ["killed"]
-    assert str(path) in str(*cleaned.errors)
+    found, errors = clusters.find(profile_dir)
+    assert [each.cluster_id for each in found] == ["alive", "killed"]
+    assert str(path) in str(*errors)
+    removed, errors = clusters.clean(profile_dir, force=True)
+    assert removed == ["killed"]
+    assert str(path) in str(*errors)
     assert path.read_bytes() == text
 
 
 def test_what_cannot_be_read_is_named_and_stays(profile_dir: Path) -> None:
     path = settings.cluster_file(profile_dir, "directory")
     path.mkdir()
-    cleaned = clusters.clean(profile_dir, force=True)
-    assert f"{path} cannot be read (Is a directory)" in str(*cleaned.errors)
+    _, errors = clusters.clean(profile_dir, force=True)
+    assert f"{path} cannot be read (Is a directory)" in str(*errors)
     assert path.exists()
 
 
@@ -189,8 +189,8 @@ def test_a_copy_of_a_stale_file_does_not_let_the_cluster_of_today_be_cleaned(
     copy = Path(shutil.copy(path, path.with_name("cluster-old.json")))
     cluster_file.establish(profile_dir, "")
     before = files(profile_dir)
-    cleaned = clusters.clean(profile_dir)
-    assert f"{copy} is a copy of the file of another cluster, ''" in str(*cleaned.errors)
+    _, errors = clusters.clean(profile_dir)
+    assert f"{copy} is a copy of the file of another cluster, ''" in str(*errors)
     assert ids(profile_dir) == [""]
     assert files(profile_dir) == before
 
@@ -201,12 +201,9 @@ def test_a_long_temporary_directory_is_too_long_for_a_socket(
     long = tmp_path / ("x" * 90)
     long.mkdir()
     monkeypatch.setattr("tempfile.tempdir", str(long))
-    socket_dir = cluster_file.make_socket_dir()
-    try:
-        assert len(f"{socket_dir}/controller.sock") < settings.SOCKET_PATH_LENGTH_MAX
-        assert list(long.iterdir()) == []
-    finally:
-        Path(socket_dir).rmdir()
+    socket_dir = cluster_file.unused_socket_dir()
+    assert len(f"{socket_dir}/controller.sock") < settings.SOCKET_PATH_LENGTH_MAX
+    assert not Path(socket_dir).is_relative_to(long)
 
 
 # -- connection files that stay ------------------------------------------------------------

@@ -77,8 +77,8 @@ def test_a_cluster_on_another_host_is_taken_over_only_after_its_death(host, prof
         ):
             cluster_file.establish(profile_dir, "")
         assert read(profile_dir).state_of(None) == "running"
-        cleaned = clusters.clean(profile_dir, force=True)
-        assert f"is still running on {host}" in str(*cleaned.errors)
+        _, errors = clusters.clean(profile_dir, force=True)
+        assert f"is still running on {host}" in str(*errors)
         assert ids(profile_dir) == [""]
     cluster_id, socket_dir = establish_one(profile_dir)
     assert cluster_id == ""
@@ -115,7 +115,7 @@ def test_clusters_that_start_together_get_different_ids(locks, count, profile_di
     with ThreadPoolExecutor(count) as threads:
         started = dict(threads.map(establish_one, [profile_dir] * count))
     assert set(started) == {"", *map(str, range(2, count + 1))}
-    assert {c.cluster_id: c.socket_dir for c in clusters.find(profile_dir).clusters} == started
+    assert {c.cluster_id: c.socket_dir for c in clusters.find(profile_dir)[0]} == started
     for cluster_id, socket_dir in started.items():
         cluster_file.release(profile_dir, cluster_id, socket_dir=socket_dir)
 

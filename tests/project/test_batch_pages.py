@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from parallelz.engine.options import EngineOptions
-from parallelz.launch.batch.job import JobPlan, job_script
+from parallelz.launch.batch.job import job_script
 from parallelz.launch.kubernetes.manifests import TEMPLATE
 from parallelz.launch.launcher import Place, engine_launcher, to_options
 
@@ -36,10 +36,10 @@ def test_a_section_shows_the_head_of_the_script_that_the_example_makes(name: str
         launcher.system,  # type: ignore[attr-defined]
         to_options(launcher.Options, eval(found[1]), name),  # type: ignore[attr-defined]
         EngineOptions(),
-        JobPlan(1, ENGINES_COUNT),
+        ENGINES_COUNT,
+        PROFILE / "log" / "engines-1" / "job-1.log",
         place=Place(PROFILE, "", None),
         set_id="1",
-        log_dir=PROFILE / "log" / "engines-1",
     )
     head = [line for line in script.splitlines() if line in shown.splitlines()]
     assert head == shown.splitlines()

@@ -41,4 +41,4 @@ def kill(profile_dir: Path, cluster_id: str = "") -> None:
 
 
 def ids(profile_dir: Path) -> list[str]:
-    return [each.cluster_id for each in clusters.find(profile_dir).clusters]
+    return [each.cluster_id for each in clusters.find(profile_dir)[0]]

@@ -233,7 +233,7 @@ def establish(
     reuse = options.network.reuse
     kept = _kept_secrets(profile_dir, cluster_id) if reuse and writes_files else None
     # Choose the name before creating anything, so that an interrupt never leaves files behind.
-    socket_dir = _unused_socket_dir() if kept is None else str(runtime_dir_of(kept))
+    socket_dir = unused_socket_dir() if kept is None else str(runtime_dir_of(kept))
     is_ours = False
     try:
         if kept is None:
@@ -604,14 +604,8 @@ def release(
     remove_runtime_dir(Path(socket_dir))
 
 
-def make_socket_dir() -> str:
-    """Create a private directory whose path is short enough for a socket."""
-    socket_dir = _unused_socket_dir()
-    Path(socket_dir).mkdir(mode=0o700)
-    return socket_dir
-
-
-def _unused_socket_dir() -> str:
+def unused_socket_dir() -> str:
+    """Return a new path for a directory, short enough for a socket in it."""
     name = f"{SOCKET_DIR_PREFIX}{secrets.token_hex(6)}"
     socket_dir = str(Path(tempfile.gettempdir(), name))
     if len(socket_dir) > settings.SOCKET_PATH_LENGTH_MAX - len("/controller.sock"):

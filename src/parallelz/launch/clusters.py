@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Iterable
 from pathlib import Path
-from typing import NamedTuple
 
 from parallelz import settings
 from parallelz.errors import ClusterError
 from parallelz.launch.cluster_file import (
     ClusterFacts,
-    LaunchedFacts,
     clean_up_after,
     locked,
     read,
@@ -22,47 +19,29 @@ from parallelz.launch.cluster_file import (
 logger = logging.getLogger(__name__)
 
 
-class Found(NamedTuple):
-    """The content of the cluster files in a profile, and the errors of unreadable ones."""
-
-    clusters: list[ClusterFacts]  # including those that have ended
-    errors: list[ClusterError]  # one per invalid file
-
-
-class Cleaned(NamedTuple):
-    """The clusters whose files were removed, and the errors of unreadable files."""
-
-    cluster_ids: list[str]
-    errors: list[ClusterError]
-
-
-def find(profile_dir: Path) -> Found:
-    """Read the cluster files of a profile, whose directory need not exist."""
-    found = Found([], [])
+def find(profile_dir: Path) -> tuple[list[ClusterFacts], list[ClusterError]]:
+    """Return the clusters of a profile, even ended ones, and an error per invalid file."""
+    clusters, errors = [], []
     for path in sorted((profile_dir / "security").glob("cluster*.json")):
         try:
-            facts = read(path)
-            if facts is not None:
-                _check_name(path, profile_dir, facts)
-                found.clusters.append(facts)
+            if (facts := read(path)) is None:
+                continue
+            # A copy describes an old cluster, whose id another one may have now.
+            if path != settings.cluster_file(profile_dir, facts.cluster_id):
+                raise ClusterError(
+                    f"{path} is a copy of the file of another cluster, {facts.cluster_id!r};"
+                    " remove it, or give it a name that does not begin with cluster"
+                )
+            clusters.append(facts)
         except ClusterError as error:
-            found.errors.append(error)
-    return found
+            errors.append(error)
+    return clusters, errors
 
 
-def _check_name(path: Path, profile_dir: Path, facts: ClusterFacts) -> None:
-    # A copy describes an old cluster, whose id another one may have now.
-    if path != settings.cluster_file(profile_dir, facts.cluster_id):
-        raise ClusterError(
-            f"{path} is a copy of the file of another cluster, {facts.cluster_id!r}; remove it,"
-            " or give it a name that does not begin with cluster"
-        )
-
-
-def clean(profile_dir: Path, *, force: bool = False) -> Cleaned:
+def clean(profile_dir: Path, *, force: bool = False) -> tuple[list[str], list[ClusterError]]:
     """Remove the files of clusters that ended without removing them, and cancel their jobs.
 
-    Unreadable files stay, because their cluster may be running.
+    Return their ids, and errors about files that stay because their cluster may be running.
 
     Parameters
     ----------
@@ -89,20 +68,20 @@ def clean(profile_dir: Path, *, force: bool = False) -> Cleaned:
                 )
                 continue
             if facts.is_running:  # it was not proved dead, so its jobs may be at work
-                _name_jobs([*facts.engine_sets.values(), facts.controller], facts.host)
+                _name_jobs(facts)
                 remove_files(profile_dir, facts)
             else:
                 clean_up_after(profile_dir, facts)
             removed.append(cluster_id)
-    return Cleaned(removed, errors)
+    return removed, errors
 
 
-def _name_jobs(launched: Iterable[LaunchedFacts | None], host: str) -> None:
-    """Warn of the jobs of these launchers, which stay although no file names them any more."""
-    for facts in launched:
-        if facts and facts.details.get("jobs"):
+def _name_jobs(facts: ClusterFacts) -> None:
+    """Warn of the jobs of a cluster, which stay although no file names them any more."""
+    for launched in [*facts.engine_sets.values(), facts.controller]:
+        if launched and launched.details.get("jobs"):
             logger.warning(
                 "! the %s jobs %s were not cancelled, because their cluster may be running on"
                 " %s. If it has ended, cancel them there",
-                *(facts.launcher, facts.details["jobs"], host),
+                *(launched.launcher, launched.details["jobs"], facts.host),
             )

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Mapping
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 import msgspec
 
@@ -17,10 +17,12 @@ from parallelz.errors import ClusterError
 from parallelz.launch.cluster_file import ChangingFacts, ClusterFacts, LaunchedFacts
 from parallelz.launch.launcher import EngineSet, Place, engine_launcher
 from parallelz.launch.local.engines import LocalEngines
-from parallelz.launch.retry_limit import Resubmitting
 from parallelz.system.cores import usable_core_count
 from parallelz.system.gpus import usable_gpus
 from parallelz.transport.security import read_connection_file
+
+if TYPE_CHECKING:
+    from parallelz.launch.batch.engines import JobEngines
 
 
 class EngineSets:
@@ -74,11 +76,19 @@ class EngineSets:
     ) -> str:
         """Start engines without waiting until they are ready; return the id of their set."""
         check_request(place, engine_count, options, launcher, launcher_options)
-        _check_is_reachable(place, launcher, launcher_options)
+        needs_network = engine_launcher(launcher).needs_network(launcher_options)
+        file = place.connection_file("engine")
+        if needs_network and not read_connection_file(file, "engine").tcp_urls:
+            raise ClusterError(
+                f"engines of the launcher {launcher} run on other hosts, but the controller"
+                " accepts connections from its own host only: start the cluster with --ip='*'"
+                " (controller_ip='*')"
+            )
         with self._changing_facts() as facts:
             if facts.is_stopping:
                 raise ClusterError("cannot start engines, because the cluster is being stopped")
-            set_id = set_id or _free_id(facts.engine_sets.keys() | self._sets)
+            taken = facts.engine_sets.keys() | self._sets
+            set_id = set_id or next(str(n) for n in count(1) if str(n) not in taken)
             existing = self._sets.get(set_id)
             if existing is not None and existing.state == "running":
                 raise ClusterError(f"engine set {set_id!r} runs already")
@@ -119,14 +129,18 @@ class EngineSets:
         chosen = self.chosen(set_id)
         errors: dict[str, ClusterError] = {}
         for each_id, engines in chosen.items():
-            with _noted(errors, each_id):
+            try:
                 engines.terminate()
+            except ClusterError as error:
+                errors[each_id] = error
         for each_id, engines in chosen.items():
             if each_id not in errors:
-                with _noted(errors, each_id):
+                try:
                     engines.stop(engines.options.stop_grace_s)
                     self._sets.pop(each_id, None)  # another thread may have stopped it, too
                     self._own.pop(each_id, None)
+                except ClusterError as error:
+                    errors[each_id] = error
         with (
             # The cluster was stopped, or the disk is full; others will see that these engines
             # have ended.
@@ -149,9 +163,7 @@ class EngineSets:
     @property
     def has_losses(self) -> bool:
         """Whether a set, or a job that can be replaced, has ended without being stopped."""
-        sets = self.by_id().values()
-        has_ended = any(each.state == "after" and not each.is_stopping for each in sets)
-        return has_ended or bool(self.replaceable())
+        return bool(self.lost() or self.replaceable())
 
     @property
     def are_all_own(self) -> bool:
@@ -163,7 +175,7 @@ class EngineSets:
         return {
             set_id: engines
             for set_id, engines in self.by_id().items()
-            if isinstance(engines, Resubmitting) and engines.may_resubmit
+            if has_jobs(engines) and engines.may_resubmit
         }
 
     def lost(self) -> dict[str, EngineSet]:
@@ -173,14 +185,14 @@ class EngineSets:
             for set_id, engines in self.by_id().items()
             if engines.state == "after"
             and not engines.is_stopping
-            and not (isinstance(engines, Resubmitting) and engines.may_resubmit)
+            and not (has_jobs(engines) and engines.may_resubmit)
         }
 
     def resubmit(self, set_id: str, finished_count: int, *, is_last_chance: bool) -> bool:
-        """Call `Resubmitting.resubmit` of a set, and note its new jobs in the cluster file."""
+        """Call `JobEngines.resubmit` of a set, and note its new jobs in the cluster file."""
         with self._changing_facts() as facts:
             engines = self._sets.get(set_id)
-            if facts.is_stopping or not isinstance(engines, Resubmitting):
+            if facts.is_stopping or not has_jobs(engines):
                 return True
             if facts.engine_sets.get(set_id) not in (
                 engines.to_facts(),
@@ -281,31 +293,11 @@ def check_request(
                 slots.take(engine_count, options)
 
 
+def has_jobs(engines: EngineSet | None) -> TypeGuard[JobEngines]:
+    """Return whether a set can replace its jobs, without importing the batch systems."""
+    return hasattr(engines, "resubmit")
+
+
 def is_special(engines: EngineSet) -> bool:
     """Return whether the engines of a set may be able to run tasks that others cannot."""
     return bool(engines.options.labels or engines.options.offered_resources)
-
-
-def _check_is_reachable(
-    place: Place, launcher: str, launcher_options: Mapping[str, Any]
-) -> None:
-    if not engine_launcher(launcher).needs_network(launcher_options):
-        return
-    if not read_connection_file(place.connection_file("engine"), "engine").tcp_urls:
-        raise ClusterError(
-            f"engines of the launcher {launcher} run on other hosts, but the controller"
-            " accepts connections from its own host only: start the cluster with --ip='*'"
-            " (controller_ip='*')"
-        )
-
-
-@contextlib.contextmanager
-def _noted(errors: dict[str, ClusterError], set_id: str) -> Iterator[None]:
-    try:
-        yield
-    except ClusterError as error:
-        errors[set_id] = error
-
-
-def _free_id(taken: Collection[str]) -> str:
-    return next(str(number) for number in count(1) if str(number) not in taken)

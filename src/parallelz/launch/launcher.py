@@ -91,8 +91,11 @@ class Launcher(ABC):
         self.pid = 0
         self._started = ""  # distinguishes it from a later process with the same pid
         self._place = place
-        self._terminated = False
+        self.is_stopping = False  # it was asked to end
         self._ended: Future[None] = Future()
+
+    def _configure(self) -> None:  # noqa: B027 - it is optional
+        """Set the attributes of a subclass; raise ClusterError if the options do not fit."""
 
     @classmethod
     def section(cls) -> str:
@@ -121,11 +124,6 @@ class Launcher(ABC):
         if not self._has_started():
             return "before"
         return "after" if self._ended.done() else "running"
-
-    @property
-    def is_stopping(self) -> bool:
-        """Whether it was asked to end."""
-        return self._terminated
 
     @abstractmethod
     def start(self) -> None:
@@ -223,10 +221,6 @@ class LaunchedController(Launcher):
         self._was_ready = False
         self._configure()
 
-    @abstractmethod
-    def _configure(self) -> None:
-        """Set the attributes of a subclass; raise ClusterError if the options do not fit."""
-
     @classmethod
     def from_facts(cls, facts: LaunchedFacts, place: Place) -> Self:
         """Return a controller that another process has started, even if it has ended."""
@@ -278,10 +272,6 @@ class EngineSet(Launcher):
         self.options = options
         self._set_id = set_id
         self._configure()
-
-    @abstractmethod
-    def _configure(self) -> None:
-        """Set the attributes of a subclass; raise ClusterError if the options do not fit."""
 
     @classmethod
     @abstractmethod

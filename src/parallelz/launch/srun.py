@@ -5,7 +5,6 @@ They are one job step, with one supervisor on each node. No job is submitted.
 
 from __future__ import annotations
 
-import contextlib
 import heapq
 import os
 import re
@@ -22,7 +21,7 @@ from parallelz.launch.batch.environment import chosen_variables, without_variabl
 from parallelz.launch.batch.queue import QueueError
 from parallelz.launch.batch.slurm import SlurmEngines
 from parallelz.launch.launcher import engines_command, last_lines
-from parallelz.launch.local.engines import ANOTHER_BEGINS, LocalEngines
+from parallelz.launch.local.engines import LocalEngines
 from parallelz.options.option import Option
 
 STEP_MARK = "= engines run in the job step "
@@ -153,12 +152,6 @@ class SrunEngines(LocalEngines):
             sizes.append(f"--gpus-per-node={gpus[0]}" if is_even else f"--gpus={sum(gpus)}")
         srun = ["srun", *sizes, *_STEP_OPTIONS, *self._config.args]
         return ["env", *unset, *srun, "sh", "-c", script]
-
-    def _output(self) -> str:
-        """Return what the latest srun has printed."""
-        with contextlib.suppress(OSError):
-            return self.log.read_text(errors="replace").rpartition(ANOTHER_BEGINS)[2]
-        return ""
 
     def signal(self, signum: int) -> None:
         """Send a signal to the processes of the step; raise ClusterError if Slurm refuses."""

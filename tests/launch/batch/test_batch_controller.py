@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import os
 import shlex
-import socket
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
+import zmq
 
 from parallelz import Cluster
 from parallelz.controller.options import ControllerOptions
@@ -33,7 +33,7 @@ def script_for(tmp_path: Path, options: ControllerOptions, **more: Any) -> str:
     """Return the script of a job whose cluster has claimed its id."""
     cluster_file.establish(tmp_path, "big", writes_files=False)
     place = Place(tmp_path, "big", more.pop("parent_pid", None))
-    ((_, script),) = SlurmController(place, options, launcher_options=more)._scripts()
+    (script,) = SlurmController(place, options, launcher_options=more)._scripts()
     return script
 
 
@@ -122,13 +122,13 @@ def elsewhere(tmp_path: Path, *urls: str) -> ConnectionInfo:
 
 
 def test_a_controller_is_reached_at_any_address_that_is_not_ours(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.2", 0)) as listening:
-        port = listening.getsockname()[1]
+    with zmq.Context() as context, context.socket(zmq.ROUTER) as router:
+        port = router.bind_to_random_port("tcp://127.0.0.2")
         urls = ("tcp://127.0.0.3:1", f"tcp://127.0.0.2:{port}")
         assert can_be_reached(elsewhere(tmp_path, *urls))
     assert not can_be_reached(elsewhere(tmp_path, *urls))
-    with socket.create_server(("127.0.0.1", 0)) as listening:
-        port = listening.getsockname()[1]
+    with zmq.Context() as context, context.socket(zmq.ROUTER) as router:
+        port = router.bind_to_random_port("tcp://127.0.0.1")
         assert not can_be_reached(elsewhere(tmp_path, f"tcp://127.0.0.1:{port}"))
 
 

@@ -12,7 +12,7 @@ import pytest
 from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.htcondor import HTCondor, HTCondorEngines
-from parallelz.launch.batch.job import BatchOptions, JobPlan, job_script, spread
+from parallelz.launch.batch.job import BatchOptions, job_script, spread
 from parallelz.launch.batch.lsf import LSF
 from parallelz.launch.batch.pbs import PBS
 from parallelz.launch.batch.sge import SGE, SGEOptions
@@ -32,10 +32,10 @@ def script(system: BatchSystem, gpus_per_engine: float = 0.0, **options: Any) ->
         system,
         (SGEOptions if system.name == "sge" else BatchOptions)(**options),
         EngineOptions(labels=("gpu",), file_wait_s=90.0, gpus_per_engine=gpus_per_engine),
-        JobPlan(2, 4),
+        4,
+        Path("/p/log/engines-1/job-2.log"),
         place=PLACE,
         set_id="1",
-        log_dir=Path("/p/log/engines-1"),
     )
 
 
@@ -215,8 +215,8 @@ def test_the_parallel_environment_of_grid_engine_can_be_another() -> None:
 
 
 def test_engines_are_spread_evenly() -> None:
-    assert [plan.n for plan in spread(10, 4)] == [3, 3, 2, 2]
-    assert [plan.n for plan in spread(2, 4)] == [1, 1]
+    assert spread(10, 4) == [3, 3, 2, 2]
+    assert spread(2, 4) == [1, 1]
 
 
 @pytest.mark.parametrize(

@@ -12,13 +12,14 @@ import pytest
 
 from parallelz.controller.options import ControllerOptions
 from parallelz.engine.options import EngineOptions
+from parallelz.launch.batch.job import spread
 from parallelz.launch.batch.system import Job
 from parallelz.launch.kubernetes.kubectl import Kubernetes
 from parallelz.launch.kubernetes.manifests import (
     KubernetesControllerOptions,
     KubernetesOptions,
-    Pods,
     controller_manifest,
+    engines_expression,
     engines_manifest,
     job_name,
 )
@@ -40,16 +41,16 @@ def value(text: str, name: str) -> Any:
 
 @pytest.mark.parametrize(("n", "per_pod"), [(1, 1), (4, 1), (4, 2), (10, 4), (3, 8)])
 def test_shells_of_pods_start_all_engines(n: int, per_pod: int) -> None:
-    pods = Pods.for_engines(n, per_pod)
+    planned = spread(n, value(manifest(n, engines_per_pod=per_pod), "completions"))
     counts = [
         subprocess.check_output(
-            ["sh", "-c", f"echo {pods.engines_expression}"],
+            ["sh", "-c", f"echo {engines_expression(planned)}"],
             env={"JOB_COMPLETION_INDEX": str(index)},
         )
-        for index in range(pods.pod_count)
+        for index in range(len(planned))
     ]
     assert sum(map(int, counts)) == n
-    assert max(map(int, counts)) == pods.engines_max <= per_pod
+    assert max(map(int, counts)) == planned[0] <= per_pod
 
 
 def test_only_a_controller_asks_not_to_be_evicted(tmp_path: Path) -> None:

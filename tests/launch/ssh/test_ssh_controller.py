@@ -16,7 +16,8 @@ from parallelz.launch.ssh.controller import (
     SSHController,
     profile_dir_there,
 )
-from parallelz.launch.ssh.controller_login import guard_command, seen_from_here
+from parallelz.launch.ssh.controller_login import GUARD, seen_from_here
+from parallelz.launch.ssh.engines import in_any_shell, python_script
 from parallelz.transport.addresses import NetworkOptions
 from parallelz.transport.security import new_secrets
 from parallelz.transport.sockets import host_id
@@ -26,8 +27,8 @@ def test_the_guard_is_run_with_what_is_to_be_done_before() -> None:
     options = SSHController.check(
         {"host": "a", "python": "py", "setup": "module load x", "environment": {"A": "b c"}}
     )
-    command, first = guard_command(options)
-    assert shlex.split(command) == [
+    script, first = python_script(options, GUARD)
+    assert shlex.split(in_any_shell(script)) == [
         *("exec", "sh", "-c"),
         "IFS= read -r parallelz_exports && module load x"
         ' && eval "$parallelz_exports" && py -P -m parallelz.controller.guard',

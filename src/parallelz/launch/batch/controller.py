@@ -16,20 +16,19 @@ import threading
 import time
 from pathlib import Path
 from typing import ClassVar
-from urllib.parse import urlsplit
 
 from parallelz import settings
 from parallelz.controller.options import controller_command
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.engines import BatchJobs
 from parallelz.launch.batch.environment import DATABASE_VARIABLES, chosen_variables
-from parallelz.launch.batch.job import BatchControllerOptions, JobPlan, request_of, script_of
+from parallelz.launch.batch.job import BatchControllerOptions, request_of, script_of
 from parallelz.launch.batch.queue import QueueError
 from parallelz.launch.batch.system import BatchSystem, Job
 from parallelz.launch.launcher import LaunchedController
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.store.choice import is_postgresql
-from parallelz.transport.addresses import LOOPBACKS
+from parallelz.transport.addresses import LOOPBACKS, Listening
 from parallelz.transport.security import read_connection_file
 from parallelz.transport.sockets import host_id
 
@@ -56,7 +55,7 @@ class ControllerInJob(LaunchedController, BatchJobs):
     @property
     def has_failed(self) -> bool:
         """Whether it ended unexpectedly."""
-        is_meant = self._terminated or self.poll() in ENDS_WHEN_ASKED
+        is_meant = self.is_stopping or self.poll() in ENDS_WHEN_ASKED
         return self._ended.done() and not is_meant
 
     # -- starting --------------------------------------------------------------------------
@@ -172,19 +171,12 @@ class BatchController(ControllerInJob):
     def _send_heartbeat(self) -> None:
         self._owner_file.touch()
 
-    def _scripts(self, variables: Path | None = None) -> list[tuple[JobPlan, str]]:
+    def _scripts(self, variables: Path | None = None) -> list[str]:
         place, batch = self._place, self._config
-        name = f"parallelz-{place.cluster_id or 'controller'}"
-        request = request_of(self.system, batch, name, self._log_dir / "job-1.log", 1)
-        script = script_of(self.system, batch, request, self._command(), place, variables)
-        return [(JobPlan(1, 1), script)]
-
-    def _command(self) -> list[str]:
-        place = self._place
-        return controller_command(
+        command = controller_command(
             "parallelz.launch.batch.controller_job",
             self._options,
-            self._config.python,
+            batch.python,
             profile_dir=place.profile_dir,
             cluster_id=place.cluster_id,
             socket_dir=place.socket_dir,
@@ -192,20 +184,23 @@ class BatchController(ControllerInJob):
             owner_file=None if place.parent_pid is None else self._owner_file,
             owner_silence_s=OWNER_SILENCE_S,
         )
+        name = f"parallelz-{place.cluster_id or 'controller'}"
+        request = request_of(batch, name, self._job_log(1), 1)
+        return [script_of(self.system, batch, request, command, place, variables)]
 
 
 def can_be_reached(info: ConnectionInfo) -> bool:
-    """Whether anything listens at one of the addresses of a controller."""
+    """Return whether a controller answers at one of its addresses."""
     if info.ipc_url and info.host_id == host_id():
         return Path(info.ipc_url.removeprefix("ipc://")).exists()
-    for url in info.tcp_urls:
-        parts = urlsplit(url)
-        if parts.hostname in LOOPBACKS:
-            continue  # a loopback address, but the controller is on another host
-        try:
-            address = (parts.hostname or "", parts.port or 0)
-            with socket.create_connection(address, PROBE_TIMEOUT_S):
-                return True
-        except OSError:
-            continue
-    return False
+    # A loopback address would not lead to the other host.
+    return any(answers(url) for url in info.tcp_urls if Listening.of(url).ip not in LOOPBACKS)
+
+
+def answers(url: str) -> bool:
+    """Return whether a controller answers at this address, also through a forwarded port."""
+    try:
+        with socket.create_connection(Listening.of(url), PROBE_TIMEOUT_S) as probe:
+            return probe.recv(1) != b""  # libzmq speaks first
+    except OSError:
+        return False

@@ -38,7 +38,6 @@ from parallelz.transport.security import (
 logger = logging.getLogger(__name__)
 
 CHECK_PERIOD_S = 1.0
-OWNER_CHECK_PERIOD_S = 5.0
 STOPPED_BY = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 """Includes the signals that batch systems send before the walltime ends."""
 
@@ -63,17 +62,11 @@ class OwnerFile:
         self._silence_s = silence_s
         self._touched_ns = -1
         self._heard_s = now_s
-        self._check_s = now_s
 
     def is_silent(self, now_s: float) -> bool:
-        """Return whether the owner has been silent for too long. Checks the file regularly."""
-        if now_s >= self._check_s:
-            self._check_s = now_s + min(OWNER_CHECK_PERIOD_S, self._silence_s / 4)
-            try:
-                touched_ns = self._path.stat().st_mtime_ns
-            except OSError:  # this is not a sign of life
-                touched_ns = self._touched_ns
-            if touched_ns != self._touched_ns:
+        """Check the file; return whether the owner has been silent for too long."""
+        with contextlib.suppress(OSError):  # this is not a sign of life
+            if (touched_ns := self._path.stat().st_mtime_ns) != self._touched_ns:
                 self._touched_ns, self._heard_s = touched_ns, now_s
         return now_s - self._heard_s > self._silence_s
 
@@ -131,16 +124,16 @@ def serve(
     """
     facts_of(place)  # raises if the cluster was stopped
     if log.exists():
-        _clean_up_after(place)
+        # Remove what the killed controller has left on this host, if it ran here.
+        with contextlib.suppress(ParallelzError, FileNotFoundError):
+            earlier = read_secrets(place.profile_dir, place.cluster_id)
+            remove_runtime_dir(runtime_dir_of(earlier))
         raise ClusterError(
             "the controller was lost when the batch system took its job from a host; started"
             " again, it would not be found: stop this cluster and start a new one"
         )
-    if given is None:
-        runtime_dir = Path(cluster_file.make_socket_dir())
-    else:
-        runtime_dir = runtime_dir_of(given)
-        runtime_dir.mkdir(mode=0o700)
+    runtime_dir = runtime_dir_of(given) if given else Path(cluster_file.unused_socket_dir())
+    runtime_dir.mkdir(mode=0o700)
     try:
         kept = given and _for_this_pod(given)
         secrets = new_secrets(
@@ -171,13 +164,6 @@ def _for_this_pod(given: ClusterSecrets) -> ClusterSecrets:
         return given
     urls = [url.replace("tcp://0.0.0.0:", "tcp://[::]:") for url in given.bind_urls]
     return replace(given, bind_urls=urls)
-
-
-def _clean_up_after(place: Place) -> None:
-    """Remove what a killed controller has left on this host, if it ran here."""
-    with contextlib.suppress(ParallelzError, FileNotFoundError):
-        earlier = read_secrets(place.profile_dir, place.cluster_id)
-        remove_runtime_dir(runtime_dir_of(earlier))
 
 
 def _await_end(controller: LocalController, owner: OwnerFile | None) -> None:

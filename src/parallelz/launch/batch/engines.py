@@ -18,6 +18,7 @@ import time
 from collections import Counter
 from collections.abc import Mapping
 from concurrent.futures import Future
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -31,7 +32,7 @@ from parallelz.launch.batch.environment import (
     private_file,
     write_private,
 )
-from parallelz.launch.batch.job import BatchOptions, JobNeeds, JobPlan, job_script, spread
+from parallelz.launch.batch.job import BatchOptions, JobNeeds, job_script, spread
 from parallelz.launch.batch.queue import UNSEEN, BatchQueue, QueueError
 from parallelz.launch.batch.system import BatchSystem, Job, JobSystem, to_walltime_s
 from parallelz.launch.cluster_file import LaunchedFacts
@@ -42,7 +43,6 @@ from parallelz.launch.launcher import (
     describe_code,
     engine_launcher,
     last_lines,
-    to_options,
 )
 from parallelz.launch.local.engines import keep_previous
 from parallelz.launch.retry_limit import Attempts
@@ -57,6 +57,8 @@ EARLY_S = 60.0  # a job that fails so soon after its submission has done nothing
 CLOCK_MARGIN_S = 5.0  # between our clock and that of a job
 NOT_OURS = "here these ids do not belong to this cluster"
 
+_queue_of = cache(BatchQueue)
+
 
 class BatchJobs(Launcher):
     """The base of launchers whose jobs run on one system, which a subclass names."""
@@ -66,18 +68,22 @@ class BatchJobs(Launcher):
     Options: ClassVar[type[JobNeeds]]
     _config: JobNeeds
 
+    def __init_subclass__(cls) -> None:
+        if "system" in vars(cls):  # all launchers of a system share its queue
+            cls.name, cls.queue = cls.system.name, _queue_of(cls.system)
+
     def __init__(self, place: Place, part: str, launcher_options: Mapping[str, Any]) -> None:
         super().__init__(place, part, launcher_options)
         self._log_dir = self.log.with_suffix("")
         self._variables_file = private_file(place.profile_dir, place.cluster_id, part)
         self._jobs: dict[str, Job] = {}
-        self._planned: list[tuple[JobPlan, str]] = []
+        self._planned: list[str] = []  # the script of each job
         self._unseen: list[str] = []  # jobs that count as ended only because nothing lists them
 
     @classmethod
     def check(cls, launcher_options: Mapping[str, Any]) -> Any:  # noqa: ANN401 - `Options`
         """Return these options as `Options`; raise ClusterError if they are invalid."""
-        options = to_options(cls.Options, launcher_options, cls.system.name)
+        options = super().check(launcher_options)
         for name in ("nodes", "engines_per_pod", "cores"):
             if getattr(options, name, 1) < 1:
                 raise ClusterError(f"the option {name} must be 1 or more")
@@ -121,7 +127,7 @@ class BatchJobs(Launcher):
 
     # -- starting and ending ---------------------------------------------------------------
 
-    def _scripts(self, variables: Path | None = None) -> list[tuple[JobPlan, str]]:
+    def _scripts(self, variables: Path | None = None) -> list[str]:
         """Return the scripts to submit, which read their variables from this file."""
         raise NotImplementedError
 
@@ -148,8 +154,8 @@ class BatchJobs(Launcher):
         self._hand_over(variables)
         job_ids: list[str] = []
         try:
-            for plan, script in self._planned:
-                job_ids.append(self._submit(plan, script))
+            for number, script in enumerate(self._planned, 1):
+                job_ids.append(self._submit(number, script))
         except BaseException as error:
             if job_ids:
                 self._cancel_after(error, job_ids)
@@ -157,9 +163,9 @@ class BatchJobs(Launcher):
         self.log.write_text(f"{self.system.name} jobs: {' '.join(job_ids)}\n")
         self._follow(job_ids)
 
-    def _submit(self, plan: JobPlan, script: str) -> str:
-        (self._log_dir / f"job-{plan.number}").mkdir(parents=True, exist_ok=True)
-        path = self._log_dir / f"job-{plan.number}{self.system.suffix}"
+    def _submit(self, number: int, script: str) -> str:
+        (self._log_dir / f"job-{number}").mkdir(parents=True, exist_ok=True)
+        path = self._log_dir / f"job-{number}{self.system.suffix}"
         with open(path, "wb", opener=settings.open_private) as file:
             file.write(script.encode(errors="surrogateescape"))
         return self.queue.submit(script, str(path))
@@ -190,8 +196,8 @@ class BatchJobs(Launcher):
 
     def to_facts(self) -> LaunchedFacts:
         """Return what another process needs to control the jobs."""
-        facts, jobs = super().to_facts(), {"jobs": " ".join(self._jobs)}
-        return msgspec.structs.replace(facts, launcher=self.system.name, details=jobs)
+        jobs = " ".join(self._jobs)
+        return msgspec.structs.replace(super().to_facts(), details={"jobs": jobs})
 
     @property
     def open_jobs(self) -> list[str]:
@@ -202,7 +208,7 @@ class BatchJobs(Launcher):
         """Update the state of a job."""
         if job.state == "held" and self._jobs[job_id].state != "held":
             logger.warning("! %s", self._why_not_running(job_id, job))
-        if UNSEEN in job.why and not self._terminated:
+        if UNSEEN in job.why and not self.is_stopping:
             self._unseen.append(job_id)
         self._jobs[job_id] = job
         if job.state == "ended" and not self.open_jobs:
@@ -241,10 +247,10 @@ class BatchJobs(Launcher):
         """
         self._cancel_unseen()
         job_ids = self.open_jobs
-        if self._terminated or not job_ids:
+        if self.is_stopping or not job_ids:
             return
         self._check_ids(job_ids)
-        self._terminated = True  # from now on jobs that are not listed have ended
+        self.is_stopping = True  # from now on jobs that are not listed have ended
         try:
             self.queue.cancel(job_ids)
         except QueueError as refusal:
@@ -252,7 +258,7 @@ class BatchJobs(Launcher):
             # query.
             self.queue.hurry()
             if not self.wait(REFUSAL_WAIT_S) and self.open_jobs == job_ids:
-                self._terminated = False
+                self.is_stopping = False
                 raise ClusterError(
                     f"{self.system.name} has not cancelled the jobs {' '.join(job_ids)}:"
                     f" {refusal}"
@@ -329,27 +335,22 @@ class BatchJobs(Launcher):
         return f"{shown}Its output: {log}"
 
 
-class _Slot:
-    """The position of one job in a set, which its replacements inherit."""
+class _Slot(msgspec.Struct):
+    """A job of a set, and the attempts at its position, which its replacement inherits."""
 
-    def __init__(self) -> None:
-        self.attempts = Attempts()
-        self.occupy()
-
-    def occupy(self) -> None:
-        """Assign a job that was just submitted."""
-        self.submitted_s = time.monotonic()
-        self.has_failed = False
-        self.is_lost = False  # its job has ended, and is not replaced yet
-        self.is_counted = False  # `attempts` has counted that
-        self.why_final = ""  # why its job is not replaced
-        self.refusal = ""  # why the last replacement was refused
+    attempts: Attempts = msgspec.field(default_factory=Attempts)
+    submitted_s: float = msgspec.field(default_factory=time.monotonic)
+    has_failed: bool = False
+    is_lost: bool = False  # the job has ended, and is not replaced yet
+    is_counted: bool = False  # `attempts` has counted that
+    why_final: str = ""  # why the job is not replaced
+    refusal: str = ""  # why the last replacement was refused
 
 
 class JobEngines(EngineSet, BatchJobs):
     """A set of engines in jobs; a subclass defines the jobs.
 
-    The process that has submitted the jobs can replace those that end (`Resubmitting`).
+    The process that has submitted the jobs can replace those that end (`resubmit`).
     """
 
     runs_in_jobs = True
@@ -431,7 +432,16 @@ class JobEngines(EngineSet, BatchJobs):
         return True
 
     def resubmit(self, finished_count: int, *, is_last_chance: bool) -> bool:
-        """Replace the jobs that have ended; see `Resubmitting.resubmit`."""
+        """Replace the jobs that have ended; return False if one was refused.
+
+        Parameters
+        ----------
+        finished_count
+            How many tasks the cluster has finished so far.
+        is_last_chance
+            Whether the cluster has no other engines or jobs. Only then does a refusal count,
+            because it costs nothing, and limits on the number of jobs pass.
+        """
         is_accepted = True
         for index, slot in enumerate(self._slots):
             with self._changing:
@@ -459,7 +469,7 @@ class JobEngines(EngineSet, BatchJobs):
             if is_last_chance and self.is_system_up():
                 slot.attempts.note_refusal()
             return False
-        slot.occupy()
+        self._slots[index] = _Slot(slot.attempts)
         logger.warning("= %s; job %s replaces it", loss, list(self._jobs)[index])
         return True
 
@@ -468,7 +478,7 @@ class JobEngines(EngineSet, BatchJobs):
         log = self._job_log(index + 1)
         keep_previous(log)
         try:
-            job_id = self._submit(*self._planned[index])
+            job_id = self._submit(index + 1, self._planned[index])
         except QueueError:
             with contextlib.suppress(FileNotFoundError):  # errors show the end of the log
                 log.with_suffix(".log.previous").replace(log)
@@ -500,7 +510,7 @@ class JobEngines(EngineSet, BatchJobs):
 
     def shortfall(self) -> str:
         """Return which jobs have ended while others run; "": none."""
-        if self._terminated:
+        if self.is_stopping:
             return ""
         with self._changing:
             over = [job_id for job_id, job in self._jobs.items() if job.state == "ended"]
@@ -519,22 +529,11 @@ class BatchEngines(JobEngines):
         """Return the default number of engines: one for each node."""
         return int(cls.check(launcher_options).nodes)
 
-    def _scripts(self, variables: Path | None = None) -> list[tuple[JobPlan, str]]:
+    def _scripts(self, variables: Path | None = None) -> list[str]:
+        script = partial(job_script, self.system, self._config, self.options)
         return [
-            (
-                plan,
-                job_script(
-                    self.system,
-                    self._config,
-                    self.options,
-                    plan,
-                    place=self._place,
-                    set_id=self._set_id,
-                    log_dir=self._log_dir,
-                    variables=variables,
-                ),
-            )
-            for plan in spread(self.n, self._config.nodes)
+            script(n, self._job_log(number), self._place, self._set_id, variables)
+            for number, n in enumerate(spread(self.n, self._config.nodes), 1)
         ]
 
 

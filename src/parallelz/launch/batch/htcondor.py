@@ -12,7 +12,6 @@ from parallelz.errors import ClusterError
 from parallelz.launch.batch.controller import BatchController
 from parallelz.launch.batch.engines import BatchEngines
 from parallelz.launch.batch.environment import PUBLIC_VARIABLES
-from parallelz.launch.batch.queue import BatchQueue
 from parallelz.launch.batch.system import (
     BatchSystem,
     Job,
@@ -80,19 +79,16 @@ class HTCondor(BatchSystem):
             f"getenv = {','.join(PUBLIC_VARIABLES)}",
             "max_retries = 0",
             "transfer_executable = false",  # the shell of this host may not run on another
+            *request.options(memory_mb="request_memory = {}MB"),
         ]
-        if request.memory_mb:
-            lines.append(f"request_memory = {request.memory_mb}MB")
         if request.walltime_s:
             # With allowed_job_duration, HTCondor would hold the job forever.
             ran_s = "time() - JobCurrentStartDate"
             over = f"JobStatus == 2 && {ran_s} > {request.walltime_s}"
             lines.append(f"periodic_remove = {over}")
-        if request.account:
-            lines.append(f"accounting_group = {request.account}")
-        if request.gpus:
-            lines.append(f"request_gpus = {request.gpus}")
-        return lines
+        return lines + request.options(
+            account="accounting_group = {}", gpus="request_gpus = {}"
+        )
 
     def script(self, directives: Sequence[str], body: str) -> str:
         """Return a complete description, with the commands as arguments of a shell."""
@@ -160,11 +156,9 @@ class HTCondorEngines(BatchEngines):
     """Engines as jobs of HTCondor."""
 
     system = HTCondor()
-    queue = BatchQueue(system)
 
 
 class HTCondorController(BatchController):
     """A controller as a job of HTCondor."""
 
     system = HTCondorEngines.system
-    queue = HTCondorEngines.queue

@@ -6,7 +6,7 @@ import re
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Annotated, NamedTuple
+from typing import Annotated, Any
 
 import msgspec
 
@@ -14,11 +14,10 @@ from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.environment import with_variables
 from parallelz.launch.batch.system import BatchSystem, Request, clock, to_walltime_s
-from parallelz.launch.batch.template import fill
+from parallelz.launch.batch.template import fill, template_text
 from parallelz.launch.launcher import Place, engines_command
 from parallelz.options.option import Option
 from parallelz.options.values import to_size
-from parallelz.system.text_files import read_text
 
 OF_SYSTEM = "the site's default"
 _PATH_FIELDS = ("log", "log_dir", "profile_dir")
@@ -110,32 +109,24 @@ class BatchControllerOptions(JobOptions, frozen=True):
     """What the job of a controller asks for."""
 
 
-class JobPlan(NamedTuple):
-    """One job before it is submitted."""
-
-    number: int
-    n: int  # engines
-
-
-def spread(n: int, nodes: int) -> list[JobPlan]:
+def spread(n: int, nodes: int) -> list[int]:
     """Return how many engines each job gets, the first ones one more if it is uneven."""
     count = min(n, nodes)
     each, more = divmod(n, count)
-    return [JobPlan(index + 1, each + (index < more)) for index in range(count)]
+    return [each + 1] * more + [each] * (count - more)
 
 
 def job_script(
     system: BatchSystem,
     options: BatchOptions,
     engine: EngineOptions,
-    plan: JobPlan,
-    *,
+    n: int,
+    log: Path,
     place: Place,
     set_id: str,
-    log_dir: Path,
     variables: Path | None = None,
 ) -> str:
-    """Return the script of one job; for `variables` see `script_of`.
+    """Return the script of a job of `n` engines; for `variables` see `script_of`.
 
     Raises
     ------
@@ -143,10 +134,10 @@ def job_script(
         If the template or one of its values is invalid.
     """
     name = f"parallelz-{place.cluster_id or 'engines'}-{set_id}"
-    request = request_of(system, options, name, log_dir / f"job-{plan.number}.log", plan.n)
+    request = request_of(options, name, log, n)
     # Sites name their GPUs in many ways, so a request by the user replaces ours.
     if options.template or not any(map(_GPU_REQUEST.search, options.directives)):
-        request = request._replace(gpus=engine.gpu_count(plan.n))
+        request = request._replace(gpus=engine.gpu_count(n))
     if not options.template:  # many sites do not bind a job to its cores
         engine = msgspec.structs.replace(engine, core_share=options.cores)
     if options.resubmit_limit and engine.restart:
@@ -156,19 +147,17 @@ def job_script(
         place,
         engine,
         options.python,
-        n=plan.n,
-        log_dir=log_dir / f"job-{plan.number}",
+        n=n,
+        log_dir=log.with_suffix(""),
         leave_signals=system.passes_signals == "all",
         pass_signals=system.passes_signals != "all",
         drain_s=options.drain_s,
         drain_after_s=drain_after_s if drain_after_s > 0 else None,
     )
-    return script_of(system, options, request, command, place, variables, n=plan.n)
+    return script_of(system, options, request, command, place, variables, n=n)
 
 
-def request_of(
-    system: BatchSystem, options: JobOptions, name: str, log: Path, count: int
-) -> Request:
+def request_of(options: JobOptions, name: str, log: Path, count: int) -> Request:
     """Return the resources of a job with `count` engines or controllers.
 
     Raises
@@ -176,7 +165,7 @@ def request_of(
     ClusterError
         If an option is invalid, or would be more than a name in the script.
     """
-    words = {
+    words: dict[str, Any] = {
         option: getattr(options, option, "")
         for option in ("queue", "account", "parallel_environment")
     }
@@ -196,9 +185,7 @@ def request_of(
         options.cores * count,
         to_walltime_s(options.walltime),
         -(-memory // 1_000_000),
-        words["queue"],
-        words["account"],
-        words["parallel_environment"],
+        **words,
     )
 
 
@@ -248,16 +235,6 @@ def script_of(
         "body": body,
     }
     return fill(template_text(options.template), all_fields, data=_PATH_FIELDS)
-
-
-def template_text(given: str) -> str:
-    """Return a template from the text itself or its path; raise ClusterError if unreadable."""
-    if "\n" in given:
-        return given
-    try:
-        return read_text(Path(given).expanduser())
-    except OSError as error:
-        raise ClusterError(f"the job template {given} cannot be read: {error}") from None
 
 
 def _own_walltime_s(options: BatchOptions) -> int:

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 
 from parallelz.launch.batch.controller import BatchController
 from parallelz.launch.batch.engines import BatchEngines
-from parallelz.launch.batch.queue import BatchQueue
 from parallelz.launch.batch.system import BatchSystem, Job, JobState, Request, job_in
 
 _STATES: dict[str, JobState] = {
@@ -52,14 +51,9 @@ class LSF(BatchSystem):
         if request.walltime_s:
             minutes = -(-request.walltime_s // 60)
             lines.append(f"-W {minutes // 60}:{minutes % 60:02}")
-        if request.memory_mb:
-            lines.append(f"-M {request.memory_mb}MB")
-        if request.queue:
-            lines.append(f"-q {request.queue}")
-        if request.account:
-            lines.append(f"-P {request.account}")
-        if request.gpus:
-            lines.append(f'-gpu "num={request.gpus}"')
+        lines += request.options(
+            memory_mb="-M {}MB", queue="-q {}", account="-P {}", gpus='-gpu "num={}"'
+        )
         return [f"#BSUB {line}" for line in lines]
 
     def status_command(self, job_ids: Sequence[str], user: str) -> list[str]:
@@ -87,11 +81,9 @@ class LSFEngines(BatchEngines):
     """Engines as jobs of LSF."""
 
     system = LSF()
-    queue = BatchQueue(system)
 
 
 class LSFController(BatchController):
     """A controller as a job of LSF."""
 
     system = LSFEngines.system
-    queue = LSFEngines.queue

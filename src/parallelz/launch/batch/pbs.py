@@ -7,7 +7,6 @@ from collections.abc import Mapping, Sequence
 
 from parallelz.launch.batch.controller import BatchController
 from parallelz.launch.batch.engines import BatchEngines
-from parallelz.launch.batch.queue import BatchQueue
 from parallelz.launch.batch.system import (
     BatchSystem,
     Job,
@@ -44,25 +43,13 @@ class PBS(BatchSystem):
 
     def directives(self, request: Request) -> list[str]:
         """Return the lines of a script that request resources."""
-        chunk = f"select=1:ncpus={request.cores}"
-        if request.memory_mb:
-            chunk += f":mem={request.memory_mb}mb"
-        if request.gpus:
-            chunk += f":ngpus={request.gpus}"
-        lines = [
-            f"-N {request.name[:15]}",
-            "-V",
-            "-j oe",
-            f"-o {self.quoted(request.log)}",
-            "-r n",
-        ]
-        lines.append(f"-l {chunk}")
+        chunk = request.options(cores="ncpus={}", memory_mb="mem={}mb", gpus="ngpus={}")
+        log = self.quoted(request.log)
+        lines = [f"-N {request.name[:15]}", "-V", "-j oe", f"-o {log}", "-r n"]
+        lines.append(f"-l select=1:{':'.join(chunk)}")
         if request.walltime_s:
             lines.append(f"-l walltime={clock(request.walltime_s)}")
-        if request.queue:
-            lines.append(f"-q {request.queue}")
-        if request.account:
-            lines.append(f"-A {request.account}")
+        lines += request.options(queue="-q {}", account="-A {}")
         return [f"#PBS {line}" for line in lines]
 
     def advice(self, refusal: str) -> str:
@@ -84,8 +71,7 @@ class PBS(BatchSystem):
             raise ValueError(f"not what qstat prints: {blocks[0][:200]!r}")
         for block in blocks[1:]:
             job_id, _, rest = block.partition("\n")
-            facts = attributes(rest)
-            found[job_id.strip()] = _job(facts)
+            found[job_id.strip()] = _job(attributes(rest))
         return found
 
     def end(self, output: str) -> Job | None:
@@ -112,11 +98,9 @@ class PBSEngines(BatchEngines):
     """Engines as jobs of PBS."""
 
     system = PBS()
-    queue = BatchQueue(system)
 
 
 class PBSController(BatchController):
     """A controller as a job of PBS."""
 
     system = PBSEngines.system
-    queue = PBSEngines.queue

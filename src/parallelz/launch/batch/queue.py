@@ -50,19 +50,14 @@ class QueueError(ClusterError):
 class JobHolder(Protocol):
     """A launcher that must know the states of its jobs."""
 
+    is_stopping: bool  # the jobs were cancelled
+
     @property
     def open_jobs(self) -> Sequence[str]:
         """Ids of the jobs that have not ended, as far as known."""
-        ...
-
-    @property
-    def is_stopping(self) -> bool:
-        """Whether the jobs were cancelled."""
-        ...
 
     def take(self, job_id: str, job: Job) -> None:
         """Store the current state of a job."""
-        ...
 
 
 class BatchQueue:
@@ -73,7 +68,7 @@ class BatchQueue:
         self._holders: list[JobHolder] = []
         self._seen_s: dict[str, float] = {}  # when a job was last listed, or first missed
         self._failure_count = 0  # failed queries since the last answer
-        self._last_error = ""
+        self.last_error = ""  # why the last query failed, if it did
         self._period_s = PERIOD_FIRST_S
         self._submitted_s = 0.0
         self._changed = threading.Condition()  # guards the attributes above
@@ -84,17 +79,13 @@ class BatchQueue:
         """Whether so many queries have failed that nothing is submitted."""
         return self._failure_count >= FAILURES_MAX
 
-    @property
-    def last_error(self) -> str:
-        """Why the last query failed, or "" if it did not."""
-        return self._last_error
-
     def run(
         self,
         command: Sequence[str],
         *,
         script: str | None = None,
         environment: Mapping[str, str] | None = None,
+        is_harmless: Callable[[str], bool] = lambda errors: False,
     ) -> str:
         """Run a command and return its output.
 
@@ -103,10 +94,11 @@ class BatchQueue:
         Raises
         ------
         QueueError
-            If the command does not exist, fails, or takes too long.
+            If the command does not exist, takes too long, or fails and its errors are not
+            harmless.
         """
         done = self._done(command, script, environment)
-        if done.returncode:
+        if done.returncode and not is_harmless(done.stderr):
             said = (done.stderr or done.stdout).strip() or "it printed nothing"
             raise QueueError(f"{command[0]} failed with exit code {done.returncode}: {said}")
         return done.stdout
@@ -175,20 +167,18 @@ class BatchQueue:
                 raise
         return subprocess.CompletedProcess(command, process.returncode, output, errors)
 
-    def _failed(self, text: str) -> None:
+    def _note_answer(self, error: str) -> None:
+        """Record why a query has failed; "": it has not."""
         with self._changed:
-            self._failure_count += 1
-            self._last_error = text
-            if self._failure_count == FAILURES_MAX:
+            name, was_open = self.system.name, self.is_open
+            self._failure_count = self._failure_count + 1 if error else 0
+            self.last_error = error
+            if self.is_open and not was_open:
                 logger.warning(
-                    "! %s does not answer, so no jobs are submitted: %s", self.system.name, text
+                    "! %s does not answer, so no jobs are submitted: %s", name, error
                 )
-
-    def _succeeded(self) -> None:
-        with self._changed:
-            if self.is_open:
-                logger.warning("= %s answers again", self.system.name)
-            self._failure_count, self._last_error = 0, ""
+            elif was_open and not self.is_open:
+                logger.warning("= %s answers again", name)
 
     def submit(self, script: str, path: str) -> str:
         """Submit a job; return its id. `path` is a file with the same script.
@@ -199,7 +189,7 @@ class BatchQueue:
             If the system refuses the job, or recent queries have failed.
         """
         if self.is_open:
-            raise QueueError(f"{self.system.name} does not answer: {self._last_error}")
+            raise QueueError(f"{self.system.name} does not answer: {self.last_error}")
         with self._changed:  # also prevents submissions by other threads
             pause_s = self._submitted_s + SUBMIT_PERIOD_S - time.monotonic()
             if pause_s > 0:
@@ -276,9 +266,9 @@ class BatchQueue:
             try:
                 states = self._states(job_ids)
             except QueueError as error:  # reported on request
-                self._failed(str(error))
+                self._note_answer(str(error))
                 continue
-            self._succeeded()
+            self._note_answer("")
             for holder in holders:
                 self._report_states(holder, states)
 
@@ -336,19 +326,12 @@ class BatchQueue:
     def _states(self, job_ids: Sequence[str]) -> dict[str, Job]:
         found: dict[str, Job] = {}
         for group in self.system.by_server(job_ids):
-            listed = self._listed(group)
+            command = self.system.status_command(group, _user())
+            output = self.run(command, is_harmless=self.system.knows_none)
+            listed = _read(command, output, self.system.states)
             keys = {job_id: self.system.listed_id(job_id) for job_id in group}
             found |= {job_id: listed[key] for job_id, key in keys.items() if key in listed}
         return found
-
-    def _listed(self, job_ids: Sequence[str]) -> dict[str, Job]:
-        command = self.system.status_command(job_ids, _user())
-        done = self._done(command)
-        knows_none = done.returncode and self.system.knows_none(done.stderr)
-        if done.returncode and not knows_none:
-            said = (done.stderr or done.stdout).strip()
-            raise QueueError(f"{command[0]} failed with exit code {done.returncode}: {said}")
-        return _read(command, done.stdout, self.system.states)
 
     def _unlisted_job(self, job_id: str, *, is_over: bool) -> Job | None:
         """Return the state of a job that is not listed, or None if it may still run."""

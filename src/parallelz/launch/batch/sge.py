@@ -9,7 +9,6 @@ from typing import Annotated
 from parallelz.launch.batch.controller import BatchController
 from parallelz.launch.batch.engines import BatchEngines
 from parallelz.launch.batch.job import BatchControllerOptions, BatchOptions
-from parallelz.launch.batch.queue import BatchQueue
 from parallelz.launch.batch.system import BatchSystem, Job, JobState, Request, clock
 from parallelz.options.option import Option
 
@@ -52,12 +51,7 @@ class SGE(BatchSystem):
             lines.append(f"-l h_rt={clock(request.walltime_s)}")
         if request.memory_mb:  # which it counts for each slot
             lines.append(f"-l h_vmem={-(-request.memory_mb // request.cores)}M")
-        if request.queue:
-            lines.append(f"-q {request.queue}")
-        if request.account:
-            lines.append(f"-P {request.account}")
-        if request.gpus:
-            lines.append(f"-l gpu={request.gpus}")
+        lines += request.options(queue="-q {}", account="-P {}", gpus="-l gpu={}")
         return [f"#$ {line}" for line in lines]
 
     def advice(self, refusal: str) -> str:
@@ -115,7 +109,6 @@ class SGEEngines(BatchEngines):
     """Engines as jobs of Grid Engine."""
 
     system = SGE()
-    queue = BatchQueue(system)
     Options = SGEOptions
 
 
@@ -123,5 +116,4 @@ class SGEController(BatchController):
     """A controller as a job of Grid Engine."""
 
     system = SGEEngines.system
-    queue = SGEEngines.queue
     Options = SGEControllerOptions

@@ -8,7 +8,6 @@ from collections.abc import Sequence
 
 from parallelz.launch.batch.controller import BatchController
 from parallelz.launch.batch.engines import BatchEngines
-from parallelz.launch.batch.queue import BatchQueue
 from parallelz.launch.batch.system import BatchSystem, Job, JobState, Request, clock, job_in
 
 # States of jobs that Slurm ended, with SIGTERM or before their start.
@@ -81,14 +80,8 @@ class Slurm(BatchSystem):
         ]
         if request.walltime_s:
             lines.append(f"--time={clock(request.walltime_s)}")
-        if request.memory_mb:
-            lines.append(f"--mem={request.memory_mb}M")
-        if request.queue:
-            lines.append(f"--partition={request.queue}")
-        if request.account:
-            lines.append(f"--account={request.account}")
-        if request.gpus:
-            lines.append(f"--gres=gpu:{request.gpus}")
+        lines += request.options(memory_mb="--mem={}M", queue="--partition={}")
+        lines += request.options(account="--account={}", gpus="--gres=gpu:{}")
         return [f"#SBATCH {line}" for line in lines]
 
     def overriding_variables(self, script: str) -> set[str]:
@@ -213,11 +206,9 @@ class SlurmEngines(BatchEngines):
     """Engines as jobs of Slurm."""
 
     system = Slurm()
-    queue = BatchQueue(system)
 
 
 class SlurmController(BatchController):
     """A controller as a job of Slurm."""
 
     system = SlurmEngines.system
-    queue = SlurmEngines.queue

@@ -41,6 +41,11 @@ class Request(NamedTuple):
     parallel_environment: str = ""  # only for Grid Engine
     gpus: int = 0
 
+    def options(self, **patterns: str) -> list[str]:
+        """Return the pattern of each field that is set, with its value in place of ``{}``."""
+        values = self._asdict()
+        return [text.format(values[name]) for name, text in patterns.items() if values[name]]
+
 
 class JobSystem(ABC):
     """One system that runs jobs. Commands are lists of arguments."""

@@ -1,13 +1,15 @@
-"""Fills in the fields of templates for batch jobs, such as ``${n}``. Does no I/O."""
+"""Reads templates for batch jobs, and fills in their fields, such as ``${n}``."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping
+from pathlib import Path
 
 from parallelz.errors import ClusterError
 from parallelz.former_names import advice_on
 from parallelz.options.values import nearest
+from parallelz.system.text_files import read_text
 
 _FIELD = re.compile(
     r"""
@@ -20,6 +22,16 @@ _FIELD = re.compile(
 _SUM = re.compile(r"\s*([A-Za-z_]\w*)\s*(?:([*/+-])\s*(\d+)\s*)?")
 _CODE_IN_QUOTES = re.compile(r'[$`"\\\x00-\x1f]')
 _CODE = re.compile(rf"{_CODE_IN_QUOTES.pattern}|[';&|<>]")
+
+
+def template_text(given: str) -> str:
+    """Return a template from the text itself or its path; raise ClusterError if unreadable."""
+    if "\n" in given:
+        return given
+    try:
+        return read_text(Path(given).expanduser())
+    except OSError as error:
+        raise ClusterError(f"the job template {given} cannot be read: {error}") from None
 
 
 def fill(template: str, fields: Mapping[str, str | int], *, data: Collection[str] = ()) -> str:
@@ -81,12 +93,6 @@ def _computed(text: str, fields: Mapping[str, str | int]) -> str:
         return str(value)
     if not isinstance(value, int) or (operator == "/" and number == 0):
         raise ClusterError(f"the template of the job cannot compute ${{{text}}}")
-    match operator:
-        case "*":
-            return str(value * number)
-        case "/":
-            return str(-(-value // number))
-        case "+":
-            return str(value + number)
-        case _:
-            return str(value - number)
+    if operator == "/":
+        return str(-(-value // number))
+    return str({"*": value * number, "+": value + number, "-": value - number}[operator])

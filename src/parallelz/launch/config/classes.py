@@ -78,16 +78,14 @@ def _trait(field: OptionField) -> AnyTrait:
     # If an option accepts several items, a string on a command line is one item.
     many = [kind for kind in kinds if typing.get_origin(kind) in _MANY]
     traits = [_one(kind) for kind in many or kinds if kind in _SIMPLE or kind in many]
-    default = field.written_default
-    trait: AnyTrait
-    if len(traits) == 1:
-        trait = traits[0](default_value=default, allow_none=may_be_none, help=field.sentence)
-    else:
+    make: Callable[..., AnyTrait] = traits[0]
+    if len(traits) > 1:
         # Strings come last, so that a numeric string becomes a number.
-        alternatives = [make() for make in sorted(traits, key=lambda make: make is Unicode)]
-        trait = Union(
-            alternatives, default_value=default, allow_none=may_be_none, help=field.sentence
-        )
+        traits.sort(key=lambda each: each is Unicode)
+        make = functools.partial(Union, [each() for each in traits])
+    trait = make(
+        default_value=field.written_default, allow_none=may_be_none, help=field.sentence
+    )
     return trait.tag(config=True)
 
 

@@ -29,16 +29,6 @@ _TRAIT = re.compile(
 )
 
 
-def config_files(profile_dir: Path, commands: Sequence[Command]) -> list[tuple[Path, Command]]:
-    """Return the existing files of these commands, in the order in which they are read."""
-    return [
-        (path, command)
-        for command in commands
-        for ending in ENDINGS
-        if (path := config_file(profile_dir, command).with_suffix(ending)).exists()
-    ]
-
-
 def read_configuration(
     profile_dir: Path | None,
     commands: Sequence[Command] = COMMANDS,
@@ -70,7 +60,13 @@ def read_configuration(
     MisusedOption
         If `given` or `settings` contain an unknown option or an invalid value.
     """
-    files = [] if profile_dir is None else config_files(profile_dir, commands)
+    files = [
+        (path, command)
+        for command in commands
+        for ending in ENDINGS
+        if profile_dir is not None
+        if (path := config_file(profile_dir, command).with_suffix(ending)).exists()
+    ]
     files += [(path, commands[-1]) for path in more_files]
     if not (files or given or settings):
         return {}

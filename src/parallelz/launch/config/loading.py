@@ -118,30 +118,21 @@ def _refuse_given(section: str, option: str, what: str) -> None:
 def _find(section: str, option: str, command: Command, complain: Complain) -> object:
     """Return the trait of an option. If it does not exist, complain and return None."""
     classes = classes_of(command)
-    today = _instead(current_name(section, option), command)
-    if section not in classes:
-        elsewhere = "" if command == "ipclusterz" else _elsewhere(section, command)
-        hint = today or elsewhere or nearest(section, classes)
-        complain(section, option, f"there is no section {section!r}; {hint}")
-        return None
-    traits = classes[section].class_traits(config=True)
-    if option not in traits:
-        hint = today or nearest(option, sorted(traits))
-        complain(section, option, f"section {section} has no option {option!r}; {hint}")
-        return None
-    return traits[option]
-
-
-def _instead(name: str, command: Command) -> str:
-    if not name or name.partition(".")[0] in classes_of(command):
-        return name and f"use {name} instead"
-    return f"use {name} instead, in ipclusterz_config.py"
-
-
-def _elsewhere(section: str, command: Command) -> str:
-    if section not in classes_of("ipclusterz"):
-        return ""
-    return f"{command} does not know it, but ipclusterz does"
+    traits = classes[section].class_traits(config=True) if section in classes else {}
+    if option in traits:
+        return traits[option]
+    if section in classes:
+        what = f"section {section} has no option {option!r}"
+        hint = nearest(option, sorted(traits))
+    else:
+        what, hint = f"there is no section {section!r}", nearest(section, classes)
+        if section in classes_of("ipclusterz"):
+            hint = f"{command} does not know it, but ipclusterz does"
+    if today := current_name(section, option):
+        where = "" if today.partition(".")[0] in classes else ", in ipclusterz_config.py"
+        hint = f"use {today} instead{where}"
+    complain(section, option, f"{what}; {hint}")
+    return None
 
 
 def _values(
@@ -161,38 +152,23 @@ def _values(
                 )
             unknown(section, "", what)
             continue
-        known = Config()
         for option, value in options.items():
             if _find(section, option, command, unknown) is not None:
-                known[option] = value
-        if not known:
-            continue
-        found[section] = _converted(section, known, command, refuse)
+                try:
+                    values = found.setdefault(section, {})
+                    values[option] = _converted(section, option, value, command)
+                except ClusterError as error:
+                    refuse(section, option, str(error))
     return found
 
 
-def _converted(
-    section: str, known: Config, command: Command, refuse: Complain
-) -> dict[str, Any]:
-    section_class = classes_of(command)[section]
-    values: dict[str, Any] = {}
-    for option, value in known.items():
-        try:
-            # One at a time, so that an error names this option.
-            configured = section_class(config=Config({section: {option: value}}))
-        except (TraitError, ValueError) as error:
-            refuse(section, option, _brief(error, value))
-            continue
-        try:
-            values[option] = _value(section, option, getattr(configured, option), command)
-        except ClusterError as error:
-            refuse(section, option, str(error))
-    return values
-
-
-def _value(section: str, option: str, given: object, command: Command) -> object:
+def _converted(section: str, option: str, value: object, command: Command) -> object:
     """Convert the value of an option; raise ClusterError if it is invalid."""
-    struct = sections_of(command)[section]
+    try:
+        configured = classes_of(command)[section](config=Config({section: {option: value}}))
+    except (TraitError, ValueError) as error:
+        raise ClusterError(_brief(error, value)) from error
+    struct, given = sections_of(command)[section], getattr(configured, option)
     if section in launcher_sections():
         to_options(struct, {option: given}, launcher_sections()[section][0])
     return options_of(struct)[option].to_value(given)

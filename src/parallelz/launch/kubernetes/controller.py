@@ -13,7 +13,6 @@ import contextlib
 import json
 import os
 import secrets as randomness
-import socket
 import time
 from pathlib import Path
 from typing import ClassVar, Self
@@ -23,8 +22,7 @@ from msgspec.structs import replace
 
 from parallelz import settings
 from parallelz.launch.batch import controller as batch_controller
-from parallelz.launch.batch.controller import PROBE_TIMEOUT_S, ControllerInJob
-from parallelz.launch.batch.job import JobPlan
+from parallelz.launch.batch.controller import ControllerInJob, answers
 from parallelz.launch.batch.queue import QueueError
 from parallelz.launch.cluster_file import LaunchedFacts
 from parallelz.launch.kubernetes.engines import IN_POD_VARIABLE, KubernetesJob
@@ -78,7 +76,7 @@ class KubernetesController(KubernetesJob, ControllerInJob):
                 controller._forward(url)
         return controller
 
-    def _scripts(self, variables: Path | None = None) -> list[tuple[JobPlan, str]]:
+    def _scripts(self, variables: Path | None = None) -> list[str]:
         is_owned = self._place.parent_pid is not None
         manifest = controller_manifest(
             self._config,
@@ -87,7 +85,7 @@ class KubernetesController(KubernetesJob, ControllerInJob):
             name=self._name,
             owner_silence_s=batch_controller.OWNER_SILENCE_S if is_owned else None,
         )
-        return [(JobPlan(1, 1), manifest)]
+        return [manifest]
 
     def _files(self) -> dict[str, str]:
         facts = settings.cluster_file(self._place.profile_dir, self._place.cluster_id)
@@ -151,13 +149,3 @@ class KubernetesController(KubernetesJob, ControllerInJob):
     def _why_not_ready(self, info: ConnectionInfo | None, timeout_s: float) -> str:
         said = last_lines(self._forwarding_log)
         return "\n".join(filter(None, (super()._why_not_ready(info, timeout_s), said)))
-
-
-def answers(url: str) -> bool:
-    """Return whether a controller answers at this address, also through a forwarded port."""
-    address = Listening.of(url)
-    try:
-        with socket.create_connection(address, PROBE_TIMEOUT_S) as probe:
-            return probe.recv(1) != b""  # libzmq speaks first
-    except OSError:
-        return False

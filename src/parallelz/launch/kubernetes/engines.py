@@ -26,7 +26,6 @@ import msgspec
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.engines import BatchJobs, JobEngines, describe_job_end
 from parallelz.launch.batch.environment import exporting
-from parallelz.launch.batch.job import JobPlan
 from parallelz.launch.batch.queue import BatchQueue, QueueError
 from parallelz.launch.batch.system import Job
 from parallelz.launch.kubernetes.kubectl import Kubernetes
@@ -57,7 +56,6 @@ class KubernetesJob(BatchJobs):
     """One Job of Kubernetes with its Secret; a subclass defines what runs in the pods."""
 
     system: Kubernetes = Kubernetes()
-    queue = BatchQueue(system)
     Options: ClassVar[type[PodOptions]]
     _config: PodOptions
     _name = ""  # of the Job and the Secret
@@ -103,7 +101,7 @@ class KubernetesJob(BatchJobs):
             uid = self._kubectl("get", "job", self._name, "--output=jsonpath={.metadata.uid}")
             self._patch_secret(owned_by_job(self._name, uid))
         except BaseException:
-            self._terminated = True
+            self.is_stopping = True
             with contextlib.suppress(QueueError):  # the first error says more
                 self.queue.run([*self.system.delete, "job,secret", self._name])
             raise
@@ -151,8 +149,8 @@ class KubernetesJob(BatchJobs):
     def terminate(self) -> None:
         """Delete the Job, without waiting. Asking again has no further effect."""
         super().terminate()
-        if self.state == "after" and not self._terminated:
-            self._terminated = True
+        if self.state == "after" and not self.is_stopping:
+            self.is_stopping = True
             with contextlib.suppress(QueueError):  # otherwise Kubernetes does so in an hour
                 self.queue.run([*self.system.cancel, self._name])
 
@@ -160,7 +158,7 @@ class KubernetesJob(BatchJobs):
 
     def take(self, job_id: str, job: Job) -> None:
         """Store the current state of the Job, and what its pods printed if some have failed."""
-        is_news = job != self._jobs[job_id] and not self._terminated
+        is_news = job != self._jobs[job_id] and not self.is_stopping
         if is_news and (job.state == "ended" or job.why):
             self._fetch_log()
         super().take(job_id, job)
@@ -209,11 +207,11 @@ class KubernetesEngines(KubernetesJob, JobEngines):
         """Return the default number of engines: one pod."""
         return int(cls.check(launcher_options).engines_per_pod)
 
-    def _scripts(self, variables: Path | None = None) -> list[tuple[JobPlan, str]]:
+    def _scripts(self, variables: Path | None = None) -> list[str]:
         manifest = engines_manifest(
             self._config, self.options, self.n, name=self._name, now_s=time.time()
         )
-        return [(JobPlan(1, self.n), manifest)]
+        return [manifest]
 
     def _submit_successor(self, index: int) -> None:
         """Create another Job and Secret, and delete the old ones."""
@@ -222,7 +220,7 @@ class KubernetesEngines(KubernetesJob, JobEngines):
         try:
             self.start()
         except ClusterError:
-            self._terminated = False
+            self.is_stopping = False
             if name in self._jobs:  # otherwise the new Job was created, and is being deleted
                 self._name, self._ended = name, ended
                 raise
@@ -255,7 +253,7 @@ class KubernetesEngines(KubernetesJob, JobEngines):
             f"kubernetes job {job_id} has {_with_failures(job.why, self._failures())}."
             f" {self._log_tail(job_id)}"
             for job_id, job in self._jobs.items()
-            if job.state != "ended" and job.why and not self._terminated
+            if job.state != "ended" and job.why and not self.is_stopping
         )
 
 

@@ -9,16 +9,16 @@ import json
 import re
 import shlex
 from collections.abc import Mapping
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any
 
 import msgspec
 
 from parallelz import settings
 from parallelz.controller.options import ControllerOptions, controller_command
 from parallelz.engine.options import EngineOptions
-from parallelz.launch.batch.job import DrainPeriod, JobNeeds, ResubmitLimit, template_text
+from parallelz.launch.batch.job import DrainPeriod, JobNeeds, ResubmitLimit, spread
 from parallelz.launch.batch.system import to_walltime_s
-from parallelz.launch.batch.template import fill
+from parallelz.launch.batch.template import fill, template_text
 from parallelz.launch.launcher import Place
 from parallelz.options.option import Option, as_arguments
 from parallelz.options.values import to_size
@@ -126,30 +126,11 @@ class KubernetesControllerOptions(PodOptions, frozen=True):
     """What the pod of a controller asks for."""
 
 
-class Pods(NamedTuple):
-    """How the engines of a set are spread over pods: the first ones may have one more."""
-
-    pod_count: int
-    engines_each: int
-    larger_count: int
-
-    @classmethod
-    def for_engines(cls, n: int, per_pod: int) -> Pods:
-        """Return as many pods as `n` engines need."""
-        pod_count = -(-n // per_pod)
-        return cls(pod_count, *divmod(n, pod_count))
-
-    @property
-    def engines_max(self) -> int:
-        """The number of engines in the largest pod."""
-        return self.engines_each + bool(self.larger_count)
-
-    @property
-    def engines_expression(self) -> str:
-        """The number of engines in a pod, for its shell, which knows the index of the pod."""
-        if not self.larger_count:
-            return str(self.engines_each)
-        return f'"$(({self.engines_each}+(JOB_COMPLETION_INDEX<{self.larger_count})))"'
+def engines_expression(counts: list[int]) -> str:
+    """Return the number of engines in a pod, for its shell, which knows the pod's index."""
+    if counts[0] == counts[-1]:
+        return str(counts[0])
+    return f'"$(({counts[-1]}+(JOB_COMPLETION_INDEX<{counts.count(counts[0])})))"'
 
 
 def job_name(words: str, suffix: str) -> str:
@@ -168,30 +149,30 @@ def engines_manifest(
     ClusterError
         If the template or one of its values is invalid.
     """
-    pods = Pods.for_engines(n, options.engines_per_pod)
+    counts = spread(n, -(-n // options.engines_per_pod))  # by pod, the largest first
     if options.memory and not engine.memory_limit:
         # At its own limit, Kubernetes kills all processes of the pod.
         limit = int(to_size(options.memory) * MEMORY_LIMIT_SHARE)
         engine = msgspec.structs.replace(engine, memory_limit=limit)
     command = [options.python, "-m", "parallelz.engine.process", "--pass-signals"]
     command += ["--controller-wait-s", str(options.controller_wait_s), *as_arguments(engine)]
-    words = [shlex.join(command), "-n", pods.engines_expression, '--file="$file"']
+    words = [shlex.join(command), "-n", engines_expression(counts), '--file="$file"']
     walltime_s = to_walltime_s(options.walltime)
     if walltime_s > options.drain_s:
         # The walltime begins with the Job, and a pod may start later.
         drain_s = int(now_s) + walltime_s - options.drain_s
         words.append(f'--drain-after-s="$(({drain_s}-$(date +%s)))"')
-    gpu_count = max(options.gpus * pods.engines_max, engine.gpu_count(pods.engines_max))
+    gpu_count = max(options.gpus * counts[0], engine.gpu_count(counts[0]))
     gpus = {"nvidia.com/gpu": gpu_count} if gpu_count else {}
     fields: dict[str, str | int] = {
-        "pods": pods.pod_count,
+        "pods": len(counts),
         "n": n,
         "retries": 1_000_000 if engine.restart else 0,
         "if_moved": "Ignore",
         "annotations": "{}",
         "grace_s": int(engine.stop_grace_s) + END_MARGIN_S,
         "probe": "null",
-        "resources": _resources(options, pods.engines_max, gpus),
+        "resources": _resources(options, counts[0], gpus),
     }
     return _filled(options, name, [_private_copy(CONNECTION)], " ".join(words), fields)
 

@@ -83,8 +83,8 @@ class LocalProcess(Launcher):
         """Ask it to exit, without waiting. Calling this again does nothing."""
         with self._may_start:  # a replacement either exists by now, or never will
             self._is_unwanted.set()
-            if not self._terminated:
-                self._terminated = True
+            if not self.is_stopping:
+                self.is_stopping = True
                 self.signal(signal.SIGTERM)
 
     def stop(self, grace_s: float = settings.STOP_GRACE_S) -> None:
@@ -93,7 +93,9 @@ class LocalProcess(Launcher):
             return
         self.terminate()
         if not self.wait(grace_s):
-            self._kill_group()
+            # Already gone, or (macOS) only zombies are left.
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.killpg(self.pid, signal.SIGKILL)
             self.signal(signal.SIGKILL)  # in case it leads no group, like a command of a shell
             self.wait()
 
@@ -194,10 +196,8 @@ class LocalProcess(Launcher):
         how
             This one has ended.
         """
-        backoff, before = (
-            Backoff(RETRY_PAUSE_MIN_S, RETRY_PAUSE_MAX_S),
-            (self.pid, self._started),
-        )
+        backoff = Backoff(RETRY_PAUSE_MIN_S, RETRY_PAUSE_MAX_S)
+        before = self.pid, self._started
         heading = f"= {self._name} {how}; {ANOTHER_BEGINS}\n"
         while True:
             is_started = False
@@ -208,11 +208,9 @@ class LocalProcess(Launcher):
             except (ClusterError, OSError) as error:
                 trouble = error.__cause__ if isinstance(error, ClusterError) else error
                 if not isinstance(trouble, OSError) or isinstance(trouble, FileNotFoundError):
-                    return (
-                        False  # another process has stopped the cluster and removed its files
-                    )
+                    return False  # another process has stopped the cluster
                 if is_started:  # it is not recorded, so no command could stop it
-                    self._kill_session()
+                    _kill(_session_of(self.pid))
                     self._wait_for_exit()
                     self.pid, self._started = before
                 logger.warning(
@@ -225,17 +223,6 @@ class LocalProcess(Launcher):
                 return is_started
             if self._is_unwanted.wait(backoff.after()):
                 return False
-
-    def _kill_group(self) -> None:
-        # Already gone, or (macOS) only zombies are left.
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.killpg(self.pid, signal.SIGKILL)
-
-    def _kill_session(self) -> None:
-        """Kill all its descendants, in any process group, unless they left the session."""
-        for pid in _session_pids(self.pid):
-            with contextlib.suppress(ProcessLookupError, PermissionError):
-                os.kill(pid, signal.SIGKILL)
 
 
 class LocalEngines(EngineSet, LocalProcess):
@@ -283,8 +270,7 @@ class LocalEngines(EngineSet, LocalProcess):
         if self._is_unwanted.wait(self._pauses.after(lasted_s)):
             return False
         with contextlib.suppress(OSError):  # no more files can be opened
-            orphans = {pid: process_started(pid) for pid in _session_pids(self.pid)}
-            timer = threading.Timer(self.linger_s, _kill, [orphans])
+            timer = threading.Timer(self.linger_s, _kill, [_session_of(self.pid)])
             timer.daemon = True
             timer.start()
             self._leftovers.append(timer)
@@ -299,6 +285,12 @@ class LocalEngines(EngineSet, LocalProcess):
         self._open(self._command(str(self.log.with_suffix(""))), heading=heading)
         facts.engine_sets[self._set_id] = self.to_facts()
         return True
+
+    def _output(self) -> str:
+        """Return what the latest process has printed."""
+        with contextlib.suppress(OSError):
+            return self.log.read_text(errors="replace").rpartition(ANOTHER_BEGINS)[2]
+        return ""
 
     def _kill_leftovers(self) -> None:
         timers, self._leftovers = self._leftovers, []
@@ -319,18 +311,20 @@ class LocalEngines(EngineSet, LocalProcess):
         """Send a signal to each engine, or to the supervisor if it would terminate them."""
         if signum in (signal.SIGTERM, signal.SIGKILL):
             super().signal(signum)
-            return
-        if self.state == "running":
-            for pid in _children(self.pid):
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(pid, signum)
+        elif self.state == "running":
+            import psutil
+
+            with contextlib.suppress(psutil.NoSuchProcess):
+                for child in psutil.Process(self.pid).children():
+                    with contextlib.suppress(ProcessLookupError):
+                        os.kill(child.pid, signum)
 
     def stop(self, grace_s: float = settings.STOP_GRACE_S) -> None:
         """Ask the supervisor to stop its engines and wait; then kill what is left."""
         was_running = self.state == "running"
         super().stop(grace_s)
         if was_running:
-            self._kill_session()  # an engine that its supervisor could not end
+            _kill(_session_of(self.pid))  # an engine that its supervisor could not end
         self._kill_leftovers()
 
 
@@ -363,15 +357,6 @@ def _wait_for_non_child(pid: int, started: str) -> int:
     return 0
 
 
-def _children(pid: int) -> list[int]:
-    import psutil
-
-    try:
-        return [child.pid for child in psutil.Process(pid).children()]
-    except psutil.NoSuchProcess:
-        return []
-
-
 def _kill(started: Mapping[int, str]) -> None:
     for pid, when in started.items():
         if is_alive(pid, when):
@@ -379,19 +364,19 @@ def _kill(started: Mapping[int, str]) -> None:
                 os.kill(pid, signal.SIGKILL)
 
 
-def _session_pids(session_id: int) -> list[int]:
-    """Return the processes of a session, whose id is the pid of its leader."""
+def _session_of(leader: int) -> dict[int, str]:
+    """Return when the processes of a session started, by pid, in any process group."""
     if sys.platform == "linux":
         pids = [int(name) for name in os.listdir("/proc") if name.isdecimal()]
     else:
         import psutil
 
         pids = psutil.pids()
-    found: list[int] = []
+    found = {}
     for pid in pids:
         with contextlib.suppress(ProcessLookupError, PermissionError):
-            if os.getsid(pid) == session_id:
-                found.append(pid)
+            if os.getsid(pid) == leader:
+                found[pid] = process_started(pid)
     return found
 
 

@@ -14,7 +14,7 @@ import msgspec
 
 from parallelz.errors import ClusterError
 from parallelz.protocol.envelope import DECODE_ERRORS, Envelope, pack
-from parallelz.protocol.messages import Goodbye, Hello, Message, Refused, StopEngine
+from parallelz.protocol.messages import Goodbye, Hello, Refused, StopEngine
 from parallelz.transport.host_router import open_router
 from parallelz.transport.security import ClusterSecrets
 from parallelz.transport.sockets import Waker
@@ -81,13 +81,9 @@ class Tombstone:
         except DECODE_ERRORS:
             return  # a message for the controller; the peer will also send a greeting
         for hello in greetings[:1]:
-            router.send(arrival.routing_id, [pack(0, 0, [self._answer_to(hello)])])
-
-    def _answer_to(self, hello: Hello) -> Message:
-        match hello.role:
-            case "client":
-                return Goodbye(self._reason)
-            case "engine" | "supervisor" if hello.link == "control":
-                return StopEngine(self._reason)
-            case _:
-                return Refused(self._reason)
+            kind: type[Goodbye | StopEngine | Refused] = Refused
+            if hello.role == "client":
+                kind = Goodbye
+            elif hello.role in ("engine", "supervisor") and hello.link == "control":
+                kind = StopEngine
+            router.send(arrival.routing_id, [pack(0, 0, [kind(self._reason)])])

@@ -21,6 +21,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from parallelz import settings
 from parallelz.controller.options import controller_parser
@@ -40,7 +41,6 @@ from parallelz.launch.ssh.engines import (
     python_script,
     server_of,
 )
-from parallelz.protocol.connection import ConnectionInfo
 from parallelz.system.backoff import Backoff
 from parallelz.system.calls import signal_pipe
 from parallelz.transport import remote_controller as remote
@@ -68,25 +68,12 @@ SSH_OPTIONS = (
 GUARD = ("-P", "-m", "parallelz.controller.guard")
 
 
-def guard_command(options: SSHControllerOptions) -> tuple[str, bytes]:
-    """Return the remote shell command, and the input that it must read first."""
-    script, first = python_script(options, GUARD)
-    return in_any_shell(script), first
-
-
 def seen_from_here(cluster: ClusterSecrets, socket_path: str) -> ClusterSecrets:
     """Return the secrets for processes on this host, which use the forwarded socket."""
-
-    def seen(info: ConnectionInfo) -> ConnectionInfo:
-        return msgspec.structs.replace(
-            info,
-            ipc_url=f"ipc://{socket_path}",
-            has_plain_socket=False,  # ssh forwards ZeroMQ's only
-            host_id=host_id(),
-        )
-
-    infos = {role: seen(info) for role, info in cluster.infos.items()}
-    return msgspec.structs.replace(cluster, infos=infos)
+    # ssh forwards only the socket of ZeroMQ.
+    here = {"ipc_url": f"ipc://{socket_path}", "has_plain_socket": False, "host_id": host_id()}
+    infos = {role: replace(info, **here) for role, info in cluster.infos.items()}
+    return replace(cluster, infos=infos)
 
 
 class ControllerKeeper:
@@ -104,16 +91,15 @@ class ControllerKeeper:
         self._order = _order(args, options)
         self._options = options
         self._profile_dir: Path = args.profile_dir
-        self._socket_path = (
-            f"{args.socket_dir}/controller.sock"  # which leads to the controller
-        )
+        self._socket_path = f"{args.socket_dir}/controller.sock"  # leads to the controller
         self._ready_fd: int | None = args.ready_fd
         self._parent_pid: int | None = args.parent_pid
         self._was_ready: bool = args.resume
         self._is_ending = False
         self._cannot_be_used = False
         self._give_up_s = 0.0
-        self._process: subprocess.Popen[bytes] | None = None
+        self._orders_fd: int | None = None  # the input of the running login
+        self._answers: Lines | None = None  # its output, until that ends
         self._waking = signal_pipe(signal.SIGTERM, signal.SIGINT, signal.SIGCHLD)
 
     def run(self) -> int:
@@ -153,59 +139,49 @@ class ControllerKeeper:
         command = server.command(
             *SSH_OPTIONS, local_forwarding(Path(self._socket_path), str(there))
         )
-        remote_command, first = guard_command(self._options)
-        process = subprocess.Popen(
-            [*command, remote_command],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-        )
+        script, first = python_script(self._options, GUARD)
+        command.append(in_any_shell(script))
+        process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert process.stdin is not None
-        # Writing to a stuck login must not block.
-        os.set_blocking(process.stdin.fileno(), False)
-        self._process = process
+        assert process.stdout is not None
+        self._orders_fd, self._answers = process.stdin.fileno(), Lines(process.stdout.fileno())
+        os.set_blocking(self._orders_fd, False)  # the login may be stuck
         self._say(first + msgspec.json.encode(self._order))
         logger.info("= logging in to %s", self._options.host)
         return process
 
     def _say(self, line: bytes) -> None:
-        if self._process is not None:
-            assert self._process.stdin is not None
+        if self._orders_fd is not None:
             with contextlib.suppress(BlockingIOError, BrokenPipeError):
-                os.write(self._process.stdin.fileno(), line + b"\n")
+                os.write(self._orders_fd, line + b"\n")
 
     def _follow(self, process: subprocess.Popen[bytes]) -> int:
         """Serve a login until it ends; return its exit code."""
-        assert process.stdout is not None
-        answers: Lines | None = Lines(process.stdout.fileno())
         sign_s = 0.0
-        while (code := process.poll()) is None:
+        while process.poll() is None:
             if time.monotonic() > sign_s:
                 self._say(remote.STILL_HERE)
                 sign_s = time.monotonic() + remote.SIGN_PERIOD_S
-            answers = self._wait(CHECK_PERIOD_S, answers)
+            self._wait(CHECK_PERIOD_S)
             if self._is_ending and time.monotonic() > self._give_up_s:
                 process.terminate()
-        while answers is not None:  # its last messages
-            answers = self._receive(answers)
-        for pipe in (process.stdin, process.stdout):
-            with contextlib.suppress(BrokenPipeError):
-                pipe.close()  # type: ignore[union-attr]
-        self._process = None
-        return code
+        with process:  # which closes its pipes
+            while self._answers is not None:  # its last messages
+                self._receive(self._answers)
+            self._orders_fd = None
+        return process.returncode
 
-    def _wait(self, timeout_s: float, answers: Lines | None = None) -> Lines | None:
-        """Wait for signals and answers, and handle them; return `answers` unless it ended."""
-        watched = [self._waking] if answers is None else [self._waking, answers.fd]
+    def _wait(self, timeout_s: float) -> None:
+        """Wait for signals and answers, and handle them."""
+        watched = [self._waking] if self._answers is None else [self._waking, self._answers.fd]
         found = select.select(watched, [], [], timeout_s)[0]
-        if self._waking in found and {signal.SIGTERM, signal.SIGINT} & {
-            *os.read(self._waking, 4096)
-        }:
+        signals = os.read(self._waking, 4096) if self._waking in found else b""
+        if signal.SIGTERM in signals or signal.SIGINT in signals:
             self._end("received a signal")
         if self._parent_pid is not None and os.getppid() != self._parent_pid:
             self._end("the process that started it is gone")
-        if answers is not None and answers.fd in found:
-            return self._receive(answers)
-        return answers
+        if self._answers is not None and self._answers.fd in found:
+            self._receive(self._answers)
 
     def _end(self, reason: str) -> None:
         if not self._is_ending:
@@ -214,8 +190,9 @@ class ControllerKeeper:
             self._give_up_s = time.monotonic() + END_GRACE_S
             self._say(remote.END)
 
-    def _receive(self, answers: Lines) -> Lines | None:
-        lines = answers.receive()
+    def _receive(self, answers: Lines) -> None:
+        if (lines := answers.receive()) is None:
+            self._answers = None
         for line in lines or ():
             marked, mark, said = line.partition(remote.MARK)
             if marked or not mark:
@@ -224,12 +201,11 @@ class ControllerKeeper:
                 self._became_ready()
             else:
                 self._take_secrets(msgspec.json.decode(said, type=ClusterSecrets))
-        return None if lines is None else answers
 
     def _take_secrets(self, cluster: ClusterSecrets) -> None:
         write_secrets(seen_from_here(cluster, self._socket_path), self._profile_dir)
         # The next login must continue with the same secrets and the history.
-        self._order = msgspec.structs.replace(self._order, secrets=cluster, resume=True)
+        self._order = replace(self._order, secrets=cluster, resume=True)
 
     def _became_ready(self) -> None:
         logger.info("= the controller on %s is ready", self._options.host)

@@ -24,7 +24,7 @@ from parallelz.engine.options import NO_OPTIONS, EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.environment import check_variables
 from parallelz.launch.launcher import describe_code, to_options
-from parallelz.launch.local.engines import ANOTHER_BEGINS, LocalEngines, LocalProcess
+from parallelz.launch.local.engines import LocalEngines, LocalProcess
 from parallelz.options.flags import add_flags
 from parallelz.options.option import Option, as_arguments, as_flags, as_variables, changed
 from parallelz.transport.tunnel import PORT_MAX, SSHServer, is_user
@@ -305,11 +305,7 @@ class SSHEngines(LocalEngines):
 
     def shortfall(self) -> str:
         """Return which hosts failed, and why, according to the keeper."""
-        try:
-            text = self.log.read_text(errors="replace")
-        except FileNotFoundError:
-            return ""
-        lines = text.rpartition(ANOTHER_BEGINS)[2].splitlines()
+        lines = self._output().splitlines()
         return "\n".join(line.partition(FAILED)[2] for line in lines if FAILED in line)
 
 
