@@ -9,11 +9,10 @@ URLS = ["tcp://10.0.0.1:1", "tcp://10.0.0.2:1", "tcp://127.0.0.1:1"]
 
 def test_an_address_that_says_nothing_is_left_after_a_while_and_tried_again_later() -> None:
     attempts = Attempts(URLS, 0.0)
-    assert not attempts.is_over(TIMEOUT_S / 2)
+    assert attempts.over_s == TIMEOUT_S
     seen, now_s = [attempts.url], 0.0
     for _ in range(3):
         now_s = attempts.over_s
-        assert attempts.is_over(now_s)
         seen.append(attempts.next(now_s))
     assert seen == [*URLS, URLS[0]]
     assert now_s == 3 * TIMEOUT_S
@@ -40,7 +39,7 @@ def test_an_address_that_worked_is_kept() -> None:
 
 def test_a_single_address_is_never_left() -> None:
     attempts = Attempts(URLS[:1], 0.0)
-    assert not attempts.is_over(1e9)
+    assert attempts.over_s == math.inf
     assert not attempts.is_closed_for_good()
 
 

@@ -39,6 +39,7 @@ from parallelz.launch.names import (
 )
 from parallelz.options.option import as_arguments, as_flags
 from parallelz.options.values import nearest
+from parallelz.system.text_files import last_lines
 
 NO_LAUNCHER_OPTIONS: Mapping[str, Any] = {}
 
@@ -358,18 +359,6 @@ def launcher_row(part: str, launcher: Launcher) -> dict[str, object]:
         "launcher": launcher.to_facts().launcher,
         "log": launcher.log,
     }
-
-
-def last_lines(log: Path, *, line_count: int = settings.LOG_LINES_SHOWN) -> str:
-    """Return the last lines of a log, or "" if there is no log."""
-    try:
-        with log.open("rb") as file:
-            size = file.seek(0, 2)
-            file.seek(max(0, size - 400 * line_count))
-            text = file.read().decode(errors="replace")
-    except OSError:
-        return ""
-    return "\n".join(text.rstrip().splitlines()[-line_count:])
 
 
 def describe_code(returncode: int) -> str:

@@ -20,9 +20,10 @@ from parallelz.errors import ClusterError
 from parallelz.launch.batch.environment import chosen_variables, without_variables
 from parallelz.launch.batch.queue import QueueError
 from parallelz.launch.batch.slurm import SlurmEngines
-from parallelz.launch.launcher import engines_command, last_lines
+from parallelz.launch.launcher import engines_command
 from parallelz.launch.local.engines import LocalEngines
 from parallelz.options.option import Option
+from parallelz.system.text_files import last_lines
 
 STEP_MARK = "= engines run in the job step "
 # srun reads most other SLURM_* variables as options, which were meant for other steps.

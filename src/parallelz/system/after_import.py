@@ -7,18 +7,17 @@ from collections.abc import Callable, Sequence
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
+_calls: dict[str, Callable[[], object]] = {}  # by module
+
 
 class _Finder:  # no MetaPathFinder, because importlib.abc is slow to import
     """Finds modules through the other finders, and calls functions after their import."""
-
-    def __init__(self) -> None:
-        self.calls: dict[str, Callable[[], object]] = {}
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         """Return the spec of a module that has a function to call, or None."""
-        if fullname not in self.calls:
+        if fullname not in _calls:
             return None
         others = (finder for finder in sys.meta_path if finder is not self)
         specs = (finder.find_spec(fullname, path, target) for finder in others)
@@ -29,7 +28,7 @@ class _Finder:  # no MetaPathFinder, because importlib.abc is slow to import
             def execute_and_call(module: ModuleType) -> None:
                 execute(module)
                 if module.__name__ == fullname:  # a loader may load several modules
-                    self.calls[fullname]()
+                    _calls[fullname]()
 
             spec.loader.exec_module = execute_and_call  # type: ignore[method-assign]
         return spec
@@ -46,6 +45,6 @@ def call_after_import(name: str, function: Callable[[], object]) -> None:
     name
         Its full name.
     """
-    _finder.calls[name] = function
+    _calls[name] = function
     if _finder not in sys.meta_path:
         sys.meta_path.insert(0, _finder)

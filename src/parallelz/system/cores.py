@@ -38,6 +38,7 @@ _THREAD_FUNCTIONS = (
     ),
 )
 
+_CGROUPS, _MEMBERSHIP = Path("/sys/fs/cgroup"), Path("/proc/self/cgroup")
 CORES_VARIABLE = "PARALLELZ_CORES"
 JOB_VARIABLES = ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID", "PE_HOSTFILE", "_CONDOR_MACHINE_AD")
 
@@ -51,9 +52,7 @@ def cores() -> int:
     return _number(os.environ.get(CORES_VARIABLE, "")) or usable_core_count()
 
 
-def usable_core_count(
-    cgroup: Path = Path("/sys/fs/cgroup"), membership: Path = Path("/proc/self/cgroup")
-) -> int:
+def usable_core_count(cgroup: Path = _CGROUPS, membership: Path = _MEMBERSHIP) -> int:
     """Return how many cores this process may use.
 
     That is the smallest of its affinity, the quotas of its cgroups, and the cores that its
@@ -77,10 +76,7 @@ def _quotas(root: Path, membership: Path) -> Iterator[int]:
 
 def _cgroups(resource: str, root: Path, membership: Path) -> Iterator[tuple[Path, bool]]:
     """Yield the cgroups that may limit this process, and whether each is of version 1."""
-    own = {
-        "": "/",
-        resource: "/",
-    }  # by controller, which is also the mount point; "" is version 2
+    own = {"": "/", resource: "/"}  # by controller, also its mount point; "" is version 2
     for line in _text(membership).splitlines():
         controllers, _, path = line.partition(":")[2].partition(":")
         own |= {name: path for name in controllers.split(",") if name in own}
@@ -91,9 +87,7 @@ def _cgroups(resource: str, root: Path, membership: Path) -> Iterator[tuple[Path
             yield root / controller / level, bool(controller)
 
 
-def usable_memory_bytes(
-    cgroup: Path = Path("/sys/fs/cgroup"), membership: Path = Path("/proc/self/cgroup")
-) -> int:
+def usable_memory_bytes(cgroup: Path = _CGROUPS, membership: Path = _MEMBERSHIP) -> int:
     """Return the memory of this host, or the limit of the enclosing job or container."""
     limits = [
         _text(directory / ("memory.limit_in_bytes" if is_version_1 else "memory.max")).strip()

@@ -78,10 +78,6 @@ def handle(records: Iterable[Record]) -> None:
 class _Relay(logging.Handler):
     """The handler of an engine's root logger."""
 
-    def __init__(self) -> None:
-        super().__init__()
-        self.levels_before: dict[str, int] = {}
-
     def emit(self, record: logging.LogRecord) -> None:
         handlers = list(_handlers_for(record))
         if any(kind.__name__ in _FORWARDERS for k in handlers for kind in type(k).__mro__):
@@ -104,6 +100,7 @@ def _plain(value: object) -> object:
 
 
 _relay = _Relay()
+_levels_before: dict[str, int] = {}  # of the loggers that `relay` has changed
 _basic_config = logging.basicConfig
 
 
@@ -120,12 +117,12 @@ def _configure(**options: Any) -> None:  # noqa: ANN401 - those of `basicConfig`
 def relay(levels: dict[str, int] | None) -> None:
     """Make this engine return the records of these levels; None: no more."""
     logging.root.removeHandler(_relay)
-    while _relay.levels_before:
-        name, level = _relay.levels_before.popitem()
+    while _levels_before:
+        name, level = _levels_before.popitem()
         logging.getLogger(name).setLevel(level)
     if levels is not None and sinks:
         logging.root.addHandler(_relay)
         logging.basicConfig = _configure
         for name, level in levels.items():
-            _relay.levels_before[name] = logging.getLogger(name).level
+            _levels_before[name] = logging.getLogger(name).level
             logging.getLogger(name).setLevel(level)

@@ -19,10 +19,6 @@ from parallelz.system.signal_errors import NUMBERS
 Handler = Callable[[int, FrameType | None], object]
 
 
-def _do_nothing() -> None:
-    pass
-
-
 class SignalDelay:
     """Delays the handlers that the program has set. It works in the main thread only.
 
@@ -35,7 +31,7 @@ class SignalDelay:
     def __init__(self) -> None:
         self.harmless: list[object] = []
         self._arrived: list[int] = []
-        self._wake: Callable[[], object] = _do_nothing
+        self._wake: Callable[[], object] = lambda: None
         self._is_on = False
         self._seen: tuple[object, ...] = ()  # all handlers at the last check
         self._delayed: dict[int, Handler] = {}  # the program's, by number of the signal
@@ -46,7 +42,7 @@ class SignalDelay:
         """Whether this thread must stop waiting, because a handler wants to run."""
         return bool(self._arrived) and threading.current_thread() is threading.main_thread()
 
-    def hold(self, wake: Callable[[], object] = _do_nothing) -> bool:
+    def hold(self, wake: Callable[[], object] = lambda: None) -> bool:
         """Start the delay; return whether the caller must call `release`.
 
         Parameters
@@ -70,7 +66,7 @@ class SignalDelay:
         """End the delay and run the handlers that are due. They may raise exceptions."""
         # First, because a handler that is back in its place can already raise an exception.
         self._is_on = False
-        self._wake = _do_nothing
+        self._wake = lambda: None
         for number, handler in self._delayed.items():
             if getsignal(number) is self._note:
                 set_handler(number, handler)

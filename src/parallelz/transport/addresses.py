@@ -88,7 +88,8 @@ class Listening(NamedTuple):
     @property
     def url(self) -> str:
         """The URL for libzmq and connection files."""
-        return tcp_url(self.ip, self.port)
+        host = f"[{self.ip}]" if ":" in self.ip else self.ip
+        return f"tcp://{host}:{self.port}"
 
     @classmethod
     def of(cls, url: str) -> Listening:
@@ -114,12 +115,7 @@ class Listening(NamedTuple):
         else:
             own = [self.ip]
         found = [location.strip("[]"), *own] if location else own
-        return [tcp_url(address, self.port) for address in dict.fromkeys(found)]
-
-
-def tcp_url(host: str, port: int) -> str:
-    """Return the URL of a TCP port; the host may be an IPv6 address."""
-    return f"tcp://[{host}]:{port}" if ":" in host else f"tcp://{host}:{port}"
+        return [Listening(address, self.port).url for address in dict.fromkeys(found)]
 
 
 def listening(ip: str, port: int) -> Listening:
@@ -231,4 +227,4 @@ def urls_to_try(urls: Iterable[str]) -> Iterator[str]:
             with contextlib.suppress(OSError):  # the network may not be up yet
                 first, *others = _addresses_of(host)
                 if ":" not in first:
-                    yield from (tcp_url(other, port) for other in others if ":" in other)
+                    yield from (Listening(other, port).url for other in others if ":" in other)

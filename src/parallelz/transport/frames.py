@@ -17,7 +17,8 @@ from collections.abc import Iterator, Sequence
 import zmq
 
 from parallelz.protocol.buffers import Frame, Pieces, WireFrame, size_of
-from parallelz.transport.sockets import NO_WAIT
+from parallelz.protocol.connection import Heartbeat
+from parallelz.transport.sockets import NO_WAIT, context
 
 PIECE_BYTES_MAX = 256 * 1024
 ENCRYPTION_BYTES_MAX = 1024  # CURVE adds much less than this to a piece
@@ -25,6 +26,17 @@ MESSAGE_BYTES_MAX = PIECE_BYTES_MAX + ENCRYPTION_BYTES_MAX
 """libzmq closes a connection that sends a larger frame."""
 
 _MORE = int(zmq.SNDMORE)
+
+
+def link_socket(kind: int, heartbeat: Heartbeat) -> zmq.Socket[bytes]:
+    """Return a socket for either end of links."""
+    socket = context().socket(kind)
+    socket.linger = 0
+    socket.sndhwm = socket.rcvhwm = 0  # credit and `LinkEnd.has_room` bound the queues
+    socket.maxmsgsize = MESSAGE_BYTES_MAX
+    socket.heartbeat_ivl = round(heartbeat.period_s * 1000)
+    socket.heartbeat_timeout = round(heartbeat.timeout_s * 1000)
+    return socket
 
 
 def send_frames(socket: zmq.Socket[bytes], frames: Sequence[WireFrame], flags: int = 0) -> None:
@@ -35,18 +47,13 @@ def send_frames(socket: zmq.Socket[bytes], frames: Sequence[WireFrame], flags: i
         if isinstance(frame, bytes) and len(frame) < PIECE_BYTES_MAX:
             # Sending without a copy costs a switch to the thread that frees the buffer.
             socket.send(frame, part_flags)
+        elif size_of(frame) < PIECE_BYTES_MAX and not isinstance(frame, Pieces):
+            socket.send(frame, part_flags, copy=False)
         else:
-            _send_large(socket, frame, part_flags)
-
-
-def _send_large(socket: zmq.Socket[bytes], frame: WireFrame, flags: int) -> None:
-    if size_of(frame) < PIECE_BYTES_MAX and not isinstance(frame, Pieces):
-        socket.send(frame, flags, copy=False)
-        return
-    messages = list(as_messages(frame))
-    for message in messages[:-1]:
-        socket.send(message, flags | _MORE, copy=False)
-    socket.send(messages[-1], flags, copy=False)
+            *pieces, final = as_messages(frame)
+            for piece in pieces:
+                socket.send(piece, flags | _MORE, copy=False)
+            socket.send(final, part_flags, copy=False)
 
 
 def receive_frames(
@@ -62,12 +69,11 @@ def receive_frames(
     frames: list[WireFrame] = []
     pieces: list[Frame] = []
     while True:
-        is_continued = len(buffer) == PIECE_BYTES_MAX
-        if pieces or is_continued:
+        if len(buffer) == PIECE_BYTES_MAX:
             pieces.append(buffer)
-            if not is_continued:
-                frames.append(Pieces(pieces))
-                pieces = []
+        elif pieces:
+            frames.append(Pieces([*pieces, buffer]))
+            pieces = []
         else:
             frames.append(buffer)
         if not socket.rcvmore:

@@ -149,14 +149,11 @@ class HostRouter:
         events = self._epoll.poll(timeout_s, EVENTS_MAX)
         self._is_busy = len(events) > 1
         for fd in plain.take_events(events):
-            self._take_other(fd)
+            if self._waker is not None and fd == self._waker.fileno():
+                self._waker.drain()
+            else:
+                self._is_zmq_used = True
         return self._is_zmq_used or bool(plain.broken)
-
-    def _take_other(self, fd: int) -> None:
-        if self._waker is not None and fd == self._waker.fileno():
-            self._waker.drain()
-        else:
-            self._is_zmq_used = True
 
     def close(self, linger_s: float) -> None:
         """Close all sockets, after at most `linger_s` for messages that are still leaving."""

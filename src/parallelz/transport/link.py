@@ -183,7 +183,9 @@ class LinkEnd(ABC, Generic[M]):
             return
         number = envelope.number
         if number and (self._is_greeting or not self._receiver.accept(number)):
-            self._refuse(number)
+            # Before the answer to a hello, it may be from another controller, and comes again.
+            if not self._is_greeting and number > self._receiver.received:
+                self.greet()  # an earlier one is missing
             return
         self._sender.acknowledge(envelope.acknowledged)
         if shared:
@@ -201,14 +203,6 @@ class LinkEnd(ABC, Generic[M]):
             end = start + getattr(message, "frame_count", 0)
             items.append((message, buffers[start:end]))
             start = end
-
-    def _refuse(self, number: int) -> None:
-        """Drop an envelope that is not the next one. If one is missing, say hello again.
-
-        Before the answer to a hello, it may be from another controller. It comes again later.
-        """
-        if not self._is_greeting and number > self._receiver.received:
-            self.greet()
 
     def _take_greeting(self, message: Message) -> None:
         match message:
@@ -250,16 +244,11 @@ class LinkEnd(ABC, Generic[M]):
         """Acknowledge at once if many envelopes are unacknowledged."""
         receiver = self._receiver
         if receiver.settled - receiver.acked >= UNSENT_ACKS_MAX:  # without a property's call
-            self._send_ack()
+            self.send_ack()
 
     def settle(self, number: int | None = None) -> None:
         """Acknowledge received envelopes, up to a number or all of them."""
         self._receiver.settle(number)
-
-    def send_ack(self) -> None:
-        """Send the acknowledgement now, instead of with the next message or a little later."""
-        if self._receiver.unsent_ack_count:
-            self._send_ack()
 
     # -- time and the connection -----------------------------------------------------------
 
@@ -275,13 +264,14 @@ class LinkEnd(ABC, Generic[M]):
         if not self._ack_by_s:
             self._ack_by_s = now_s + ACK_DELAY_S
         elif now_s >= self._ack_by_s:
-            self._send_ack()
+            self.send_ack()
             return now_s + 3600.0
         return self._ack_by_s
 
-    def _send_ack(self) -> None:
+    def send_ack(self) -> None:
+        """Send the acknowledgement now, instead of with the next message or a little later."""
         self._ack_by_s = 0.0
-        if self.welcome is not None:
+        if self.welcome is not None and self._receiver.unsent_ack_count:
             self._send([pack(0, self._receiver.take_ack(), [])])
 
     def line_connected(self) -> None:

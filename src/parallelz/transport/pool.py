@@ -76,12 +76,9 @@ class _Segment:
         offsets = []
         for view in views:
             offsets.append(position)
-            for start in range(0, view.nbytes, WRITE_BYTES):
-                part = view[start : start + WRITE_BYTES]
-                while part.nbytes:
-                    count = os.pwrite(self.fd, part, position)
-                    position += count
-                    part = part[count:]
+            while view.nbytes:
+                count = os.pwrite(self.fd, view[:WRITE_BYTES], position)
+                position, view = position + count, view[count:]
             position += -position % ALIGNMENT
         return offsets
 

@@ -126,13 +126,9 @@ class Lease(MappedFile):
 
     def __init__(self, path: Path | str, generation: int, *, wait: bool = True) -> None:
         super().__init__(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
-        is_locked = lock(self.fd, shared=True, wait=wait)
-        if not is_locked or self._generation() != generation:
+        is_locked, expected = lock(self.fd, shared=True, wait=wait), (MAGIC, generation)
+        if not is_locked or HEADER.unpack(os.pread(self.fd, HEADER.size, 0)) != expected:
             raise LookupError(f"{path} has been reused for other data")
-
-    def _generation(self) -> int:
-        magic, generation = HEADER.unpack(os.pread(self.fd, HEADER.size, 0))
-        return int(generation) if magic == MAGIC else -1
 
 
 class Leases:
@@ -249,11 +245,11 @@ def _names_in(directory: Path) -> list[str]:
 
 
 @contextlib.contextmanager
-def _locked(path: Path) -> Iterator[bool]:
-    """Try to lock a directory for the block; yield whether that succeeded."""
+def _locked(path: Path, *, is_file: bool = False) -> Iterator[bool]:
+    """Try to lock a directory or file for the block; yield whether that succeeded."""
     try:
-        fd = open_directory(path)
-    except OSError:
+        fd = os.open(path, os.O_RDONLY) if is_file else open_directory(path)
+    except OSError:  # as above
         yield False
         return
     try:
@@ -264,16 +260,9 @@ def _locked(path: Path) -> Iterator[bool]:
 
 def _remove_unread(pool: Path) -> None:
     for name in _names_in(pool):
-        path = pool / name
-        try:
-            fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-        except OSError:  # as above
-            continue
-        try:
-            if lock(fd):
-                path.unlink()
-        finally:
-            os.close(fd)
+        with _locked(pool / name, is_file=True) as is_unread:
+            if is_unread:
+                (pool / name).unlink()
     with contextlib.suppress(OSError):  # a segment in it is still being read
         pool.rmdir()
 

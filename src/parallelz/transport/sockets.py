@@ -11,14 +11,12 @@ import secrets
 import socket
 import struct
 import sys
-import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
 import zmq
 
 from parallelz.ids import PROGRAM_LENGTH, SessionId, program_of
-from parallelz.protocol.connection import Heartbeat
 from parallelz.protocol.messages import PeerInfo
 from parallelz.system.cores import job_name, usable_core_count, usable_memory_bytes
 
@@ -47,7 +45,7 @@ def term_context() -> None:
 
 def new_session_id() -> SessionId:
     """Return a new random session id."""
-    return SessionId(uuid.uuid4().hex[:16])
+    return SessionId(secrets.token_hex(8))
 
 
 def new_client_id() -> SessionId:
@@ -146,12 +144,6 @@ def read_monitor(monitor: zmq.Socket[bytes]) -> Iterator[tuple[int, int, str]]:
         packed, address = monitor.recv_multipart(NO_WAIT)
         event, value = struct.unpack("=Hi", packed)
         yield event, value, address.decode()
-
-
-def send_heartbeats(socket: zmq.Socket[bytes], heartbeat: Heartbeat) -> None:
-    """Make a socket exchange heartbeats on the connections that it makes from now on."""
-    socket.heartbeat_ivl = round(heartbeat.period_s * 1000)
-    socket.heartbeat_timeout = round(heartbeat.timeout_s * 1000)
 
 
 def hang_up(fd: int) -> None:

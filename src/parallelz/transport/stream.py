@@ -19,11 +19,11 @@ from collections.abc import Sequence
 
 from parallelz.protocol.buffers import Frame, Pieces, WireFrame, new_block, size_of
 from parallelz.protocol.held import missing
+from parallelz.system.calls import PARTS_MAX
 from parallelz.transport.frames import PIECE_BYTES_MAX
 
 JOINED_BYTES_MAX = 32 * 1024  # copying a small message costs less than a list of its parts
 UNREAD_BYTES_MAX = 1024 * 1024  # that the system keeps until the other end reads; often less
-PARTS_MAX = 512  # per call of the system, which accepts 1024
 READS_MAX = 32  # of one large frame in a row, so that other connections get their turn
 
 _FULL = (errno.EAGAIN, errno.ENOBUFS, errno.ENOMEM)  # the system takes nothing now
@@ -118,17 +118,14 @@ class MessageReader:
                 raise ValueError("a message is too large")
             if end - begin < SIZE_BYTES * count:
                 break
-            self._expect([size, *struct.unpack_from(f"<{count}Q", data, begin)])
+            sizes = [size, *struct.unpack_from(f"<{count}Q", data, begin)]
+            if sum(sizes) > (FRAME_BYTES_MAX if self.bytes_max is None else self.bytes_max):
+                raise ValueError("a message is too large")
+            self._sizes = sizes[::-1]
             start = begin + SIZE_BYTES * count
         self._unread = bytes(data[start:])
         self.is_between = not self._unread
         return messages
-
-    def _expect(self, sizes: list[int]) -> None:
-        bytes_max = FRAME_BYTES_MAX if self.bytes_max is None else self.bytes_max
-        if sum(sizes) > bytes_max:
-            raise ValueError("a message is too large")
-        self._sizes = sizes[::-1]
 
     def _fill_frames(self, data: memoryview) -> int:
         """Copy data into the missing frames; return how much of it belonged to them."""

@@ -25,7 +25,6 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
-from urllib.parse import urlsplit
 
 import msgspec
 
@@ -33,6 +32,7 @@ from parallelz.errors import ClusterError
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.system.backoff import Backoff
 from parallelz.system.forks import closed_in_workers
+from parallelz.system.text_files import last_lines
 
 logger = logging.getLogger(__name__)
 
@@ -140,6 +140,12 @@ class SSHServer(NamedTuple):
         return _answer_of(self.command("-O", "check")).startswith("Master running")
 
 
+def check_ssh() -> None:
+    """Raise ClusterError if there is no ssh."""
+    if shutil.which("ssh") is None:
+        raise ClusterError("there is no program ssh on this host: install the OpenSSH client")
+
+
 def is_user(name: str) -> bool:
     """Return whether ssh takes this for the name of a user, and for nothing else."""
     return not _NOT_A_USER.search(name)
@@ -180,11 +186,7 @@ def local_forwarding(path: Path, target: str) -> str:
 
 def target_of(info: ConnectionInfo) -> str:
     """Return where ssh must forward to: the controller's TCP address or its socket file."""
-    if info.tcp_urls:
-        parts = urlsplit(info.tcp_urls[0])
-        host = f"[{parts.hostname}]" if ":" in (parts.hostname or "") else parts.hostname
-        return f"{host}:{parts.port}"
-    return info.ipc_url.removeprefix("ipc://")
+    return (info.tcp_urls[0] if info.tcp_urls else info.ipc_url).partition("://")[2]
 
 
 def through(info: ConnectionInfo, socket_path: str | os.PathLike[str]) -> ConnectionInfo:
@@ -306,8 +308,7 @@ class Tunnel:
     """
 
     def __init__(self, server: SSHServer, info: ConnectionInfo, timeout_s: float) -> None:
-        if shutil.which("ssh") is None:
-            raise ClusterError("there is no ssh: install OpenSSH's client")
+        check_ssh()
         self._server = server
         self.directory = Path(tempfile.mkdtemp(prefix="parallelz-ssh-"))
         self._path = self.directory / "controller.sock"
@@ -353,8 +354,4 @@ class Tunnel:
             time.sleep(READY_CHECK_PERIOD_S)
 
     def _last_log_line(self) -> str:
-        try:
-            lines = self._log.read_text(errors="replace").strip().splitlines()
-        except OSError:  # the temporary directory was cleaned up
-            lines = []
-        return lines[-1] if lines else "it does not answer"
+        return last_lines(self._log, line_count=1) or "it does not answer"

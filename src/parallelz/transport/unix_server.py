@@ -13,6 +13,8 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Literal
 
+import msgspec
+
 from parallelz.errors import ClusterError
 from parallelz.protocol.buffers import WireFrame
 from parallelz.protocol.messages import LinkName
@@ -39,7 +41,7 @@ IN = int(getattr(select, "EPOLLIN", 0))  # other systems import this module, too
 OUT = int(getattr(select, "EPOLLOUT", 0))
 
 
-class UnixPeer:
+class UnixPeer(msgspec.Struct, eq=False):
     """A process at the other end of Unix sockets.
 
     Attributes
@@ -50,19 +52,13 @@ class UnixPeer:
         Checks in a row that found it stopped.
     """
 
-    __slots__ = ("fd", "lines", "pid", "stopped_count")
-
-    def __init__(self, pid: int) -> None:
-        self.pid = pid
-        self.lines: list[UnixConnection] = []
-        self.stopped_count = 0
-        try:
-            self.fd = open_pidfd(pid)
-        except ProcessLookupError:
-            self.fd = -1
+    pid: int
+    fd: int = -1
+    lines: list[UnixConnection] = []
+    stopped_count: int = 0
 
 
-class UnixConnection:
+class UnixConnection(msgspec.Struct, eq=False):
     """One connection.
 
     Attributes
@@ -77,16 +73,13 @@ class UnixConnection:
         The kernel did not accept all bytes for it; the epoll reports when there is room.
     """
 
-    __slots__ = ("is_ending", "is_full", "link", "number", "peer", "routing_id", "stream")
-
-    def __init__(self, stream: Stream, peer: UnixPeer, number: int, routing_id: bytes) -> None:
-        self.stream = stream
-        self.peer = peer
-        self.number = number
-        self.routing_id = routing_id
-        self.link: LinkName | Literal[""] = ""
-        self.is_ending = peer.fd < 0
-        self.is_full = False
+    stream: Stream
+    peer: UnixPeer
+    number: int
+    routing_id: bytes
+    is_ending: bool
+    link: LinkName | Literal[""] = ""
+    is_full: bool = False
 
 
 class UnixServer:
@@ -194,7 +187,7 @@ class UnixServer:
             return
         self._number -= 1
         routing_id = self._prefix + b"%d" % -self._number
-        line = UnixConnection(stream, peer, self._number, routing_id)
+        line = UnixConnection(stream, peer, self._number, routing_id, is_ending=peer.fd < 0)
         peer.lines.append(line)
         self._by_fd[stream.fd] = self.by_id[routing_id] = line
         self._strangers[line.number] = line
@@ -208,7 +201,8 @@ class UnixServer:
         peer = self._peers.get(pid)
         if peer is None:
             peer = UnixPeer(pid)
-            if peer.fd >= 0:
+            with contextlib.suppress(ProcessLookupError):
+                peer.fd = open_pidfd(pid)
                 self._peers[pid] = self._peers_by_fd[peer.fd] = peer
                 self._epoll.register(peer.fd, IN)
         return peer

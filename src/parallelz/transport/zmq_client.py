@@ -19,15 +19,9 @@ import zmq
 from parallelz.protocol.buffers import Frame, WireFrame
 from parallelz.transport.addresses import needs_ipv6, urls_to_try
 from parallelz.transport.endpoint import Endpoint
-from parallelz.transport.frames import MESSAGE_BYTES_MAX, receive_frames, send_frames
+from parallelz.transport.frames import link_socket, receive_frames, send_frames
 from parallelz.transport.link import LinkEnd
-from parallelz.transport.sockets import (
-    NO_WAIT,
-    context,
-    has_arrivals,
-    read_monitor,
-    send_heartbeats,
-)
+from parallelz.transport.sockets import NO_WAIT, has_arrivals, read_monitor
 
 logger = logging.getLogger(__name__)
 
@@ -85,10 +79,6 @@ class Attempts:
         self._failures.clear()
         self._is_hopeless = False
         self.over_s = math.inf
-
-    def is_over(self, now_s: float) -> bool:
-        """Whether it is time to try another address."""
-        return now_s >= self.over_s
 
     def is_closed_for_good(self) -> bool:
         """Whether to try the next address at once after a refused connection.
@@ -151,32 +141,19 @@ class ZmqClient:
         self._attempts = Attempts([*urls_to_try(endpoint.urls)], time.monotonic())
         # The result of the last poll, so that the next `receive` need not poll again.
         self._has_arrived = self._is_quiet = False
-        self.socket = self._connect(endpoint)
-        self.pollables = (self.socket, self._monitor)
+        events = zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | zmq.EVENT_CLOSED
+        self.socket = dealer = link_socket(zmq.DEALER, endpoint.heartbeat)
+        self._monitor = dealer.get_monitor_socket(events | HANDSHAKE_FAILED)
+        self.pollables = (dealer, self._monitor)
         self.left = ()
-
-    def _connect(self, endpoint: Endpoint) -> zmq.Socket[bytes]:
-        dealer = context().socket(zmq.DEALER)
-        dealer.linger = 0
-        # Unacknowledged envelopes and task credit bound the queues.
-        dealer.sndhwm = dealer.rcvhwm = 0
-        dealer.maxmsgsize = MESSAGE_BYTES_MAX
         dealer.reconnect_ivl = RECONNECT_PERIOD_MS
         dealer.reconnect_ivl_max = RECONNECT_PERIOD_MAX_MS
-        send_heartbeats(dealer, endpoint.heartbeat)
         if endpoint.server_key:
             dealer.curve_serverkey = endpoint.server_key
             dealer.curve_publickey = endpoint.public_key
             dealer.curve_secretkey = endpoint.secret_key
-        self._monitor = dealer.get_monitor_socket(
-            zmq.EVENT_HANDSHAKE_SUCCEEDED
-            | zmq.EVENT_DISCONNECTED
-            | zmq.EVENT_CLOSED
-            | HANDSHAKE_FAILED
-        )
         dealer.ipv6 = needs_ipv6(self._attempts.url)
         dealer.connect(self._attempts.url)
-        return dealer
 
     def note_poll(self, seen: Collection[object]) -> None:
         """Record which pollables were ready a moment ago."""
@@ -237,7 +214,7 @@ class ZmqClient:
 
     def tick(self, now_s: float, owner: LinkEnd[Any]) -> None:
         """Try the next address if it is time."""
-        if self._attempts.is_over(now_s):
+        if now_s >= self.due_s:
             self._try_next(owner)
 
     def close(self, linger_s: float) -> None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import msgspec
 import zmq
@@ -19,17 +19,13 @@ import zmq
 from parallelz.errors import ClusterError
 from parallelz.protocol.envelope import Frame, WireFrame, piece_count_of
 from parallelz.transport.addresses import needs_ipv6
-from parallelz.transport.frames import MESSAGE_BYTES_MAX, receive_frames, send_frames
+from parallelz.transport.frames import link_socket, receive_frames, send_frames
 from parallelz.transport.security import ClusterSecrets
-from parallelz.transport.sockets import (
-    NO_WAIT,
-    Waker,
-    context,
-    has_arrivals,
-    read_monitor,
-    send_heartbeats,
-)
+from parallelz.transport.sockets import NO_WAIT, Waker, context, has_arrivals, read_monitor
 from parallelz.transport.strangers import CHECK_PERIOD_S, Strangers
+
+if TYPE_CHECKING:
+    from zmq.auth.thread import ThreadAuthenticator
 
 ZAP_DOMAIN = b"parallelz"
 HANDSHAKE_TIMEOUT_MS = 10_000
@@ -107,19 +103,15 @@ class Router:
         self._roles = {
             info.public_key: role for role, info in secrets.infos.items() if info.public_key
         }
-        self.socket = context().socket(zmq.ROUTER)
-        self.socket.linger = 0
-        self.socket.sndhwm = self.socket.rcvhwm = 0  # credit and `LinkEnd.has_room` bound them
+        self.socket = link_socket(zmq.ROUTER, secrets.heartbeat)
         self.socket.router_mandatory = True
-        self.socket.maxmsgsize = MESSAGE_BYTES_MAX
         self.socket.backlog = BACKLOG_LENGTH
-        send_heartbeats(self.socket, secrets.heartbeat)
         self.socket.handshake_ivl = HANDSHAKE_TIMEOUT_MS
         self._monitor = self.socket.get_monitor_socket(
             zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED
         )
         self._strangers = Strangers()
-        self._authenticator: _KeyList | None = None
+        self._authenticator: ThreadAuthenticator | None = None
         self._poller = zmq.Poller()
         self._poller.register(self.socket, zmq.POLLIN)
         self._poller.register(self._monitor, zmq.POLLIN)
@@ -134,8 +126,12 @@ class Router:
     def _bind(self, secrets: ClusterSecrets) -> None:
         for url in secrets.bind_urls:
             if url.startswith("tcp://") and self._authenticator is None:
+                from zmq.auth.thread import ThreadAuthenticator  # which imports asyncio
+
+                self._authenticator = ThreadAuthenticator(context())
+                self._authenticator.start()
+                self._authenticator.configure_curve_callback(ZAP_DOMAIN.decode(), self)
                 # Options apply to later binds only; socket files come first and need no keys.
-                self._authenticator = _KeyList(self._roles)
                 self.socket.curve_server = True
                 self.socket.curve_secretkey = secrets.server_secret_key.encode()
                 self.socket.zap_domain = ZAP_DOMAIN
@@ -150,6 +146,10 @@ class Router:
                     f"cannot listen on {url}: {why}. If another process uses this port, end it"
                     " or choose another port (--port)"
                 ) from error
+
+    def callback(self, domain: str, key: bytes) -> bool:
+        """Tell the authenticator, in its thread, whether this key (in Z85) may connect."""
+        return key.decode() in self._roles
 
     def receive(self, count_max: int) -> Iterable[Arrival]:
         """Yield what has arrived, at most `count_max`, without waiting.
@@ -253,25 +253,3 @@ class Router:
         self.socket.close(int(linger_s * 1000))
         if self._authenticator is not None:
             self._authenticator.stop()
-
-
-class _KeyList:
-    """Tells libzmq which keys may connect, in a separate thread."""
-
-    def __init__(self, roles: dict[str, str]) -> None:
-        from zmq.auth.thread import ThreadAuthenticator  # imports asyncio, so only for TCP
-
-        self._roles = roles
-        self._authenticator = ThreadAuthenticator(context())
-        self._authenticator.start()
-        self._authenticator.configure_curve_callback(
-            domain=ZAP_DOMAIN.decode(), credentials_provider=self
-        )
-
-    def callback(self, domain: str, key: bytes) -> bool:
-        """Return whether the holder of `key` (in Z85) may connect."""
-        return key.decode() in self._roles
-
-    def stop(self) -> None:
-        """End the thread."""
-        self._authenticator.stop()

@@ -36,18 +36,12 @@ from parallelz.launch.batch.job import BatchOptions, JobNeeds, job_script, sprea
 from parallelz.launch.batch.queue import UNSEEN, BatchQueue, QueueError
 from parallelz.launch.batch.system import BatchSystem, Job, JobSystem, to_walltime_s
 from parallelz.launch.cluster_file import LaunchedFacts
-from parallelz.launch.launcher import (
-    EngineSet,
-    Launcher,
-    Place,
-    describe_code,
-    engine_launcher,
-    last_lines,
-)
+from parallelz.launch.launcher import EngineSet, Launcher, Place, describe_code, engine_launcher
 from parallelz.launch.local.engines import keep_previous
 from parallelz.launch.retry_limit import Attempts
 from parallelz.options.option import as_variables
 from parallelz.system.cores import thread_variables
+from parallelz.system.text_files import last_lines
 
 logger = logging.getLogger(__name__)
 

@@ -33,10 +33,11 @@ from parallelz.launch.kubernetes.manifests import (
     KubernetesControllerOptions,
     controller_manifest,
 )
-from parallelz.launch.launcher import Place, last_lines
+from parallelz.launch.launcher import Place
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.system.backoff import Backoff
-from parallelz.transport.addresses import LOOPBACK, Listening, listening, tcp_url
+from parallelz.system.text_files import last_lines
+from parallelz.transport.addresses import LOOPBACK, Listening, listening
 from parallelz.transport.security import new_secrets, read_secrets, write_secrets
 from parallelz.transport.tunnel import UNTIL_EOF, KeptCommand
 
@@ -112,7 +113,7 @@ class KubernetesController(KubernetesJob, ControllerInJob):
         is_ready, _, address = told.partition(" ")
         if is_ready != "true":
             return None
-        there = tcp_url(self._location or address, self._options.network.port)
+        there = Listening(self._location or address, self._options.network.port).url
         here = there
         if not self._location and IN_POD_VARIABLE not in os.environ:
             here = listening(LOOPBACK, 0).url

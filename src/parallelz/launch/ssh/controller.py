@@ -17,8 +17,9 @@ import msgspec
 from parallelz.errors import ClusterError
 from parallelz.launch.launcher import to_options
 from parallelz.launch.local.controller import LocalController
-from parallelz.launch.ssh.engines import LAUNCHER_VARIABLE, LoginOptions, check_ssh, server_of
+from parallelz.launch.ssh.engines import LAUNCHER_VARIABLE, LoginOptions, server_of
 from parallelz.options.option import Option
+from parallelz.transport.tunnel import check_ssh
 
 
 class SSHControllerOptions(LoginOptions, frozen=True):

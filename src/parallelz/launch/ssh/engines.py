@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import argparse
 import shlex
-import shutil
 import signal
 import sys
 from collections.abc import Mapping, Sequence
@@ -27,7 +26,7 @@ from parallelz.launch.launcher import describe_code, to_options
 from parallelz.launch.local.engines import LocalEngines, LocalProcess
 from parallelz.options.flags import add_flags
 from parallelz.options.option import Option, as_arguments, as_flags, as_variables, changed
-from parallelz.transport.tunnel import PORT_MAX, SSHServer, is_user
+from parallelz.transport.tunnel import PORT_MAX, SSHServer, check_ssh, is_user
 
 FAILED = " ! "  # in the keeper's log, before a message about a host
 LOGGED_IN = "= logged in"  # the first line that a host prints
@@ -120,12 +119,11 @@ def chosen_hosts(options: SSHOptions, n: int) -> list[HostEngines]:
     ClusterError
         If they have no room for that many.
     """
-    chosen: list[HostEngines] = []
+    chosen, room = [], 0
     for host in _all_hosts(options):
-        count = min(host.n, n - sum(each.n for each in chosen))
-        if count:
-            chosen.append(host._replace(n=count))
-    room = sum(host.n for host in _all_hosts(options))
+        if room < n:
+            chosen.append(host._replace(n=min(host.n, n - room)))
+        room += host.n
     if n > room:
         raise ClusterError(
             f"the hosts of the launcher ssh have room for {room} engines, not for {n}:"
@@ -307,12 +305,6 @@ class SSHEngines(LocalEngines):
         """Return which hosts failed, and why, according to the keeper."""
         lines = self._output().splitlines()
         return "\n".join(line.partition(FAILED)[2] for line in lines if FAILED in line)
-
-
-def check_ssh() -> None:
-    """Raise ClusterError if there is no ssh."""
-    if shutil.which("ssh") is None:
-        raise ClusterError("there is no program ssh on this host: install the OpenSSH client")
 
 
 def describe_login(code: int) -> str:
