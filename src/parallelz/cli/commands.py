@@ -310,10 +310,10 @@ def clean(args: argparse.Namespace) -> int:
     streams.outlive_readers()
     errors: list[ClusterError] = []
     for directory in _profile_dirs(args):
-        cleaned = clusters.clean(directory, force=args.force)
-        for cluster_id in cleaned.cluster_ids:
+        removed, left = clusters.clean(directory, force=args.force)
+        for cluster_id in removed:
             common.say(f"Removed the files of {_title(cluster_id)} in {directory}")
-        errors += cleaned.errors
+        errors += left
     return _print_errors(errors)
 
 

@@ -76,10 +76,10 @@ from parallelz.protocol.roles import (
     FromRecorder,
     FromSupervisor,
 )
-from parallelz.transport.host_router import open_router
+from parallelz.transport.host_router import MessageRouter, open_router
 from parallelz.transport.security import ClusterSecrets
 from parallelz.transport.sockets import Waker
-from parallelz.transport.zmq_server import Arrival, MessageRouter
+from parallelz.transport.zmq_server import Arrival
 
 logger = logging.getLogger(__name__)
 

@@ -37,8 +37,9 @@ from parallelz.protocol.messages import (
     Welcome,
 )
 from parallelz.system.descriptors import LIMIT_ADVICE, open_files_max
+from parallelz.transport.host_router import MessageRouter
 from parallelz.transport.sockets import host_id
-from parallelz.transport.zmq_server import Arrival, Line, MessageRouter
+from parallelz.transport.zmq_server import Arrival, Line
 
 logger = logging.getLogger(__name__)
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from parallelz.controller.history.recording import Recording
 from parallelz.controller.links.sessions import Sessions
 from parallelz.protocol.envelope import pack
+from parallelz.transport.host_router import MessageRouter
 from parallelz.transport.link import ACK_DELAY_S, UNSENT_ACKS_MAX
-from parallelz.transport.zmq_server import MessageRouter
 
 PIECES_MAX = 256  # of large buffers in one turn; a single envelope may have more
 ACK_CHECK_PERIOD_S = 0.005  # rarely enough to cost nothing per task

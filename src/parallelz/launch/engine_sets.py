@@ -7,7 +7,7 @@ import os
 from collections.abc import Mapping
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeGuard
+from typing import Any
 
 import msgspec
 
@@ -20,9 +20,6 @@ from parallelz.launch.local.engines import LocalEngines
 from parallelz.system.cores import usable_core_count
 from parallelz.system.gpus import usable_gpus
 from parallelz.transport.security import read_connection_file
-
-if TYPE_CHECKING:
-    from parallelz.launch.batch.engines import JobEngines
 
 
 class EngineSets:
@@ -173,9 +170,7 @@ class EngineSets:
     def replaceable(self) -> dict[str, EngineSet]:
         """Return the sets with jobs that have ended and can be replaced."""
         return {
-            set_id: engines
-            for set_id, engines in self.by_id().items()
-            if has_jobs(engines) and engines.may_resubmit
+            set_id: engines for set_id, engines in self.by_id().items() if engines.may_resubmit
         }
 
     def lost(self) -> dict[str, EngineSet]:
@@ -183,16 +178,14 @@ class EngineSets:
         return {
             set_id: engines
             for set_id, engines in self.by_id().items()
-            if engines.state == "after"
-            and not engines.is_stopping
-            and not (has_jobs(engines) and engines.may_resubmit)
+            if engines.state == "after" and not engines.is_stopping and not engines.may_resubmit
         }
 
     def resubmit(self, set_id: str, finished_count: int, *, is_last_chance: bool) -> bool:
-        """Call `JobEngines.resubmit` of a set, and note its new jobs in the cluster file."""
+        """Call `EngineSet.resubmit` of a set, and note its new jobs in the cluster file."""
         with self._changing_facts() as facts:
             engines = self._sets.get(set_id)
-            if facts.is_stopping or not has_jobs(engines):
+            if facts.is_stopping or engines is None:
                 return True
             if facts.engine_sets.get(set_id) not in (
                 engines.to_facts(),
@@ -291,11 +284,6 @@ def check_request(
             directory = Path(place.socket_dir) if place.socket_dir else None
             with contextlib.closing(Slots(directory, only_looks=True)) as slots:
                 slots.take(engine_count, options)
-
-
-def has_jobs(engines: EngineSet | None) -> TypeGuard[JobEngines]:
-    """Return whether a set can replace its jobs, without importing the batch systems."""
-    return hasattr(engines, "resubmit")
 
 
 def is_special(engines: EngineSet) -> bool:

@@ -39,7 +39,7 @@ from parallelz.launch.names import (
 )
 from parallelz.options.option import as_arguments, as_flags
 from parallelz.options.values import nearest
-from parallelz.system.text_files import last_lines
+from parallelz.system.log_tee import last_lines
 
 NO_LAUNCHER_OPTIONS: Mapping[str, Any] = {}
 
@@ -295,6 +295,15 @@ class EngineSet(Launcher):
     def to_facts(self) -> LaunchedFacts:
         """Return what another process needs to control them."""
         return msgspec.structs.replace(super().to_facts(), n=self.n, options=self.options)
+
+    @property
+    def may_resubmit(self) -> bool:
+        """Whether a job has ended that `resubmit` would try to replace."""
+        return False
+
+    def resubmit(self, finished_count: int, *, is_last_chance: bool) -> bool:
+        """Replace the jobs that have ended, if it has any; return False if one was refused."""
+        return True
 
     def shortfall(self) -> str:
         """Return why some engines will never join while others run, or ""."""

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Protocol, runtime_checkable
-
 
 class Attempts:
     """Counts how many jobs in a row were wasted.
@@ -42,40 +40,3 @@ class Attempts:
             f"{self.wasted_count} jobs in a row have failed or finished no task"
             f" (resubmit_limit={limit})"
         )
-
-
-@runtime_checkable
-class Resubmitting(Protocol):
-    """A set of engines that can replace its jobs."""
-
-    @property
-    def resubmit_limit(self) -> int:
-        """How many jobs in a row may be submitted without success."""
-        ...
-
-    @property
-    def may_resubmit(self) -> bool:
-        """Whether a job has ended that `resubmit` would try to replace."""
-        ...
-
-    @property
-    def has_failed_early(self) -> bool:
-        """Whether a job has failed soon after its submission."""
-        ...
-
-    def is_system_up(self) -> bool:
-        """Return whether the batch system answers a query now."""
-        ...
-
-    def resubmit(self, finished_count: int, *, is_last_chance: bool) -> bool:
-        """Replace the jobs that have ended; return False if one was refused.
-
-        Parameters
-        ----------
-        finished_count
-            How many tasks the cluster has finished so far.
-        is_last_chance
-            Whether the cluster has no other engines or jobs. Only then does a refusal count,
-            because it costs nothing, and limits on the number of jobs pass.
-        """
-        ...

@@ -16,7 +16,7 @@ from parallelz.core.demand import Change, Demand
 from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.launch.engine_sets import EngineSets
 from parallelz.launch.launcher import EngineSet
-from parallelz.launch.retry_limit import Attempts, Resubmitting
+from parallelz.launch.retry_limit import Attempts
 from parallelz.protocol.answers import Overview
 from parallelz.protocol.messages import DrainEngines
 from parallelz.protocol.safe_strings import counted
@@ -150,7 +150,9 @@ class Autoscaler:
                     self._engine_sets.stop(set_id)
 
     def _count_attempt(self, ended: EngineSet, overview: Overview, since: int) -> None:
-        if not isinstance(ended, Resubmitting):
+        from parallelz.launch.batch.engines import JobEngines  # slow, and rarely needed
+
+        if not isinstance(ended, JobEngines):
             return
         self._expected_count = 0
         self._attempts.note_end(
@@ -163,8 +165,10 @@ class Autoscaler:
 
     def _count_refusal(self, refusal: Exception) -> None:
         """Count a refused job of a cluster without engines, unless the system is down."""
+        from parallelz.launch.batch.engines import JobEngines
+
         first = self._first_set
-        if isinstance(first, Resubmitting) and first.is_system_up():
+        if isinstance(first, JobEngines) and first.is_system_up():
             self._attempts.note_refusal()
             why = self._attempts.why_exhausted(first.resubmit_limit)
             self._why_given_up = why and f"{why}. The last one was refused: {refusal}"

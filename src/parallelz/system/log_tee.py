@@ -1,4 +1,4 @@
-"""Copies the log of a foreground process to a file, in addition to the terminal."""
+"""Log files: copies the log of a foreground process to one, and reads their ends."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import logging
 from pathlib import Path
 from typing import TextIO
 
-from parallelz.settings import open_private
+from parallelz.settings import LOG_LINES_SHOWN, open_private
 
 logger = logging.getLogger(__name__)
 
@@ -33,3 +33,15 @@ def copy_log(path: Path, *names: str) -> None:
     copy.setFormatter(logging.Formatter(LOG_FORMAT))
     for name in names or ("",):
         logging.getLogger(name).addHandler(copy)
+
+
+def last_lines(log: Path, *, line_count: int = LOG_LINES_SHOWN) -> str:
+    """Return the last lines of a log, or "" if there is no log."""
+    try:
+        with log.open("rb") as file:
+            size = file.seek(0, 2)
+            file.seek(max(0, size - 400 * line_count))
+            text = file.read().decode(errors="replace")
+    except OSError:
+        return ""
+    return "\n".join(text.rstrip().splitlines()[-line_count:])

@@ -1,4 +1,4 @@
-"""Reads the text files that users save, with any editor and in any locale, and logs."""
+"""Reads the text files that users save, with any editor and in any locale."""
 
 from __future__ import annotations
 
@@ -7,8 +7,6 @@ import io
 import os
 import tokenize
 from pathlib import Path
-
-from parallelz import settings
 
 # UTF-32 comes first, because its BOM begins with that of UTF-16.
 _MARKS = {
@@ -50,18 +48,6 @@ def decoded(content: bytes, path: str | os.PathLike[str] = "") -> str:
         cause = f"line {line} is not valid {error.encoding.upper()}; save the file as UTF-8"
         raise NotText(None, cause, os.fspath(path)) from None
     return _with_newlines(text.lstrip("\ufeff"))
-
-
-def last_lines(log: Path, *, line_count: int = settings.LOG_LINES_SHOWN) -> str:
-    """Return the last lines of a log, or "" if there is no log."""
-    try:
-        with log.open("rb") as file:
-            size = file.seek(0, 2)
-            file.seek(max(0, size - 400 * line_count))
-            text = file.read().decode(errors="replace")
-    except OSError:
-        return ""
-    return "\n".join(text.rstrip().splitlines()[-line_count:])
 
 
 def _encoding_of(content: bytes) -> str:

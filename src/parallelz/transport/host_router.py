@@ -12,7 +12,7 @@ from parallelz.transport.security import ClusterSecrets
 from parallelz.transport.sockets import Waker
 from parallelz.transport.unix import STOPPED_CHECKS_COUNT, unix_socket_path
 from parallelz.transport.unix_server import IN, UnixServer
-from parallelz.transport.zmq_server import Arrival, Line, MessageRouter, Router
+from parallelz.transport.zmq_server import Arrival, Line, Router
 
 EVENTS_MAX = 256  # per poll
 
@@ -132,7 +132,7 @@ class HostRouter:
         self._epoll.register(waker.fileno(), IN)
 
     def poll(self, timeout_s: float) -> bool:
-        """Wait for a message, a broken line or a wake-up; see `MessageRouter`."""
+        """Wait for a message, a broken line or a wake-up; return False if no line broke."""
         plain = self._unix
         now_s = time.monotonic()
         if now_s >= self._check_s:
@@ -160,3 +160,6 @@ class HostRouter:
         self._unix.close(linger_s)
         self._zmq.close(linger_s)
         self._epoll.close()
+
+
+MessageRouter = HostRouter | Router

@@ -32,7 +32,7 @@ from parallelz.errors import ClusterError
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.system.backoff import Backoff
 from parallelz.system.forks import closed_in_workers
-from parallelz.system.text_files import last_lines
+from parallelz.system.log_tee import last_lines
 
 logger = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 import msgspec
 import zmq
@@ -23,9 +23,6 @@ from parallelz.transport.frames import link_socket, receive_frames, send_frames
 from parallelz.transport.security import ClusterSecrets
 from parallelz.transport.sockets import NO_WAIT, Waker, context, has_arrivals, read_monitor
 from parallelz.transport.strangers import CHECK_PERIOD_S, Strangers
-
-if TYPE_CHECKING:
-    from zmq.auth.thread import ThreadAuthenticator
 
 ZAP_DOMAIN = b"parallelz"
 HANDSHAKE_TIMEOUT_MS = 10_000
@@ -46,43 +43,6 @@ class Line(NamedTuple):
 
     fd: int
     role: str  # whose key was used; "" on the host's own socket file, which needs none
-
-
-class MessageRouter(Protocol):
-    """What a controller needs from its connections: from `open_router`, or a simulated one."""
-
-    def receive(self, count_max: int) -> Iterable[Arrival]:
-        """Yield what has arrived, at most `count_max`, without waiting."""
-
-    def line_of(self, arrival: Arrival) -> Line:
-        """Return where a message came from."""
-
-    def send(self, routing_id: bytes, frames: Sequence[WireFrame]) -> bool:
-        """Send without waiting; return whether the line still exists."""
-
-    def has_arrivals(self) -> bool:
-        """Whether more could be received at once."""
-
-    def broken_fds(self) -> list[int]:
-        """Return the lines that broke since the last call, in order."""
-
-    def admit(self, line: Line) -> None:
-        """Record that the peer on this line has authenticated."""
-
-    def watch(self, waker: Waker) -> None:
-        """Make `poll` return when `waker` is woken, too."""
-
-    def poll(self, timeout_s: float) -> bool:
-        """Wait up to `timeout_s` for a message, a broken line or a wake-up.
-
-        Returns
-        -------
-        bool
-            Whether a line may have broken.
-        """
-
-    def close(self, linger_s: float) -> None:
-        """Close the socket, after at most `linger_s` for messages that are still leaving."""
 
 
 class Router:
@@ -111,7 +71,7 @@ class Router:
             zmq.EVENT_ACCEPTED | zmq.EVENT_DISCONNECTED
         )
         self._strangers = Strangers()
-        self._authenticator: ThreadAuthenticator | None = None
+        self._authenticator: Any = None  # only for TCP
         self._poller = zmq.Poller()
         self._poller.register(self.socket, zmq.POLLIN)
         self._poller.register(self._monitor, zmq.POLLIN)
@@ -233,7 +193,7 @@ class Router:
         return has_arrivals(self._monitor) or self.has_arrivals()
 
     def poll(self, timeout_s: float) -> bool:
-        """Wait for a message, a broken line or a wake-up; see `MessageRouter`."""
+        """Wait for a message, a broken line or a wake-up; return False if no line broke."""
         has_news = False
         timeout_s = self.limit_strangers(timeout_s)
         for source, _ in self._poller.poll(max(0, -int(-timeout_s * 1000 // 1))):

@@ -41,7 +41,7 @@ from parallelz.launch.local.engines import keep_previous
 from parallelz.launch.retry_limit import Attempts
 from parallelz.options.option import as_variables
 from parallelz.system.cores import thread_variables
-from parallelz.system.text_files import last_lines
+from parallelz.system.log_tee import last_lines
 
 logger = logging.getLogger(__name__)
 

@@ -15,7 +15,6 @@ from parallelz.launch.launcher import Launcher, controller_launcher, engine_laun
 from parallelz.launch.names import ClusterOptions
 from parallelz.options.option import options_of
 from parallelz.options.values import named
-from parallelz.protocol.connection import Heartbeat
 from parallelz.transport.addresses import ANY_ADDRESS
 
 
@@ -94,20 +93,16 @@ def controller_options(
             for field in msgspec.structs.fields(ControllerOptions)
         }
     )
-    check_heartbeat(options.heartbeat)
-    if needs_network and options.network.ip is None:
-        network = msgspec.structs.replace(options.network, ip=ANY_ADDRESS)
-        return msgspec.structs.replace(options, network=network)
-    return options
-
-
-def check_heartbeat(heartbeat: Heartbeat) -> None:
-    """Raise ClusterError if the time-out is too short for the period."""
+    heartbeat = options.heartbeat
     if heartbeat.period_s >= heartbeat.timeout_s:
         raise ClusterError(
             f"Heartbeat.timeout_s is {heartbeat.timeout_s:g} s, which is too short for a"
             f" heartbeat every {heartbeat.period_s:g} s; make it several times as long"
         )
+    if needs_network and options.network.ip is None:
+        network = msgspec.structs.replace(options.network, ip=ANY_ADDRESS)
+        return msgspec.structs.replace(options, network=network)
+    return options
 
 
 def engine_options(configuration: Mapping[str, Mapping[str, Any]]) -> EngineOptions:

@@ -36,7 +36,7 @@ from parallelz.launch.kubernetes.manifests import (
 from parallelz.launch.launcher import Place
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.system.backoff import Backoff
-from parallelz.system.text_files import last_lines
+from parallelz.system.log_tee import last_lines
 from parallelz.transport.addresses import LOOPBACK, Listening, listening
 from parallelz.transport.security import new_secrets, read_secrets, write_secrets
 from parallelz.transport.tunnel import UNTIL_EOF, KeptCommand

@@ -15,10 +15,10 @@ import msgspec
 from parallelz.errors import ClusterError
 from parallelz.protocol.envelope import DECODE_ERRORS, Envelope, pack
 from parallelz.protocol.messages import Goodbye, Hello, Refused, StopEngine
-from parallelz.transport.host_router import open_router
+from parallelz.transport.host_router import MessageRouter, open_router
 from parallelz.transport.security import ClusterSecrets
 from parallelz.transport.sockets import Waker
-from parallelz.transport.zmq_server import Arrival, MessageRouter
+from parallelz.transport.zmq_server import Arrival
 
 logger = logging.getLogger(__name__)
 

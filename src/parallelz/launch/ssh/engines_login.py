@@ -48,7 +48,7 @@ from parallelz.options.option import from_arguments
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.system.backoff import PAUSE_MAX_S, Backoff
 from parallelz.system.calls import signal_pipe
-from parallelz.system.text_files import last_lines
+from parallelz.system.log_tee import last_lines
 from parallelz.transport.security import read_connection_file
 from parallelz.transport.sockets import host_id
 from parallelz.transport.tunnel import target_of, through
