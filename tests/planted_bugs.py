@@ -233,8 +233,8 @@ BUGS = [
     Bug(
         "everything that is acknowledged has been recorded",
         "controller/history/recording",
-        "        if not self._is_holding_back:\n            self._pending_acks.release_all()",
-        "        if link is not None:\n            self._pending_acks.release_all()",
+        "        if not self._is_holding_back:\n            self.pending_acks.release_all()",
+        "        if link is not None:\n            self.pending_acks.release_all()",
     ),
     Bug(
         "no task starts before all known engines have reported",

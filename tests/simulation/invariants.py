@@ -120,14 +120,16 @@ def remains(controller: Controller) -> dict[str, int]:
         "payloads": payload_count(controller._tasks),
         "messages to send": sum(len(link.sender.waiting) for link in links),
         "envelopes kept": sum(link.sender.kept_count for link in links),
-        "envelopes not acknowledged": recording.held_count,
+        "envelopes not acknowledged": recording.pending_acks.count,
         "records": recording.unrecorded_count,
-        "requests": len(requests._orders) + len(requests._postponed) + recording.question_count,
+        "requests": len(requests._orders)
+        + len(requests._postponed)
+        + len(recording._askers | recording._own),
         "suspects": len(controller._membership._suspects),
         "returns": len(rejoining._resumes) + len(rejoining._losses),
         "strays": sum(map(len, rejoining._strays.values())) + len(rejoining._kept_back),
         "missing tasks": sum(map(len, rejoining._missing.values())),
-        "files of arguments": recording.spilled.file_count,
+        "files of arguments": len(recording.spilled._files),
     }
 
 

@@ -44,7 +44,7 @@ def write_history(profile_dir: Path, *, task_count: int, engine_count: int) -> N
 def _engine(number: int) -> Record:
     peer = PeerInfo(f"node{number // 20}", "kernel", 100 + number)
     info = EngineInfo(EngineId(number), SessionId(f"engine{number}"), peer)
-    return record.decode(record.engine_changed(info, "", BEGIN_S))
+    return record.EngineRecord(info, "", BEGIN_S)
 
 
 def _task(

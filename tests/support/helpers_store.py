@@ -101,4 +101,4 @@ def end(
 
 def engine_record(cause: str = "") -> Record:
     info = EngineInfo(EngineId(0), E0, PeerInfo("node7", "kernel", 42))
-    return record.decode(record.engine_changed(info, cause, 1.0))
+    return record.EngineRecord(info, cause, 1.0)

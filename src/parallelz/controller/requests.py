@@ -6,13 +6,13 @@ import math
 import os
 from collections.abc import Mapping, Sequence
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 from msgspec import structs
 
 from parallelz.controller.history.recording import Recording
-from parallelz.controller.history.saving import can_save
 from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.controller.tasks import Tasks
 from parallelz.core.events import EnginesDismissed, EnginesMissed
@@ -68,6 +68,7 @@ from parallelz.protocol.messages import (
     WidgetsChanged,
     WidgetsUsed,
 )
+from parallelz.store.saved_maps import is_usable
 
 END_GRACE_S = 2.0
 JOIN_GRACE_S = 10.0  # for a supervisor to join, milliseconds after its engines
@@ -263,7 +264,7 @@ class Requests:
             case "data":
                 return self._tasks.data.log()
             case "can save":
-                return can_save(message.folder)
+                return is_usable(Path(message.folder))
             case "stuck":
                 return why_stuck(self._scheduler, session.id, now_s)
             case "overview":

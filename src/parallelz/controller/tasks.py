@@ -190,13 +190,15 @@ class Tasks:
             whole = self._work.get((session.id, first))
             if whole is not None and whole.count == len(whole.items) == count:
                 numbers = range(first, first + count)
-                self._recording.hold_until_ended(session.bulk, TaskIds(session.id, numbers))
+                self._recording.pending_acks.until_ended(
+                    session.bulk, TaskIds(session.id, numbers)
+                )
                 if not is_safe:
                     self._recording.spilled.add(session.id, first, whole)
                 return
         ids = ids_of(session.id, message)
         live = [task_id for task_id in ids if task_id in self._scheduler.tasks]
-        self._recording.hold_until_ended(session.bulk, live)
+        self._recording.pending_acks.until_ended(session.bulk, live)
         if not is_safe:
             for number in map(number_of, ids):
                 if (work := self._work.get((session.id, number))) is not None:

@@ -265,11 +265,6 @@ def keeps_payload(message: SubmitMessage, buffers: Sequence[Buffer]) -> bool:
     return keeps(len(message.data) + (_size_of(buffers) if buffers else 0), count)
 
 
-def keeps_result(message: TaskEnded, buffers: Sequence[Buffer]) -> bool:
-    """Return whether the record contains the result."""
-    return keeps(len(message.data) + _size_of(buffers))
-
-
 def submitted(
     client: SessionId,
     message: SubmitMessage,
@@ -349,22 +344,12 @@ def batch_ended(
     return encode(BatchEndRecord(client, message, SessionId(engine_uuid), ended_s))
 
 
-def engine_changed(engine: EngineInfo, cause: str, changed_s: float) -> msgspec.Raw:
-    """Encode the record of an engine that joined (`cause` is "") or left."""
-    return encode(EngineRecord(engine, cause, changed_s))
-
-
 def function_defined(
     digest: Digest, name: str, data: bytes, buffers: Sequence[Buffer]
 ) -> msgspec.Raw:
     """Encode the record of a function's definition, which includes data of any size."""
     frames = _encode_frames(buffers) if buffers else b""
     return encode(FunctionRecord(digest, name, data, frames))
-
-
-def client_absent(client: SessionId) -> msgspec.Raw:
-    """Encode the record of a client that was not there to receive a result."""
-    return encode(AbsenceRecord(client))
 
 
 def _encode_frames(buffers: Sequence[Buffer]) -> bytes:

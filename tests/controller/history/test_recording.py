@@ -57,7 +57,7 @@ def test_what_waited_for_the_recorder_to_start_is_acknowledged_once_it_has_all()
     link.sender.acknowledge(1)
     recording.take_acknowledgement(link, 1)
     assert client.bulk.receiver.settled == 2
-    assert recording.held_count == 0
+    assert recording.pending_acks.count == 0
 
 
 def test_envelopes_with_records_in_one_envelope_wait_for_no_others() -> None:
@@ -68,7 +68,7 @@ def test_envelopes_with_records_in_one_envelope_wait_for_no_others() -> None:
         recording.function_defined(Digest(bytes([number])), "f", b"", ())
         assert engine.bulk.receiver.accept(number)
         if number == 3:
-            recording.hold_until_ended(engine.bulk, [TaskId("t")])
+            recording.pending_acks.until_ended(engine.bulk, [TaskId("t")])
         recording.when_safe(engine.bulk, number)
     assert engine.bulk.receiver.settled == 0
     recording.check_timers(RECORD_PERIOD_S)
@@ -76,9 +76,9 @@ def test_envelopes_with_records_in_one_envelope_wait_for_no_others() -> None:
     recorder.sender.acknowledge(1)
     recording.take_acknowledgement(recorder, 1)
     assert engine.bulk.receiver.settled == 2
-    recording.end_not_expected(TaskId("t"))
+    recording.pending_acks.not_expected(TaskId("t"))
     assert engine.bulk.receiver.settled == 5
-    assert recording.held_count == 0
+    assert recording.pending_acks.count == 0
 
 
 def test_a_recorder_is_not_harmed_by_what_its_predecessor_leaves_behind() -> None:
@@ -188,7 +188,7 @@ def test_the_envelope_of_a_slice_is_held_until_its_last_task_has_ended() -> None
     client = Session(SessionId("c"), "client", UNKNOWN_PEER, "")
     for number, tasks in enumerate([range(4), range(4, 8)], 1):
         assert client.bulk.receiver.accept(number)
-        recording.hold_until_ended(client.bulk, TaskIds(client.id, tasks))
+        recording.pending_acks.until_ended(client.bulk, TaskIds(client.id, tasks))
         recording.when_safe(client.bulk, number)
 
     def settled_after(first, count, numbers=(), owner=client.id):
@@ -201,7 +201,7 @@ def test_the_envelope_of_a_slice_is_held_until_its_last_task_has_ended() -> None
     assert settled_after(2, 4) == 0
     assert settled_after(0, 3, [0, 7, 1]) == 1
     recording.ended(TaskEnded(TaskId("c-6"), "error", EngineId(0)), (), None, client)
-    assert (client.bulk.receiver.settled, recording.held_count) == (2, 0)
+    assert (client.bulk.receiver.settled, recording.pending_acks.count) == (2, 0)
 
 
 def test_a_long_task_with_large_arguments_is_no_sign_of_a_failing_database() -> None:
@@ -210,7 +210,7 @@ def test_a_long_task_with_large_arguments_is_no_sign_of_a_failing_database() -> 
     client = Session(SessionId("c"), "client", UNKNOWN_PEER, "")
     recorder = recording.attach(Session(SessionId("r"), "recorder", UNKNOWN_PEER, "").bulk)
     assert client.bulk.receiver.accept(1)
-    recording.hold_until_ended(client.bulk, [TaskId("t")])
+    recording.pending_acks.until_ended(client.bulk, [TaskId("t")])
     recording.when_safe(client.bulk, 1)
     now_s = 1000.0
     recording.ended(TaskEnded(TaskId("t"), "ok", EngineId(0)), (), None, client)
@@ -231,9 +231,9 @@ def test_a_client_keeps_large_arguments_although_the_report_of_a_dead_engine_is_
     supervisor = Session(SessionId("s"), "supervisor", UNKNOWN_PEER, "")
     for session in (supervisor, client):
         assert session.bulk.receiver.accept(1)
-        recording.hold_until_ended(session.bulk, [TaskId("t")])
+        recording.pending_acks.until_ended(session.bulk, [TaskId("t")])
         recording.when_safe(session.bulk, 1)
-    recording.end_not_expected(TaskId("t"))
+    recording.pending_acks.not_expected(TaskId("t"))
     assert [s.bulk.receiver.settled for s in (supervisor, client)] == [1, 0]
     recording.ended(TaskEnded(TaskId("t"), "ok", EngineId(0)), (), None, client)
     assert client.bulk.receiver.settled == 1
@@ -249,7 +249,7 @@ def test_what_is_taken_in_while_nothing_can_be_recorded_holds_up_nothing_later()
     recording.check_timers(now_s)  # from here on everything is acknowledged
     recorder = recording.attach(Session(SessionId("r"), "recorder", UNKNOWN_PEER, "").bulk)
     assert client.bulk.receiver.accept(1)
-    recording.hold_until_ended(client.bulk, [TaskId("t")])
+    recording.pending_acks.until_ended(client.bulk, [TaskId("t")])
     recording.when_safe(client.bulk, 1)
     recorder.sender.take(0)
     recorder.sender.acknowledge(1)
@@ -257,7 +257,7 @@ def test_what_is_taken_in_while_nothing_can_be_recorded_holds_up_nothing_later()
     assert client.bulk.receiver.accept(2)
     recording.when_safe(client.bulk, 2)
     assert client.bulk.receiver.settled == 2
-    assert recording.held_count == 0
+    assert recording.pending_acks.count == 0
 
 
 def test_engines_keep_small_results_too_while_a_client_is_far_behind(
@@ -410,7 +410,7 @@ def test_the_controller_asks_only_behind_large_results_that_are_still_to_be_reco
         recording.ended(ended, [bytes(PAYLOAD_BYTES_MAX + 1)], engine, None)
         recording.when_safe(engine.bulk, number)
     assert recording.inquire("ends", None, lambda *_: None)
-    assert recording.question_count == 0
+    assert len(recording._askers | recording._own) == 0
     recorder.sender.take(0)
     if fails:
         now_s = STUCK_S
@@ -418,13 +418,13 @@ def test_the_controller_asks_only_behind_large_results_that_are_still_to_be_reco
     else:
         recorder.sender.acknowledge(1)
         recording.take_acknowledgement(recorder, 1)
-    assert recording.question_count == int(fails)
+    assert len(recording._askers | recording._own) == int(fails)
     kinds = [type(message) for message in recorder.sender.waiting]
     assert kinds == ([StoreRecords, AskHistory] if fails else [StoreRecords])
     recorder.sender.take(0)
     recorder.sender.acknowledge(2)
     recording.take_acknowledgement(recorder, 2)
-    assert recording.question_count == 1
+    assert len(recording._askers | recording._own) == 1
     assert engine.bulk.receiver.settled == 2
 
 
@@ -433,7 +433,7 @@ def test_a_result_that_was_kept_for_a_task_does_not_free_the_arguments_of_others
     client = Session(SessionId("c"), "client", UNKNOWN_PEER, "")
     engine = Session(SessionId("e"), "engine", UNKNOWN_PEER, "")
     assert client.bulk.receiver.accept(1)  # a returning client sends both tasks again
-    recording.hold_until_ended(client.bulk, [TaskId("c-1"), TaskId("c-2")])
+    recording.pending_acks.until_ended(client.bulk, [TaskId("c-1"), TaskId("c-2")])
     result = [bytes(PAYLOAD_BYTES_MAX + 1)]
     recording.ended(TaskEnded(TaskId("c-1"), "ok", EngineId(0)), result, engine, client)
     recording.when_safe(client.bulk, 1)

@@ -115,7 +115,7 @@ def test_a_file_is_removed_with_the_last_task_that_needs_it(controllers: Control
     found = controllers.spilled.find(task(1), SMALL)
     assert found is not None
     controllers.spilled.loaded()
-    assert controllers.spilled.file_count == 1
+    assert len(controllers.spilled._files) == 1
     controllers.spilled.ended(ME, 1, found)
     assert controllers.names() == []
 
@@ -129,7 +129,7 @@ def test_a_client_is_told_if_its_arguments_cannot_be_written(
     assert "they cannot be written: " in controllers.leave()
     controllers.spilled.ended(ME, 0, work)
     controllers.look()
-    assert controllers.spilled.file_count == 0
+    assert len(controllers.spilled._files) == 0
 
 
 def test_what_could_not_be_written_is_written_for_the_next_client(

@@ -121,7 +121,11 @@ class Recording:
     ----------
     link
         The link to the recorder, if it is connected.
-    left
+    pending_acks
+        The envelopes that peers must keep for now.
+    trouble
+        Why the database fails, in its own words; "" if it works or there is none.
+    spilled
         Stores large arguments of clients that leave.
     notices
         Messages for the users of all clients.
@@ -155,9 +159,9 @@ class Recording:
         self._acked = 0
         self._records: list[RecordItem] = []
         self._flush_by_s: float | None = None
-        self._pending_acks = PendingAcks()
+        self.pending_acks = PendingAcks()
         self._unclaimed = Unclaimed(
-            self._pending_acks, self._add_unclaimed, self._has_room_for_more
+            self.pending_acks, self._add_unclaimed, self._has_room_for_more
         )
         self._askers: dict[int, tuple[Session, int]] = {}
         self._own: dict[int, OnAnswer] = {}
@@ -171,7 +175,7 @@ class Recording:
         self._defined_bytes = 0
         # Latest call of each client: when it was made, and how many of its bytes are recorded.
         self._calls: OrderedDict[SessionId, tuple[float, int]] = OrderedDict()
-        self._trouble = ""  # with the database, as reported by the recorder
+        self.trouble = ""
         self._progress_s = 0.0  # last time when something was stored, or nothing waited
         self._failing_since_s = math.inf  # since the recorder died or reported trouble
         self._is_holding_back = True
@@ -244,7 +248,7 @@ class Recording:
             if not is_present(client):
                 self._keep_unclaimed(session_of(message.task_id), 1, 0 if is_large else size)
             if is_wanted and engine is not None:
-                hold = self._pending_acks.hold_for_write(engine.result_holder)
+                hold = self.pending_acks.hold_for_write(engine.result_holder)
                 self._unclaimed.put(
                     Unencoded(record.ended_unclaimed, args), hold, [message.task_id]
                 )
@@ -279,7 +283,7 @@ class Recording:
             return
         if session_id not in self._absent:
             self._absent.put(session_id, None)
-            self._add(record.client_absent(session_id))
+            self._add(record.encode(record.AbsenceRecord(session_id)))
         if warning := self._retention_warning.take(count * TASK_BYTES + nbytes):
             self.notify(warning)
 
@@ -295,7 +299,7 @@ class Recording:
             self._restart_progress_clock()
         if engine is not None and client is not None:
             holder = engine.result_holder
-            self._pending_acks.until_delivered(holder, client.bulk, item, task_ids)
+            self.pending_acks.until_delivered(holder, client.bulk, item, task_ids)
         else:
             if item is not None:
                 self._add(item)
@@ -303,8 +307,8 @@ class Recording:
 
     def _note_ends(self, task_ids: Sequence[TaskId], *, is_recorded: bool) -> None:
         """Release what was held until the end of tasks, when the latest record is stored."""
-        if self._pending_acks.awaits_ends:
-            self._pending_acks.ended(task_ids, self._target if is_recorded else None)
+        if self.pending_acks.awaits_ends:
+            self.pending_acks.ended(task_ids, self._target if is_recorded else None)
 
     def _warn_if_omitted(self, message: TaskEnded, size: int, *, is_claimed: bool) -> None:
         """Log the first result that is too large for the history."""
@@ -315,7 +319,7 @@ class Recording:
 
     def _restart_progress_clock(self) -> None:
         """Restart the clock of progress if nothing was waiting to be stored."""
-        if not self._pending_acks.awaits_records:
+        if not self.pending_acks.awaits_records:
             self._progress_s = self._clock()
 
     def unix_time_s(self) -> float:
@@ -325,15 +329,7 @@ class Recording:
     def engine_changed(self, engine: EngineInfo, cause: str) -> None:
         """Record that an engine has joined (`cause` is ""), or why it is gone."""
         if self._start is not None:
-            self._add(record.engine_changed(engine, cause, self._wall_clock()))
-
-    def hold_report(self, supervisor: Link) -> Hold:
-        """Make a supervisor keep the envelope that is being handled; see `engine_lost`."""
-        return self._pending_acks.hold_for_write(supervisor)
-
-    def awaits_delivery_from(self, engine: Session) -> bool:
-        """Whether the end of a task of this engine is recorded only when its client has it."""
-        return self._pending_acks.awaits_delivery_from(engine)
+            self._add(record.encode(record.EngineRecord(engine, cause, self._wall_clock())))
 
     def engine_lost(self, engine: Session | None, cause: str, report: Hold | None) -> None:
         """Record the loss of an engine, if any, after all ends; then release its report."""
@@ -342,7 +338,7 @@ class Recording:
             if engine is not None and engine.engine is not None:
                 self.engine_changed(engine.engine, cause)
             if report is not None:
-                self.when_recorded(partial(self._pending_acks.release_one, report))
+                self.when_recorded(partial(self.pending_acks.release_one, report))
 
         self._unclaimed.call_when_recorded(add)
 
@@ -431,7 +427,7 @@ class Recording:
             self._acked = 0
         link.sender = self._sender
         self.link = link
-        if not self._trouble:
+        if not self.trouble:
             self._failing_since_s = math.inf
         return link
 
@@ -446,7 +442,7 @@ class Recording:
                     self._is_holding_back = True
                     self._caught_up_count = self._target
             self._settle()
-        elif self._pending_acks.awaits_delivery and link.session.role == "client":
+        elif self.pending_acks.awaits_delivery and link.session.role == "client":
             self.delivered(link)
 
     @property
@@ -460,12 +456,12 @@ class Recording:
         target = self._target
         is_safe = self._start is None or target <= self._acked_before + self._acked
         if not self._is_holding_back:
-            self._pending_acks.release_all()
+            self.pending_acks.release_all()
             link.receiver.settle(number)
             return
         if not is_safe:
             self._restart_progress_clock()
-        self._pending_acks.until_recorded(link, number, None if is_safe else target)
+        self.pending_acks.until_recorded(link, number, None if is_safe else target)
 
     def when_recorded(self, act: Callable[[], None]) -> None:
         """Call `act` once all present records are stored, or recording has been given up."""
@@ -476,35 +472,24 @@ class Recording:
         else:
             self._flush()  # somebody waits
             self._restart_progress_clock()
-            self._pending_acks.call_when_recorded(target, act)
-
-    def hold_until_ended(self, link: Link, task_ids: Sequence[TaskId]) -> None:
-        """Make a peer keep the envelope that is being handled until these tasks have ended."""
-        self._pending_acks.until_ended(link, task_ids)
-
-    def end_not_expected(self, task_id: TaskId) -> None:
-        """Release the envelopes in which engines and supervisors reported on a task.
-
-        Its end need not be awaited for them, because its client has sent everything again.
-        """
-        self._pending_acks.not_expected(task_id)
+            self.pending_acks.call_when_recorded(target, act)
 
     def delivered(self, client: Link) -> None:
         """Record the ends of tasks whose results the client has received."""
-        for item, hold, task_ids in self._pending_acks.delivered(client):
+        for item, hold, task_ids in self.pending_acks.delivered(client):
             if item is None:
-                self._pending_acks.release_one(hold)
+                self.pending_acks.release_one(hold)
             else:
                 self._add(item)
                 self._restart_progress_clock()
-                self._pending_acks.until_written(hold, self._target)
+                self.pending_acks.until_written(hold, self._target)
             self._note_ends(task_ids, is_recorded=item is not None)
 
     def client_is_gone(self, client: Link) -> None:
         """Record the results that a client has not received, whatever their size."""
-        for item, hold, task_ids in self._pending_acks.delivered(client, all_of_them=True):
+        for item, hold, task_ids in self.pending_acks.delivered(client, all_of_them=True):
             if item is None:
-                self._pending_acks.release_one(hold)
+                self.pending_acks.release_one(hold)
                 self._note_ends(task_ids, is_recorded=False)
                 continue
             self._keep_unclaimed(client.session.id, len(task_ids), 0)
@@ -533,18 +518,13 @@ class Recording:
 
     def is_holding(self, link: Link) -> bool:
         """Whether any envelope of this link is held."""
-        return self._pending_acks.is_holding(link)
-
-    @property
-    def held_count(self) -> int:
-        """Number of peers' envelopes that are held."""
-        return self._pending_acks.count
+        return self.pending_acks.is_holding(link)
 
     def _settle(self) -> None:
         is_idle = not (self._sender.kept_count or self._sender.waiting or self._records)
         acked = self._acked_before + self._acked
         # Records that waited for a recorder may have left in fewer envelopes than expected.
-        self._pending_acks.recorded(math.inf if is_idle else acked)
+        self.pending_acks.recorded(math.inf if is_idle else acked)
         self._unclaimed.record_more()
         if self._caught_up_count >= 0 and (is_idle or acked >= self._caught_up_count):
             self._caught_up_count = -1
@@ -579,8 +559,8 @@ class Recording:
         self._is_holding_back = False
         self._caught_up_count = -1
         self._unclaimed.record_more()
-        self._pending_acks.release_all()
-        why = self._trouble or "the recorder does not answer"
+        self.pending_acks.release_all()
+        why = self.trouble or "the recorder does not answer"
         after_s = self._clock() - self._progress_s
         self.notify(
             f"for {after_s:.0f} s nothing could be recorded: {why}. Tasks go on;"
@@ -595,11 +575,11 @@ class Recording:
     def take_trouble(self, message: StoreTrouble) -> None:
         """Handle the recorder's report that the database fails or works again."""
         if message.text:
-            self._trouble = message.text
+            self.trouble = message.text
             self._note_failing()
             self.notify(f"nothing is recorded until the database works again: {message.text}")
-        elif self._trouble:
-            self._trouble = ""
+        elif self.trouble:
+            self.trouble = ""
             self._failing_since_s = math.inf
             lost = message.lost_count
             more = f"; {lost} records were lost" if lost else ", and nothing was lost"
@@ -671,16 +651,6 @@ class Recording:
         waiting = self._waiting_bytes if self._sender.waiting else 0
         return self._sender.kept_bytes + waiting
 
-    @property
-    def question_count(self) -> int:
-        """Number of unanswered queries."""
-        return len(self._askers) + len(self._own)
-
-    @property
-    def trouble(self) -> str:
-        """Why the database fails, in its own words; "" if it works or there is none."""
-        return self._trouble
-
     def dump(self) -> dict[str, object]:
         """Return its state, for a bug report."""
         return {
@@ -688,9 +658,9 @@ class Recording:
             "pid": None if self._process is None else self._process.pid,
             "unacknowledged_envelopes": self._sender.kept_count,
             "unacknowledged_bytes": self._sender.kept_bytes,
-            "held_envelopes": self._pending_acks.count,
+            "held_envelopes": self.pending_acks.count,
             "lost_records": self._lost_count,
-            "trouble": self._trouble,
+            "trouble": self.trouble,
         }
 
     # -- time ------------------------------------------------------------------------------
@@ -701,14 +671,14 @@ class Recording:
             return self._flush_by_s  # soon, and the other timers are checked then
         if (due_s := self.spilled.next_deadline_s()) is not None:
             return due_s  # likewise
-        return self._given_up_s if self._pending_acks.awaits_records else None
+        return self._given_up_s if self.pending_acks.awaits_records else None
 
     def check_timers(self, now_s: float) -> None:
         """Send collected records, and restart a dead recorder."""
         self.spilled.check_timers(now_s)
         if self._flush_by_s is not None and now_s >= self._flush_by_s:
             self._flush()
-        if self._pending_acks.awaits_records and now_s >= self._given_up_s:
+        if self.pending_acks.awaits_records and now_s >= self._given_up_s:
             self._ack_unrecorded()
         if self._is_finishing or now_s < self._check_s:
             return

@@ -25,11 +25,6 @@ OPEN_COUNT_MAX = 100
 WARNING_PERIOD_S = 60.0
 
 
-def can_save(folder: str) -> bool:
-    """Return whether this process finds the folder of a map, and may write there."""
-    return is_usable(Path(folder))
-
-
 class Saving:
     """Saves the ends of tasks that have `TaskOptions.saved`.
 
@@ -73,7 +68,7 @@ class Saving:
             if (saved := self.ending.pop(ended.task_id, None)) is not None:
                 by_folder.setdefault(saved[0], []).append((saved[1], ended, frames))
         for folder, own in by_folder.items():
-            if not can_save(folder):
+            if not is_usable(Path(folder)):
                 if os.path.exists(folder) or not os.path.exists(Path(folder).parents[1]):
                     self._warn(folder, "it cannot be reached, or others can write to it")
                 continue  # otherwise the user has deleted the map

@@ -168,11 +168,6 @@ class SpilledArguments:
         self._earlier_values: dict[Digest, tuple[StoredValue, list[memoryview]]] = {}
         self._found: dict[Digest, Definition] = {}
 
-    @property
-    def file_count(self) -> int:
-        """Number of files that exist or are being written."""
-        return len(self._files)
-
     # -- live tasks ------------------------------------------------------------------------
 
     def add(self, client: SessionId, first_number: int, work: Work) -> None:

@@ -16,6 +16,7 @@ from parallelz.controller.links.pending_acks import Hold, PendingAcks
 from parallelz.controller.links.sessions import Session
 from parallelz.ids import TaskId
 from parallelz.options.values import size_text
+from parallelz.protocol.buffers import size_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import SEED_TAG, TRACE_TAG, TaskEnded, TaskOptions
 from parallelz.settings import UNCLAIMED_BYTES_MAX
@@ -141,6 +142,6 @@ def must_stay_on_engine(message: TaskEnded, buffers: Sequence[Buffer], client: S
     This is so if the result is too large for the database, or if the client is slow and its
     results would accumulate here.
     """
-    if buffers and not record.keeps_result(message, buffers):
+    if buffers and not record.keeps(len(message.data) + sum(map(size_of, buffers))):
         return True
     return is_behind(client) and bool(message.data or buffers)

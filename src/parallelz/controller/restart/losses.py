@@ -54,7 +54,7 @@ class Losses:
         loss = self._loss_of(death)
         loss.is_in_doubt &= death.started_count < 0
         loss.clients |= {session_of(t) for t in death.started if self._recovery.is_claimed(t)}
-        loss.report = loss.report or self._recording.hold_report(supervisor)
+        loss.report = loss.report or self._recording.pending_acks.hold_for_write(supervisor)
 
     def _loss_of(self, death: EngineDied) -> _Loss:
         self._check_s = 0.0
@@ -87,4 +87,6 @@ class Losses:
             return True
         if loss.is_in_doubt and any(c.is_returning for c in self._sessions.of_role("client")):
             return True
-        return loss.engine is not None and self._recording.awaits_delivery_from(loss.engine)
+        return loss.engine is not None and self._recording.pending_acks.awaits_delivery_from(
+            loss.engine
+        )

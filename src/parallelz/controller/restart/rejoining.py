@@ -229,7 +229,7 @@ class Rejoining:
         task_id = message.task_id
         strays = self._strays.setdefault(session_of(task_id), {})
         strays.setdefault(task_id, []).append(_Stray(message, engine, buffers))
-        self._recording.hold_until_ended(link, [task_id])
+        self._recording.pending_acks.until_ended(link, [task_id])
         self._tasks.handle(ResultKept(task_id, message.run, message.status), engine, now_s)
         return True
 
@@ -282,7 +282,7 @@ class Rejoining:
     def _drop_strays(self, client: SessionId) -> None:
         """Drop the strays of a client that sends no more tasks from before the restart."""
         for task_id in self._strays.pop(client, ()):
-            self._recording.end_not_expected(task_id)
+            self._recording.pending_acks.not_expected(task_id)
         self._losses.client_has_returned(client)
 
     def _is_known(self, task_id: TaskId) -> bool:
@@ -301,7 +301,7 @@ class Rejoining:
             return
         for task_id in ids_of(client, message):
             if task_id in strays and task_id not in self._scheduler.tasks:
-                self._recording.end_not_expected(task_id)  # it had ended before
+                self._recording.pending_acks.not_expected(task_id)  # it had ended before
             self._match(client, task_id, now_s)
 
     def _match(self, client: SessionId, task_id: TaskId, now_s: float) -> None:
