@@ -346,3 +346,18 @@ def test_the_size_limit_takes_the_data_of_old_slices_and_spares_pending_ones(new
     assert 1_000_000 < sum(map(len, kept)) <= 4_000_000
     assert kept == items_of("wide", range(len(tasks) - len(kept), len(tasks)))[0]
     assert all(task["payload"] is None for task in tasks[length : -len(kept)])
+
+
+def test_items_of_maps_stay_while_their_records_take_less_than_half(new_twins) -> None:
+    """As single tasks, so many would take more than half of the room."""
+    count, length = 10_000, 500
+    with contextlib.closing(new_twins().store) as store:
+        for first in range(0, count, length):
+            numbers = range(first, first + length)
+            message = SubmitMap(first, F, 1.0, items_of("small", numbers)[0])
+            submitted = record.decode(record.submitted(ME, message, "f", (), 2.0))
+            store.apply([submitted, ends(numbers, "wide" if first < 2 * length else "small")])
+        assert store.cull(HistoryOptions(max_bytes=4_000_000), 10.0)
+        while store.cull(HistoryOptions(max_bytes=4_000_000), 10.0):
+            pass
+        assert len(store.history()) == count
