@@ -19,7 +19,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from parallelz.client.performance.flame_graph import ZOOM
 from parallelz.client.performance.heatmap import COLORS, FAILED_COLOR, OTHERS
 from parallelz.client.performance.metrics import CONTENT_TYPE
-from parallelz.client.performance.past_run import PastRun, as_json
+from parallelz.client.performance.past_run import PastRun
 from parallelz.client.performance.report import report_about
 from parallelz.client.performance.trace import trace_of
 from parallelz.dashboard import logs
@@ -106,7 +106,10 @@ def _shared(request: Request) -> Response:
         "OTHERS": OTHERS,
         "FAILED_COLOR": FAILED_COLOR,
     }
-    lines = [f"export const {name} = {as_json(value)};" for name, value in values.items()]
+    lines = [
+        f"export const {name} = {msgspec.json.encode(value).decode()};"
+        for name, value in values.items()
+    ]
     lines.append(f"export function zoomFlames(event) {{{ZOOM}}}")
     return Response("\n".join(lines), media_type="text/javascript")
 

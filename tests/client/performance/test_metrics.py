@@ -8,15 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from parallelz.client.performance import metrics
-from parallelz.client.performance.metrics import Metric, metrics_text
+from parallelz.client.performance.metrics import metrics_text
 from parallelz.ids import EngineId
 from parallelz.protocol.answers import EngineLoad, Overview, Totals
 
 GRAFANA = Path(__file__).parents[3] / "examples" / "grafana.json"
 LINE = re.compile(r'([a-z_]+)(?:\{((?:[a-z]+="(?:[^"\\]|\\.)*",?)+)\})? (\S+)')
-
-METRICS = [each for each in vars(metrics).values() if isinstance(each, Metric)]
 
 
 def _load(number: int, host: str, state: str, function: str) -> EngineLoad:
@@ -36,6 +33,7 @@ OVERVIEW = Overview(
     "",
     totals=Totals(12.5, 11, 80.0, 11, 2048, 512),
 )
+TYPES = re.findall(r"^# TYPE (\S+) (\w+)$", metrics_text(OVERVIEW, {}), re.M)
 
 
 def _samples(text: str) -> dict[str, float]:
@@ -65,7 +63,7 @@ def test_prometheus_itself_can_read_them() -> None:
     text = metrics_text(OVERVIEW, {"engine": 5000})
     families = {f.name: f for f in parser.text_string_to_metric_families(text)}
     # The parser leaves out the end of the names of counters.
-    assert set(families) == {metric.name.removesuffix("_total") for metric in METRICS}
+    assert set(families) == {name.removesuffix("_total") for name, _ in TYPES}
     assert {f.type for f in families.values()} == {"gauge", "counter", "summary"}
     hosts = {sample.labels["host"] for sample in families["parallelz_engines"].samples}
     assert hosts == {"node1", 'a"b\\'}
@@ -76,13 +74,10 @@ def test_absent_controller_is_down() -> None:
 
 
 def test_names_follow_the_conventions() -> None:
-    for metric in METRICS:
-        assert re.fullmatch(r"parallelz_[a-z_]+", metric.name)
-        assert metric.name.endswith("_total") == (metric.kind == "counter")
-    text = metrics_text(OVERVIEW, {})
-    assert [line.split()[2] for line in text.splitlines() if "# TYPE" in line] == [
-        metric.name for metric in METRICS
-    ]
+    assert len(TYPES) == len(dict(TYPES)) == 12
+    for name, kind in TYPES:
+        assert re.fullmatch(r"parallelz_[a-z_]+", name)
+        assert name.endswith("_total") == (kind == "counter")
 
 
 def test_dashboard_for_grafana_asks_for_metrics_that_exist() -> None:

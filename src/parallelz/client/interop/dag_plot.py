@@ -62,15 +62,10 @@ def draw(predecessors: Mapping[N, Sequence[N]], runs: Mapping[N, NodeRun]) -> Fi
         for earlier in before
         if node in runs and earlier in runs
     ]
-    _draw_edges(axes, edges, spots, runs)
+    wrong = [edge for edge in edges if runs[edge[0]].completed > runs[edge[1]].started]
+    _draw_edges(axes, edges, set(wrong), spots)
     _draw_nodes(axes, spots, runs)
     _draw_names(axes, spots)
-    _set_titles(axes, runs, edges)
-    return figure
-
-
-def _set_titles(axes: Axes, runs: Mapping[N, NodeRun], edges: Sequence[tuple[N, N]]) -> None:
-    first = min(run.started for run in runs.values())
     last_s = max((run.completed - first).total_seconds() for run in runs.values())
     engine_count = len({run.engine_id for run in runs.values()})
     axes.set_title(
@@ -78,31 +73,18 @@ def _set_titles(axes: Axes, runs: Mapping[N, NodeRun], edges: Sequence[tuple[N, 
         f" engines: {engine_count}, time: {last_s:.2f} s",
         loc="left",
     )
-    wrong_count = sum(not _held(edge, runs) for edge in edges)
-    axes.set_title(
-        f"{wrong_count:,} tasks ran too early (red)"
-        if wrong_count
-        else "each line leads from a task to one that waited for it",
-        loc="right",
-        fontsize="small",
-    )
-
-
-def _held(edge: tuple[N, N], runs: Mapping[N, NodeRun]) -> bool:
-    earlier, later = edge
-    return runs[earlier].completed <= runs[later].started
+    usual = "each line leads from a task to one that waited for it"
+    remark = f"{len(wrong):,} tasks ran too early (red)" if wrong else usual
+    axes.set_title(remark, loc="right", fontsize="small")
+    return figure
 
 
 def _draw_edges(
-    axes: Axes,
-    edges: Sequence[tuple[N, N]],
-    spots: Mapping[N, Spot],
-    runs: Mapping[N, NodeRun],
+    axes: Axes, edges: list[tuple[N, N]], wrong: set[tuple[N, N]], spots: Mapping[N, Spot]
 ) -> None:
-    held = [edge for edge in edges if _held(edge, runs)]
-    wrong = [edge for edge in edges if not _held(edge, runs)]
+    held = [edge for edge in edges if edge not in wrong]
     alpha = min(0.6, max(0.08, 150 / max(len(edges), 1)))
-    for some, color, strength in ((held, "0.35", alpha), (wrong, RED, 0.9)):
+    for some, color, strength in ((held, "0.35", alpha), (list(wrong), RED, 0.9)):
         if len(edges) > ARROWS_MAX:
             lines = [(spots[earlier], spots[node]) for earlier, node in some]
             axes.add_collection(

@@ -44,10 +44,7 @@ def register_joblib_backend(
     check_joblib()
     from parallelz.client.views.joblib_backend import register
 
-    if view is None:
-        register(name, make_default=make_default, find=_find_view)
-    else:
-        register(name, make_default=make_default, view=view)
+    register(name, make_default=make_default, view=view, find=_find_view)
 
 
 def default_backend(**kwargs: object) -> object:

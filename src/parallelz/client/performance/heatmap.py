@@ -35,13 +35,11 @@ def colors_of(run: PastRun) -> dict[str, str]:
 
     The dashboard has the same rule, in which a function keeps its colour while the run goes on.
     """
-    spent: dict[str, float] = {}
-    first_s: dict[str, float] = {}
+    spent: dict[str, float] = {}  # in the order of their starts, as the tasks are
     for task in run.tasks:
-        first_s[task.function] = min(first_s.get(task.function, task.started_s), task.started_s)
         spent[task.function] = spent.get(task.function, 0.0) + task.ran_s
     longest = sorted(spent, key=spent.__getitem__, reverse=True)[: len(COLORS)]
-    return dict(zip(sorted(longest, key=first_s.__getitem__), COLORS, strict=False))
+    return dict(zip(filter(longest.__contains__, spent), COLORS, strict=False))
 
 
 def picture_of(run: PastRun, colors: Mapping[str, str]) -> str:

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Literal, NamedTuple, get_args
+from itertools import product
+from typing import get_args
 
 from parallelz.protocol.answers import HostLoad, Overview
 from parallelz.protocol.messages import Status
@@ -18,59 +19,8 @@ CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 ENGINE_STATES = ("idle", "busy", "reserved", "draining", "away")
 
-Sample = tuple[str, Mapping[str, str], float]
-"""The suffix of the metric's name, the labels, and the value."""
-
-
-class Metric(NamedTuple):
-    """A metric: its name, type and help text."""
-
-    name: str
-    kind: Literal["gauge", "counter", "summary"]
-    help: str
-
-
-UP = Metric("parallelz_up", "gauge", "Whether the controller answers.")
-ENGINES = Metric("parallelz_engines", "gauge", "Engines by host and state.")
-TASKS = Metric(
-    "parallelz_tasks",
-    "gauge",
-    "Unfinished tasks: running, placed ahead on a busy engine, ready for an engine, or waiting"
-    " for other tasks.",
-)
-ENDED = Metric("parallelz_tasks_ended_total", "counter", "Ended tasks by how they ended.")
-QUEUED = Metric(
-    "parallelz_task_queue_seconds",
-    "summary",
-    "How long tasks were ready before they got an engine.",
-)
-RAN = Metric("parallelz_task_run_seconds", "summary", "How long tasks ran.")
-RECEIVED = Metric(
-    "parallelz_received_bytes_total",
-    "counter",
-    "What clients and engines have sent, including data in shared memory.",
-)
-MEMORY = Metric(
-    "parallelz_memory_bytes",
-    "gauge",
-    "Resident memory by role: of all engines, and of the controller and the recorder if they"
-    " are on the host where the metrics are read.",
-)
-HELD = Metric(
-    "parallelz_held_bytes",
-    "gauge",
-    "Large values that other hosts hold, in memory and on disk.",
-)
-TRANSFERRED = Metric(
-    "parallelz_transferred_bytes_total",
-    "counter",
-    "Large values that other hosts have received and sent. Relayed is the part of the received"
-    " ones that came from another host through the controller.",
-)
-UNRECORDED = Metric(
-    "parallelz_unrecorded_bytes", "gauge", "Records that the history does not have yet."
-)
-TROUBLE = Metric("parallelz_history_failing", "gauge", "Whether the database fails.")
+Samples = Mapping[str, float]
+"""The values of a metric, by what follows its name: labels, or a suffix."""
 
 
 def metrics_text(overview: Overview | None, memory_bytes: Mapping[str, int]) -> str:
@@ -83,27 +33,16 @@ def metrics_text(overview: Overview | None, memory_bytes: Mapping[str, int]) -> 
     memory_bytes
         See `sampling.memory_by_role`.
     """
-    lines = [*_lines(UP, [("", {}, int(overview is not None))])]
-    if overview is not None:
-        for metric, samples in _samples(overview, memory_bytes):
-            lines += _lines(metric, samples)
-    return "\n".join(lines) + "\n"
+    text = _metric("up", "Whether the controller answers.", _one(overview is not None))
+    return text if overview is None else text + "".join(_metrics(overview, memory_bytes))
 
 
-def _samples(
-    overview: Overview, memory_bytes: Mapping[str, int]
-) -> Iterator[tuple[Metric, list[Sample]]]:
+def _metrics(overview: Overview, memory_bytes: Mapping[str, int]) -> Iterator[str]:
     loads, totals = overview.engines, overview.totals
-    engines: Counter[tuple[str, str]] = Counter((load.host, load.state) for load in loads)
     hosts = dict.fromkeys(load.host for load in loads)
-    yield (
-        ENGINES,
-        [
-            ("", {"host": host, "state": state}, engines[host, state])
-            for host in hosts
-            for state in ENGINE_STATES
-        ],
-    )
+    counts: Counter[tuple[str, str]] = Counter((load.host, load.state) for load in loads)
+    engines = {key: counts[key] for key in product(hosts, ENGINE_STATES)}
+    yield _metric("engines", "Engines by host and state.", _by_host("state", engines))
     running = sum(bool(load.task) for load in loads)
     states = {
         "running": running,
@@ -111,20 +50,34 @@ def _samples(
         "ready": overview.ready_count,
         "waiting": overview.waiting_count,
     }
-    yield TASKS, _by("state", states)
+    yield _metric(
+        "tasks",
+        "Unfinished tasks: running, placed ahead on a busy engine, ready for an engine, or"
+        " waiting for other tasks.",
+        _by("state", states),
+    )
     # All of them, because a rate needs a value from before the first failure.
     ends = {status: overview.ended_counts.get(status, 0) for status in get_args(Status)}
-    yield ENDED, _by("end", ends)
-    yield QUEUED, [("_sum", {}, totals.queued_s), ("_count", {}, totals.placed_count)]
-    yield RAN, [("_sum", {}, totals.ran_s), ("_count", {}, totals.ran_count)]
-    yield RECEIVED, [("", {}, totals.received_bytes)]
-    yield MEMORY, _by("role", memory_bytes)
-    yield from _host_samples(overview.hosts)
-    yield UNRECORDED, [("", {}, totals.unrecorded_bytes)]
-    yield TROUBLE, [("", {}, int(bool(overview.trouble)))]
+    yield _metric("tasks_ended_total", "Ended tasks by how they ended.", _by("end", ends))
+    text = "How long tasks were ready before they got an engine."
+    yield _summary("task_queue_seconds", text, totals.queued_s, totals.placed_count)
+    yield _summary("task_run_seconds", "How long tasks ran.", totals.ran_s, totals.ran_count)
+    text = "What clients and engines have sent, including data in shared memory."
+    yield _metric("received_bytes_total", text, _one(totals.received_bytes))
+    yield _metric(
+        "memory_bytes",
+        "Resident memory by role: of all engines, and of the controller and the recorder if"
+        " they are on the host where the metrics are read.",
+        _by("role", memory_bytes),
+    )
+    yield from _host_metrics(overview.hosts)
+    text = "Records that the history does not have yet."
+    yield _metric("unrecorded_bytes", text, _one(totals.unrecorded_bytes))
+    is_failing = bool(overview.trouble)
+    yield _metric("history_failing", "Whether the database fails.", _one(is_failing))
 
 
-def _host_samples(loads: Iterable[HostLoad]) -> Iterator[tuple[Metric, list[Sample]]]:
+def _host_metrics(loads: Iterable[HostLoad]) -> Iterator[str]:
     held: Counter[tuple[str, str]] = Counter()  # a host may have several depots
     moved: Counter[tuple[str, str]] = Counter()
     for load in loads:
@@ -133,20 +86,40 @@ def _host_samples(loads: Iterable[HostLoad]) -> Iterator[tuple[Metric, list[Samp
         moved[load.host, "received"] += load.received_bytes
         moved[load.host, "sent"] += load.sent_bytes
         moved[load.host, "relayed"] += load.relayed_bytes
-    for metric, label, counts in ((HELD, "where", held), (TRANSFERRED, "direction", moved)):
-        yield metric, [("", {"host": h, label: name}, n) for (h, name), n in counts.items()]
+    text = "Large values that other hosts hold, in memory and on disk."
+    yield _metric("held_bytes", text, _by_host("where", held))
+    yield _metric(
+        "transferred_bytes_total",
+        "Large values that other hosts have received and sent. Relayed is the part of the"
+        " received ones that came from another host through the controller.",
+        _by_host("direction", moved),
+    )
 
 
-def _by(label: str, values: Mapping[str, float]) -> list[Sample]:
-    return [("", {label: name}, value) for name, value in values.items()]
+def _one(value: int) -> Samples:
+    return {"": int(value)}
 
 
-def _lines(metric: Metric, samples: Iterable[Sample]) -> Iterator[str]:
-    yield f"# HELP {metric.name} {metric.help}"
-    yield f"# TYPE {metric.name} {metric.kind}"
-    for suffix, labels, value in samples:
-        pairs = ",".join(f'{name}="{_escaped(text)}"' for name, text in labels.items())
-        yield f"{metric.name}{suffix}{f'{{{pairs}}}' if pairs else ''} {value}"
+def _by(label: str, values: Mapping[str, float]) -> Samples:
+    return {f'{{{label}="{_escaped(name)}"}}': value for name, value in values.items()}
+
+
+def _by_host(label: str, values: Mapping[tuple[str, str], float]) -> Samples:
+    return {f'{{host="{_escaped(h)}",{label}="{name}"}}': n for (h, name), n in values.items()}
+
+
+def _summary(name: str, text: str, total: float, count: int) -> str:
+    return _metric(name, text, {"_sum": total, "_count": count}, "summary")
+
+
+def _metric(name: str, text: str, samples: Samples, kind: str = "") -> str:
+    """Return the lines of a metric. By convention, only counters end in ``_total``."""
+    name, kind = (
+        f"parallelz_{name}",
+        kind or ("counter" if name.endswith("_total") else "gauge"),
+    )
+    lines = (f"{name}{suffix} {value}\n" for suffix, value in samples.items())
+    return f"# HELP {name} {text}\n# TYPE {name} {kind}\n{''.join(lines)}"
 
 
 def _escaped(text: str) -> str:

@@ -119,19 +119,7 @@ class PastRun(NamedTuple):
 
 
 def read_run(connection: Connection, chosen: Chosen) -> PastRun:
-    """Return what the history knows about tasks.
-
-    Parameters
-    ----------
-    chosen
-        None: the tasks of this client. ``"all"``: those of all clients and runs. A query as for
-        `Client.db_query`. Or particular tasks.
-
-    Raises
-    ------
-    KeyError
-        If a task is not known.
-    """
+    """Return what the history knows about the tasks that `Client.timeline` would choose."""
     if chosen is None:
         chosen = {"client_uuid": connection.session_id}
     if isinstance(chosen, str) and chosen == ALL:
@@ -248,8 +236,3 @@ def _correct_clocks(tasks: list[PastTask]) -> None:
         if shift_s := early_s[task.engine.host] or -late_s[task.engine.host]:
             task.started_s += shift_s
             task.completed_s += shift_s
-
-
-def as_json(value: object) -> str:
-    """Return JSON on one line."""
-    return msgspec.json.encode(value).decode()

@@ -89,12 +89,8 @@ class Profile:
     def _table(self) -> list[str]:
         total_s = sum(self.functions().values())
         lines = [
-            (
-                seconds,
-                f"{PurePath(frame.file).name}:{frame.line} in {frame.function}",
-                frame.text,
-            )
-            for frame, seconds in self.lines().items()
+            (seconds, f"{PurePath(at.file).name}:{at.line} in {at.function}", at.text)
+            for at, seconds in self.lines().items()
         ]
         functions = [
             (seconds, frame.function, "" if frame.is_own else _module(frame))

@@ -278,9 +278,7 @@ def busy_share(run: PastRun) -> float:
 
 
 def findings(run: PastRun) -> Iterator[str]:
-    """Yield a sentence for each thing that made the run longer than necessary."""
-    if not run.tasks:
-        return
+    """Yield a sentence for each thing that made a run with tasks longer than necessary."""
     span_s, run_s = run.end_s - run.start_s, sum(task.ran_s for task in run.tasks)
     mean_s = run_s / len(run.tasks)
     is_busy = busy_share(run) >= BUSY_MIN

@@ -12,8 +12,10 @@ from itertools import accumulate
 from pathlib import Path
 from typing import cast
 
+import msgspec
+
 from parallelz.client.performance.files import file_for
-from parallelz.client.performance.past_run import PastRun, PastTask, as_json
+from parallelz.client.performance.past_run import PastRun, PastTask
 from parallelz.ids import TaskId
 from parallelz.protocol.answers import DataLog
 
@@ -40,7 +42,7 @@ def trace_of(run: PastRun) -> str:
 def _pieces(run: PastRun) -> Iterator[str]:
     yield '{"displayTimeUnit":"ms","traceEvents":['
     for number, event in enumerate(trace_events(run)):
-        yield (",\n" if number else "\n") + as_json(event)
+        yield (",\n" if number else "\n") + msgspec.json.encode(event).decode()
     yield "\n]}\n"
 
 
