@@ -8,10 +8,12 @@ in `tasks`, for past tasks in `history` and `resubmission`, and for the present 
 from __future__ import annotations
 
 import itertools
+import json
 import os
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
+from functools import partial
 from pathlib import Path
 from typing import Literal, ParamSpec, Self, SupportsIndex, TypeVar, overload
 
@@ -47,11 +49,11 @@ from parallelz.client.wire.backpressure import (
 )
 from parallelz.client.wire.connect import connect
 from parallelz.client.wire.outgoing.definitions import UserFunction
-from parallelz.client.wire.queries import ask_recorder
+from parallelz.client.wire.queries import ask_recorder, ask_state
 from parallelz.ids import TaskId, task_id_of
-from parallelz.options.values import suggesting
+from parallelz.options.values import signal_name, suggesting
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.protocol.messages import DrainEngines, InterruptEngines
+from parallelz.protocol.messages import DrainEngines, InterruptEngines, SignalEngines
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.uploads import Upload, upload_of
 from parallelz.serialize.payload import PLAIN
@@ -125,13 +127,7 @@ class Client:
         limit = check_limit(max_outstanding)
         check_when_full(when_full)
         self.connection = connect(
-            connection_info,
-            profile=profile,
-            profile_dir=profile_dir,
-            cluster_id=cluster_id,
-            timeout_s=timeout,
-            sshserver=sshserver,
-            sshkey=sshkey,
+            connection_info, profile, profile_dir, cluster_id, timeout, sshserver, sshkey
         )
         self.cluster: object = None  # the object that started it, if in this process
         self.max_outstanding = limit
@@ -431,7 +427,9 @@ class Client:
         ValueError
             If there is no such signal.
         """
-        engines.send_signal(self.connection, sig, targets, waits=block is not False)
+        name = signal_name(sig)
+        kind = InterruptEngines if name == "SIGINT" else partial(SignalEngines, signal=name)
+        engines.order(self.connection, kind, targets, waits=block is not False)
 
     def drain(self, targets: Targets = "all") -> None:
         """Give engines no new tasks, and end them when they are idle. Do not wait for that.
@@ -814,15 +812,9 @@ class Client:
         Parameters
         ----------
         jobs
-            The tasks; see `wait`. None: all unfinished tasks of this client. An empty list:
-            none. Unknown ids are ignored, because these tasks may have ended long ago.
+            As in `abort`, with the same errors.
         grace
             Seconds between the interrupt and the end of the engine.
-
-        Raises
-        ------
-        KeyError
-            If a string is not a task id.
         """
         tasks.cancel(self.connection, jobs, grace)
 
@@ -972,7 +964,10 @@ class Client:
         path
             Also write it to this file as JSON. None: do not write a file.
         """
-        return state.dump(self.connection, path)
+        known = ask_state(self.connection, dict[str, object], "dump")
+        if path is not None:
+            Path(path).write_text(json.dumps(known, indent=1, default=str) + "\n", "utf-8")
+        return known
 
     def timeline(self, path: str | os.PathLike[str], tasks: Chosen = None) -> None:
         """Write what ran when to a file that https://ui.perfetto.dev and Chrome open.
@@ -1277,47 +1272,14 @@ class Client:
         history.purge(self.connection, jobs, targets)
 
     def purge_hub_results(self, jobs: Jobs = None, targets: Targets = None) -> None:
-        """Delete finished tasks from the history; see `purge_results`.
-
-        Parameters
-        ----------
-        jobs
-            The tasks, which may belong to any client. ``"all"``: all finished tasks.
-        targets
-            Only delete tasks that ended on these engines, which may have left.
-
-        Raises
-        ------
-        ValueError
-            If neither `jobs` nor `targets` is given.
-        KeyError
-            If a string is not a task id.
-        RuntimeError
-            If a task has not ended. Then nothing is deleted.
-        """
+        """Delete finished tasks from the history only; see `purge_results`."""
         history.purge_recorded(self.connection, jobs, targets)
 
     def purge_local_results(self, jobs: Jobs = None, targets: Targets = None) -> None:
-        """Delete finished tasks from `results` and `metadata` of this client.
+        """Delete finished tasks from `results` and `metadata` only; see `purge_results`.
 
         AsyncResults that you keep are not affected. A map or a call on several engines is
         deleted when all of its tasks are.
-
-        Parameters
-        ----------
-        jobs
-            The tasks. ``"all"``: all finished tasks. Unknown ids are ignored.
-        targets
-            Only delete tasks that ended on these engines.
-
-        Raises
-        ------
-        ValueError
-            If neither `jobs` nor `targets` is given.
-        KeyError
-            If a string is not a task id.
-        RuntimeError
-            If a task has not ended. Then nothing is deleted.
         """
         history.purge_held(self.connection, jobs, targets)
 
@@ -1329,7 +1291,9 @@ class Client:
         RuntimeError
             If a task of this client has not ended. Then nothing is deleted.
         """
-        history.purge_everything(self.connection)
+        self.purge_local_results(history.ALL)
+        self.purge_hub_results(history.ALL)
+        self.connection.history_start = self.connection.submitted_count
 
 
 def open_clients() -> list[Client]:

@@ -107,22 +107,13 @@ def open_dashboard(
     connection: Connection, port: int | None, *, opens_browser: bool
 ) -> Dashboard:
     """Start a dashboard; see `Client.dashboard`."""
-    info = connection.info
-    profile_dir = _profile_dir_of(connection)
-    if profile_dir:
-        return Dashboard(Order(None, profile_dir, info.cluster_id, port, opens_browser))
-    return Dashboard(Order(info, port=port, opens_browser=opens_browser))
-
-
-def _profile_dir_of(connection: Connection) -> str:
-    """Return the profile directory of a cluster; "" if its files are not here."""
     path, info = Path(connection.origin), connection.info
-    directory = path.parent.parent
-    with contextlib.suppress(OSError, ConnectionFileError):
+    order, directory = Order(info, port=port, opens_browser=opens_browser), path.parent.parent
+    with contextlib.suppress(OSError, ConnectionFileError):  # its files are not here
         usual = settings.connection_file(directory, info.cluster_id, "client")
         if path == usual and read_connection_file(path, "client").token == info.token:
-            return str(directory)
-    return ""
+            order = Order(None, str(directory), info.cluster_id, port, opens_browser)
+    return Dashboard(order)
 
 
 def _end(process: subprocess.Popen[bytes]) -> None:

@@ -19,14 +19,12 @@ from parallelz.client.wire.queries import NO_STORE, find_records
 from parallelz.errors import ClusterError, EngineError, NoEnginesRegistered, RemoteError
 from parallelz.ids import EngineId, SessionId
 from parallelz.ipython_shell import is_notebook
-from parallelz.options.values import integer_of, signal_name
+from parallelz.options.values import integer_of
 from parallelz.protocol.answers import QueueStatus
 from parallelz.protocol.messages import (
     AskQueues,
-    InterruptEngines,
     Message,
     ShutdownEngines,
-    SignalEngines,
 )
 
 SomeTargets = SupportsIndex | str | slice | Sequence[SupportsIndex]
@@ -114,13 +112,7 @@ def listed(connection: Connection, targets: int | str | Sequence[int] | None) ->
 def check_present(
     connection: Connection, targets: int | str | Sequence[int] | None
 ) -> list[EngineId]:
-    """Return the ids of the engines for a call, and check that all of them are present.
-
-    Parameters
-    ----------
-    targets
-        The targets of a view: ids from the time of its creation. None or ``"all"``: all
-        engines.
+    """Return the same as `listed`, and check that all of these engines are present.
 
     Raises
     ------
@@ -163,15 +155,7 @@ def present_or_past(
 def wait_until_there(
     connection: Connection, n: int, timeout_s: float | None, *, interactive: bool | None
 ) -> None:
-    """Wait until there are `n` engines; see `Client.wait_for_engines`.
-
-    Raises
-    ------
-    ClusterError
-        If this process started engines, and all of them have ended.
-    TimeoutError
-        If there are fewer engines after `timeout_s`.
-    """
+    """Wait until there are `n` engines; see `Client.wait_for_engines`."""
     if interactive is None:
         moment_s = BAR_DELAY_S if timeout_s is None else min(timeout_s, BAR_DELAY_S)
         interactive = is_notebook() and not _has_count(connection, n, moment_s)
@@ -215,10 +199,8 @@ def future_of_arrival(connection: Connection, n: int, timeout_s: float | None) -
     """Return a future that is done when there are `n` engines."""
     future: Future[None] = Future()
     future.set_running_or_notify_cancel()
-
     wait = partial(wait_until_there, connection, n, timeout_s, interactive=False)
     run = partial(settle, future, wait)
-
     # A daemon, so that this thread does not keep the process alive.
     threading.Thread(target=run, name="parallelz-engines", daemon=True).start()
     return future
@@ -227,40 +209,23 @@ def future_of_arrival(connection: Connection, n: int, timeout_s: float | None) -
 # -- control, which passes all queues -----------------------------------------------------
 
 
-def order(connection: Connection, kind: Callable[..., Message], targets: Targets) -> None:
-    """Send engines a message such as `InterruptEngines`, and wait for the answer."""
-    engine_ids = resolve_to_list(connection, targets)
-    connection.answer_to(lambda number: kind(number, engine_ids))
-
-
-def send_signal(
-    connection: Connection, sig: SupportsIndex | str, targets: Targets, *, waits: bool
+def order(
+    connection: Connection,
+    kind: Callable[..., Message],
+    targets: Targets,
+    *,
+    waits: bool = True,
 ) -> None:
-    """Send a signal to the processes of engines; see `Client.send_signal`."""
-    name = signal_name(sig)
+    """Send engines a message such as `InterruptEngines`; if `waits`, until they have it."""
     engine_ids = resolve_to_list(connection, targets)
-
-    def request(number: int) -> Message:
-        if name == "SIGINT":
-            return InterruptEngines(number, engine_ids)
-        return SignalEngines(number, engine_ids, name)
-
-    if waits:
-        connection.answer_to(request)
-    else:
-        connection.ask(request, is_read=False)
+    send = connection.answer_to if waits else partial(connection.ask, is_read=False)
+    send(lambda number: kind(number, engine_ids))
 
 
 def shutdown(
     connection: Connection, targets: Targets, *, restart: bool, hub: bool, waits: bool
 ) -> None:
-    """End engines, even if they are running tasks; see `Client.shutdown`.
-
-    Parameters
-    ----------
-    waits
-        Whether to wait until their processes have ended.
-    """
+    """End engines; see `Client.shutdown`, whose ``block`` is `waits` here."""
     if hub or (isinstance(targets, str) and not present_ids(connection)):
         engine_ids = [EngineId(engine_id) for engine_id in present_ids(connection)]
     else:

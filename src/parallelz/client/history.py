@@ -209,13 +209,6 @@ def purge_recorded(connection: Connection, jobs: Jobs, targets: Targets = None) 
     ask_recorder(connection, "purge", what)
 
 
-def purge_everything(connection: Connection) -> None:
-    """Delete all finished tasks; see `Client.purge_everything`."""
-    purge_held(connection, ALL)
-    purge_recorded(connection, ALL)
-    connection.history_start = connection.submitted_count
-
-
 def _check_purge(jobs: Jobs, targets: Targets) -> None:
     if jobs is None and targets is None:
         raise ValueError(

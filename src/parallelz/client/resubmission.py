@@ -62,10 +62,8 @@ def resubmit(connection: Connection, jobs: Jobs) -> AsyncResult:
         call = None
         if own and own.inputs:
             call = OpenCall(connection.ledger)
-            call.inputs, call.holds = (
-                [*own.inputs],
-                [holds[i] for i in own.inputs if i in holds],
-            )
+            call.inputs += own.inputs
+            call.holds += (holds[i] for i in own.inputs if i in holds)
         definition = connection.initializers.wrap(definitions[records[task_id]["digest"]])
         tasks.append(PreparedTask(definition, payloads[task_id], call))
     submissions = connection.submit_prepared(tasks, lambda _: options, engine_ids)

@@ -1,4 +1,4 @@
-"""Functions behind `Client.story`, `why` and `dump`, which explain the state of tasks.
+"""Functions behind `Client.story` and `why`, which explain the state of tasks.
 
 These questions overtake all queues. The controller only remembers recent tasks, so the history
 answers for older ones.
@@ -6,12 +6,9 @@ answers for older ones.
 
 from __future__ import annotations
 
-import json
-import os
 import re
 import time
 from collections.abc import Iterable, Sequence
-from pathlib import Path
 from typing import Any, Self
 
 from parallelz.client.results.cached import CachedResult, with_miss_reasons
@@ -240,14 +237,6 @@ def _why_by_history(connection: Connection, task_ids: list[TaskId]) -> dict[Task
 
 
 # -- asking -------------------------------------------------------------------------------
-
-
-def dump(connection: Connection, path: str | os.PathLike[str] | None) -> dict[str, object]:
-    """Return everything that the controller knows; see `Client.dump`."""
-    known = ask_state(connection, dict[str, object], "dump")
-    if path is not None:
-        Path(path).write_text(json.dumps(known, indent=1, default=str) + "\n", encoding="utf-8")
-    return known
 
 
 def _recorded(

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping
-from types import TracebackType
+from functools import partial
 from typing import Any, NamedTuple, NoReturn, TypeVar
 
 from parallelz.former_names import advice_on
@@ -32,14 +32,11 @@ OF_BALANCED_VIEWS = OF_VIEWS | {
     for name in ("push", "pull", "scatter", "gather", "clear", "sync_imports")
 }
 
+_LV = "a view: lv = rc.load_balanced_view(), then "
+
 OF_CLIENTS = {
-    **{name: call.format(view="lv") for name, call in _ON_A_VIEW.items()},
-    **{name: f"lv.{name}" for name in ("apply_async", "apply_sync", "map_async", "map_sync")},
-}
-OF_CLIENTS = {
-    name: f"a view: lv = rc.load_balanced_view(), then {call}"
-    for name, call in OF_CLIENTS.items()
-} | {
+    **{name: _LV + call.format(view="lv") for name, call in _ON_A_VIEW.items()},
+    **{k: f"{_LV}lv.{k}" for k in ("apply_async", "apply_sync", "map_async", "map_sync")},
     "sync_imports": "rc[:].sync_imports()",
     "upload_file": "rc.upload(path)",
     "dashboard_link": "rc.dashboard().url",
@@ -78,7 +75,6 @@ OF_CLUSTERS = {
     "scale": "cluster.start_engines_sync(n), which adds engines",
     "adapt": "Cluster(n=minimum, n_max=maximum)",
 }
-_hinted_shells: list[object] = []
 
 
 class _Missing(NamedTuple):
@@ -118,25 +114,18 @@ def _real_names(self: object) -> list[str]:
 
 def give_hints() -> None:
     """Add hints to uncaught errors from now on. Further calls do nothing."""
-    if not isinstance(sys.excepthook, _ExceptHook):
-        sys.excepthook = _ExceptHook(sys.excepthook)
-    shell = running_shell()
-    if shell is not None and shell not in _hinted_shells:
-        _hinted_shells.append(shell)
+    if getattr(sys.excepthook, "func", None) is not _hint_first:
+        sys.excepthook = partial(_hint_first, sys.excepthook)
+    if (shell := running_shell()) is not None:  # it registers a function only once
         shell.events.register("post_run_cell", _end_cell)
 
 
-class _ExceptHook:
-    """Adds the hint, then calls the previous hook."""
-
-    def __init__(self, then: Any) -> None:  # noqa: ANN401 - any hook
-        self._then = then
-
-    def __call__(
-        self, kind: type[BaseException], error: BaseException, trace: TracebackType | None
-    ) -> None:
-        add_read_only_hint(error)
-        self._then(kind, error, trace)
+def _hint_first(
+    then: Callable[..., object], kind: type, error: BaseException, trace: object
+) -> None:
+    """Add the hint, then call the previous hook."""
+    add_read_only_hint(error)
+    then(kind, error, trace)
 
 
 def _end_cell(result: Any) -> None:  # noqa: ANN401 - of IPython

@@ -6,12 +6,12 @@ import time
 from collections.abc import Iterable, Sequence
 from concurrent.futures import Future
 from concurrent.futures import wait as wait_for_futures
-from typing import Any, Protocol, SupportsIndex, cast
+from typing import Any, Protocol, SupportsIndex
 
 from parallelz.client.engines import Targets, resolve_to_list
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.results.recorded import PAUSE_FACTOR, POLL_PERIOD_S
-from parallelz.client.results.task_group import deadline_of, limit_of, time_left
+from parallelz.client.results.task_group import all_of, deadline_of, limit_of, time_left
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import statuses_of
 from parallelz.ids import TaskId, parse_task_id, task_id_of
@@ -45,7 +45,9 @@ def named_tasks(value: object) -> list[TaskId] | None:
     return None if ids is None else list(ids)
 
 
-def ids_of(connection: Connection, jobs: Jobs) -> list[TaskId]:
+def ids_of(
+    connection: Connection, jobs: Awaited, futures: list[Future[Any]] | None = None
+) -> list[TaskId]:
     """Return the ids of tasks.
 
     Parameters
@@ -53,18 +55,23 @@ def ids_of(connection: Connection, jobs: Jobs) -> list[TaskId]:
     jobs
         An id, an index of `Client.history`, an AsyncResult, a future of an executor, or a
         collection of these. None: all unfinished tasks.
+    futures
+        Gets the unfinished futures that are no tasks. None: these are refused.
     """
     if jobs is None:
         return sorted(connection.ledger.outstanding())
     named = named_tasks(jobs)
     if named is not None:
         return named
+    if futures is not None and isinstance(jobs, Future):
+        futures += [] if jobs.done() else [jobs]
+        return []
     index = integer_of(jobs)
     if index is not None:
         number = range(connection.history_start, connection.submitted_count)[index]
         return [task_id_of(connection.session_id, number)]
     if isinstance(jobs, Iterable):
-        return [task_id for job in jobs for task_id in ids_of(connection, job)]
+        return [task_id for job in jobs for task_id in ids_of(connection, job, futures)]
     raise TypeError(
         f"{jobs!r} is not a task; give its id, its index in `history`, its AsyncResult, its"
         " future of an executor, or a collection of them"
@@ -126,7 +133,7 @@ def wait(connection: Connection, jobs: Awaited, timeout: float | None) -> bool:
     if jobs is None:
         numbers = list(connection.ledger.awaited)
     else:
-        for task_id in ids_of(connection, _without_futures(jobs, futures)):
+        for task_id in ids_of(connection, jobs, futures):
             session_id, number = parse_task_id(task_id) or ("", 0)
             if session_id != connection.session_id:
                 others.append(task_id)
@@ -136,28 +143,10 @@ def wait(connection: Connection, jobs: Awaited, timeout: float | None) -> bool:
                 raise KeyError(f"No such message: {task_id}")
     if others and not _wait_for_others(connection, others, until_s):
         return False
-    awaited = connection.ledger.awaited
-
-    def is_done() -> bool:
-        while numbers and numbers[-1] not in awaited:
-            numbers.pop()
-        return not numbers
-
-    if not connection.wait(is_done, time_left(until_s)):
+    have_ended = all_of(lambda number: number not in connection.ledger.awaited, numbers[::-1])
+    if not connection.wait(have_ended, time_left(until_s)):
         return False
     return not futures or not wait_for_futures(futures, time_left(until_s)).not_done
-
-
-def _without_futures(jobs: Awaited, futures: list[Future[Any]]) -> list[TaskId | SupportsIndex]:
-    """Return the tasks among `jobs`, and append the futures that are no tasks to `futures`."""
-    if (named := named_tasks(jobs)) is not None:
-        return [*named]
-    if isinstance(jobs, Future):
-        futures += [] if jobs.done() else [jobs]
-        return []
-    if isinstance(jobs, Iterable) and integer_of(jobs) is None:
-        return [task for job in jobs for task in _without_futures(job, futures)]
-    return [cast("SupportsIndex", jobs)]  # `ids_of` refuses anything else
 
 
 def _wait_for_others(
@@ -197,10 +186,9 @@ def wait_with_bar(
         ]
     else:
         futures: list[Future[Any]] = []
-        named = _without_futures(jobs, futures)
+        named = ids_of(connection, jobs, futures)
         jobs = [*named, *futures]  # it may have been an iterator
-        found = map(ledger.find, ids_of(connection, named))
-        places = [place for place in found if place is not None]
+        places = [*filter(None, map(ledger.find, named))]
     tasks = AsyncResult(connection, places, "tasks", is_single=False)
     if places:
         tasks.wait_interactive(interval_s, timeout)

@@ -92,8 +92,10 @@ def test_a_map_can_end_at_its_first_failure(cluster: ThreadCluster, rc: Client) 
     for get in (result.get, partial(next, iter(result)), lambda: list(result)):
         with pytest.raises(ValueError, match="'x'"):
             get()
+    before = rc.history
     with pytest.raises(ValueError, match="choose one"):
         rc[:].map_async(whole, ["x"], fail_fast=True, return_exceptions=True)
+    assert rc.history == before  # a map that is refused does not run
 
 
 def test_a_blocking_map_that_ends_at_its_first_failure_says_where_that_was(

@@ -161,7 +161,7 @@ class TerminalOutput(CellOutput):
             for numbers, text in held.take(now_s, is_last=is_last or bool(displays))
         ]
         if self._lines is not None and (parts or displays):
-            self._lines.clear()
+            self._lines.show([])
         for part in parts:
             writer.write(*part)
         for display in displays:
@@ -176,7 +176,7 @@ class TerminalOutput(CellOutput):
     def end(self) -> None:
         """Remove the progress bars, and end unfinished lines."""
         if self._lines is not None:
-            self._lines.clear()
+            self._lines.show([])
         self._writer.end_lines()
 
 

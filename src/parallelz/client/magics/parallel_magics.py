@@ -31,6 +31,7 @@ from parallelz.ids import parse_task_id
 from parallelz.options.values import integer_of
 from parallelz.serialize.by_value.writers import assigned_by_cell
 from parallelz.serialize.functions.definitions import builtin_task
+from parallelz.serialize.payload import BOUND
 
 SHOWN_TARGETS_MAX = 10
 
@@ -168,7 +169,7 @@ class ParallelMagics:
             sys.stdout.write(f"{how} execution on engine(s): {_targets_text(view)}\n")
         marked = view.marked(options.name or None, None)
         result = marked._submit(
-            builtin_task("execute"), (code,), {}, bound=True, name=options.name or "%px"
+            builtin_task("execute"), (BOUND, (code,), {}), options.name or "%px"
         )
         self._last = (result, view)
         self._assign(options.out, result)

@@ -52,11 +52,10 @@ from parallelz.client.results.slice_values import SliceValues, pick
 from parallelz.client.results.task_group import (
     CANCEL_GRACE_S,
     CONTINUING_NOTE,
-    Arrival,
     CallWhenDone,
     Place,
     ReturnWhen,
-    all_ended,
+    all_of,
     by_engine,
     cancel,
     cancel_soon,
@@ -262,7 +261,7 @@ class AsyncResult(Future[Any]):
     def _wait_for_all(self, timeout_s: float | None) -> bool:
         if self._submission is not None:
             return self._is_done() or self._wait_until(self._is_done, timeout_s)
-        return self._wait_until(all_ended(self._places), timeout_s)
+        return self._wait_until(all_of(lambda k: k[0].has_ended(k[1]), self._places), timeout_s)
 
     def _wait_for_first(self, return_when: ReturnWhen, timeout_s: float | None) -> bool:
         if return_when == "ALL_COMPLETED":
@@ -592,7 +591,9 @@ class AsyncResult(Future[Any]):
         self._check_iterable()
         from parallelz.client.results.awaiting import stream
 
-        return stream(self._connection, self._submissions(), self._arrivals())
+        return stream(
+            self._connection, self._places, self._items_of, is_ordered=self._is_ordered
+        )
 
     def future(self) -> Future[ResultValue]:
         """Return a plain `concurrent.futures.Future` of the result.
@@ -646,13 +647,7 @@ class AsyncResult(Future[Any]):
         self._connection.answer_to(lambda number: AbortTasks(number, ids))
 
     def cancel(self, grace: float = CANCEL_GRACE_S) -> bool:
-        """Cancel the tasks, including those that run; see `Client.cancel`.
-
-        Parameters
-        ----------
-        grace
-            Seconds that a running task has to end after the interrupt, before its engine is
-            ended.
+        """Cancel the tasks, including those that run; see `Client.cancel` for `grace`.
 
         Returns
         -------
@@ -866,14 +861,9 @@ class AsyncResult(Future[Any]):
         return have_arrived(self._connection, self._submissions())
 
     def wait_for_send(self, timeout: float | None = None) -> bool:
-        """Wait until `sent` is True; return whether it is.
+        """Wait until `sent` is True; return whether it is. `timeout` is as in `wait`.
 
         Results that are here are in the history then, where other clients find them.
-
-        Parameters
-        ----------
-        timeout
-            Seconds. None or a negative number: no limit.
         """
         return self._wait_until(lambda: self._has_arrived() and self.sent, limit_of(timeout))
 
@@ -895,7 +885,7 @@ class AsyncResult(Future[Any]):
             return (DetachedResult, self._detached().parts())
         if self._goes_by_value(call):
             return arguments.in_place(self.get)
-        is_accepted = call.accepts(self._connection.ledger)
+        is_accepted = call.ledger is self._connection.ledger
         if not is_accepted or (how := self._input_form()) is None:
             self.wait()
             warn_of_download(self._notable_places(), JOINED_HERE if is_accepted else NO_INPUTS)
@@ -935,6 +925,7 @@ class AsyncResult(Future[Any]):
 
     # -- what other kinds of results change ------------------------------------------------
 
+    _is_ordered = True  # False: iteration yields results as they arrive
     _looks_for_tasks = False  # True: it asks the database whether its tasks have ended
     _chunk_lengths: Sequence[int] | None = None  # how many items each task has; None: one
 
@@ -949,11 +940,6 @@ class AsyncResult(Future[Any]):
     def _value_at(self, index: int) -> object:
         """Return the item that an index refers to: a value, or `Failed`."""
         return self._value(index)
-
-    def _arrivals(self) -> Generator[Arrival]:
-        """Yield an `Arrival` for each task, in the order of iteration."""
-        for number, (submission, index) in enumerate(self._places):
-            yield partial(submission.has_ended, index), partial(self._items_of, number)
 
     def _items_of(self, number: int) -> Iterable[ResultValue]:
         """Return what iteration yields for a task."""

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
-from collections.abc import AsyncIterator, Callable, Generator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from functools import partial
 from typing import Any
 
-from parallelz.client.results.task_group import Arrival, watching
+from parallelz.client.results.task_group import Place, noted_ends, submissions_of, watching
 from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.pending.submission import Submission
 
 
 class Alarm:
@@ -36,13 +35,7 @@ class Alarm:
     take_end = ring  # nothing can arrive any more
 
     async def wait_until(self, is_so: Callable[[], bool]) -> None:
-        """Wait until `is_so` returns True. It is called after each `ring`.
-
-        Raises
-        ------
-        ClientClosed, ClusterError
-            If nothing can arrive any more.
-        """
+        """Wait as `Connection.wait` does. `is_so` is called after each `ring`."""
         while not is_so():
             self._event.clear()
             if not is_so():
@@ -51,16 +44,22 @@ class Alarm:
 
 
 async def stream(
-    connection: Connection, submissions: Sequence[Submission], arrivals: Generator[Arrival]
+    connection: Connection,
+    places: Sequence[Place],
+    items_of: Callable[[int], Iterable[Any]],
+    *,
+    is_ordered: bool,
 ) -> AsyncIterator[Any]:
-    """Yield items in the order of `arrivals`, each as soon as it is ready."""
-    # Start `arrivals` first: it must have recorded an end before the alarm rings.
-    first = list(itertools.islice(arrivals, 1))
+    """Yield the items of each task as soon as it has ended, and those before it if ordered."""
     alarm = Alarm(connection)
-    with contextlib.closing(arrivals), watching(submissions, alarm.ring):
-        for is_there, items in itertools.chain(first, arrivals):
-            await alarm.wait_until(is_there)
-            for item in items():
+    with (
+        noted_ends(() if is_ordered else places) as ended,  # first: before the alarm rings
+        watching(submissions_of(places), alarm.ring),
+    ):
+        for number, (submission, index) in enumerate(places):
+            has_ended = partial(submission.has_ended, index)
+            await alarm.wait_until(has_ended if is_ordered else partial(bool, ended))
+            for item in items_of(number if is_ordered else ended.popleft()):
                 yield item
 
 

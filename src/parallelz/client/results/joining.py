@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import array
 import sys
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import accumulate, chain, islice, pairwise, starmap, zip_longest
 from typing import Any, NamedTuple, TypeGuard, TypeVar, cast
@@ -19,7 +19,7 @@ from typing import Any, NamedTuple, TypeGuard, TypeVar, cast
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.detached import DetachedResult
 from parallelz.client.results.outcomes import is_parallelz_error
-from parallelz.client.results.task_group import Arrival, Place
+from parallelz.client.results.task_group import Place
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.serialize.inputs import How
@@ -28,9 +28,7 @@ T = TypeVar("T")
 _END = object()
 
 Item = Any
-"""An item of a user's sequence."""
-Table = Any
-"""The objects that are split and joined here. Their libraries' types cannot be imported."""
+"""A user's sequence or table, or one of its items. Their types cannot be imported."""
 
 __tracebackhide__ = is_parallelz_error
 
@@ -124,15 +122,15 @@ def _concatenate(arrays: Sequence[Item], order: Item = ...) -> Item:
 class Kind(NamedTuple):
     """How objects of one kind are put together."""
 
-    join: Callable[[Sequence[Table]], Table]
-    pick: Callable[[Table, list[int]], Table]  # the items at these positions, in this order
+    join: Callable[[Sequence[Item]], Item]
+    pick: Callable[[Item, list[int]], Item]  # the items at these positions, in this order
     has_items: bool = True  # False: who iterates gets columns
 
 
-def cut(sequence: Table, part: int | slice | list[int]) -> Table:
+def cut(sequence: Item, part: int | slice | list[int]) -> Item:
     """Return an item or some of a sequence, always by position."""
     # Indexing in pandas may select by label, or select columns.
-    positions: Table = getattr(sequence, "iloc", sequence)
+    positions: Item = getattr(sequence, "iloc", sequence)
     return positions[part]
 
 
@@ -148,32 +146,32 @@ def kind_of(candidate: object) -> Kind | None:
     return None
 
 
-def _dealt_order(parts: Sequence[Table]) -> list[int]:
+def _dealt_order(parts: Sequence[Item]) -> list[int]:
     """Return where the items of the sequence are in its joined parts, which were dealt out."""
     ends = accumulate(map(len, parts), initial=0)
     return [*items_of(starmap(range, pairwise(ends)), "r")]
 
 
-def _filled(parts: Sequence[Table]) -> Sequence[Table]:
+def _filled(parts: Sequence[Item]) -> Sequence[Item]:
     """Return the parts that have items, because empty ones may have other types."""
     return [part for part in parts if len(part)] or parts[:1]
 
 
-def _join_frames(package: str, parts: Sequence[Table]) -> Table:
+def _join_frames(package: str, parts: Sequence[Item]) -> Item:
     return sys.modules[package].concat(_filled(parts))
 
 
-def _join_index(parts: Sequence[Table]) -> Table:
+def _join_index(parts: Sequence[Item]) -> Item:
     filled = _filled(parts)
     return filled[0].append(list(filled[1:]))
 
 
-def _join_labelled(parts: Sequence[Table]) -> Table:
+def _join_labelled(parts: Sequence[Item]) -> Item:
     filled = _filled(parts)
     return sys.modules["xarray"].concat(filled, filled[0].dims[0])
 
 
-def _join_chunked(parts: Sequence[Table]) -> Table:
+def _join_chunked(parts: Sequence[Item]) -> Item:
     chunks = [chunk for part in parts for chunk in part.chunks]
     return sys.modules["pyarrow"].chunked_array(chunks, parts[0].type)
 
@@ -185,7 +183,7 @@ def _join_array(parts: Sequence[array.array[Any]]) -> array.array[Any]:
     return joined
 
 
-def _take(table: Table, order: list[int]) -> Table:
+def _take(table: Item, order: list[int]) -> Item:
     return table.take(order)
 
 
@@ -238,9 +236,9 @@ class AsyncJoinedResult(AsyncResult):
     def _detached(self) -> DetachedResult:
         return DetachedResult(tuple(self.msg_ids), self._name, "joined", dist=self._dist)
 
-    def _arrivals(self) -> Generator[Arrival]:
-        """Yield everything together, because the items may be interleaved across all parts."""
-        yield self.ready, lambda: iter(self)
+    def _items_of(self, number: int) -> Iterable[ResultValue]:
+        """Return everything at the end, because the items may be interleaved across parts."""
+        return self if number == len(self) - 1 else ()
 
     def _part(self, index: int) -> Iterable[ResultValue]:
         part = self._value_or_raise(index)

@@ -7,8 +7,8 @@ import operator
 from abc import abstractmethod
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Generator, Iterable, Iterator, Sequence
-from functools import partial
+from collections.abc import Iterable, Iterator, Sequence
+from functools import cached_property, partial
 from typing import TypedDict, TypeVar
 
 from parallelz.client.results.async_result import AsyncResult, ResultValue
@@ -25,7 +25,6 @@ from parallelz.client.results.held import (
 )
 from parallelz.client.results.outcomes import Failed, is_parallelz_error
 from parallelz.client.results.task_group import (
-    Arrival,
     Place,
     ReturnWhen,
     cancel_soon,
@@ -90,13 +89,7 @@ class AsyncMapResult(AsyncResult):
     order of arrival.
     """
 
-    __slots__ = (
-        "_chunk_lengths",
-        "_fails_fast",
-        "_is_ordered",
-        "_returns_exceptions",
-        "_starts",
-    )
+    __slots__ = ("_chunk_lengths", "_fails_fast", "_is_ordered", "_returns_exceptions")
 
     def __init__(
         self,
@@ -109,13 +102,7 @@ class AsyncMapResult(AsyncResult):
         return_exceptions: bool = False,
         fail_fast: bool = False,
     ) -> None:
-        if fail_fast and return_exceptions:
-            raise ValueError(
-                "fail_fast ends the map at the first exception, and return_exceptions collects"
-                " all of them: choose one"
-            )
         super().__init__(connection, tasks, name, is_single=False)
-        self._starts: list[int] | None = None  # of chunks: the numbers of their first items
         self._fails_fast = fail_fast
         if fail_fast:
             self._stop_at_first_failure()
@@ -218,20 +205,19 @@ class AsyncMapResult(AsyncResult):
         if self._chunk_lengths is None:
             return range(index, index + 1)
         submission, place = self._places[index]
-        first, count = self._first_items()[index], self._chunk_lengths[index]
+        first, count = self._first_items[index], self._chunk_lengths[index]
         return failed_items(submission.answers[place], first, count)
 
+    @cached_property
     def _first_items(self) -> list[int]:
-        """Return the number of the first item of each chunk, and the number of all items."""
-        if self._starts is None:
-            self._starts = [*itertools.accumulate(self._chunk_lengths or (), initial=0)]
-        return self._starts
+        """The number of the first item of each chunk, and the number of all items."""
+        return [*itertools.accumulate(self._chunk_lengths or (), initial=0)]
 
     def _place_of(self, index: int) -> Place:
         if self._chunk_lengths is None:
             return super()._place_of(index)
         item = range(len(self))[index]
-        return self._places[bisect_right(self._first_items(), item) - 1]
+        return self._places[bisect_right(self._first_items, item) - 1]
 
     def _error_of(self, failures: Sequence[Failed], count: int) -> Exception:
         """Return the exception to raise: the error itself if it is the only one."""
@@ -361,9 +347,9 @@ class AsyncMapResult(AsyncResult):
     def _value_at(self, index: int) -> object:
         if self._chunk_lengths is None:
             return self._value(index)
-        number = bisect_right(self._first_items(), index) - 1
+        number = bisect_right(self._first_items, index) - 1
         chunk = self._value(number)
-        return chunk[index - self._first_items()[number]] if isinstance(chunk, list) else chunk
+        return chunk[index - self._first_items[number]] if isinstance(chunk, list) else chunk
 
     def _detached(self) -> DetachedResult:
         lengths = None if self._chunk_lengths is None else tuple(self._chunk_lengths)
@@ -375,14 +361,6 @@ class AsyncMapResult(AsyncResult):
             self._is_ordered,
             self._returns_exceptions,
         )
-
-    def _arrivals(self) -> Generator[Arrival]:
-        if self._is_ordered:
-            yield from super()._arrivals()
-            return
-        with noted_ends(self._places) as ended:
-            for _ in self._places:
-                yield lambda: bool(ended), lambda: self._items_of(ended.popleft())
 
     def _items_of(self, number: int) -> Iterable[ResultValue]:
         value: ResultValue = self._item(number)

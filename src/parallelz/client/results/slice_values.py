@@ -84,15 +84,12 @@ def pick(
 ) -> object:
     """Return some of `count` values by index or slice; raise the error of any that failed."""
     numbers = range(count)[key]
-    if isinstance(numbers, range):
-        chosen: object = [*map(value_at, numbers)]
-    else:
-        chosen = value_at(numbers)
-    if isinstance(chosen, Failed):
-        raise chosen.error.with_traceback(None)
-    if isinstance(chosen, list) and isinstance(key, slice):
-        # The items of a chunk share one failure.
-        failures = dict.fromkeys(v for v in chosen if isinstance(v, Failed))
-        if failures:
-            raise error_of([*failures], len(chosen))
+    if not isinstance(numbers, range):
+        if isinstance(value := value_at(numbers), Failed):
+            raise value.error.with_traceback(None)
+        return value
+    chosen = [*map(value_at, numbers)]
+    # The items of a chunk share one failure.
+    if failures := dict.fromkeys(v for v in chosen if isinstance(v, Failed)):
+        raise error_of([*failures], len(chosen))
     return chosen

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
 from itertools import repeat
-from typing import Any, Literal, get_args
+from typing import Any, Literal, TypeVar, get_args
 
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.submission import Submission
@@ -36,8 +36,7 @@ Place = tuple[Submission, int]
 Numbered = Iterable[tuple[int, Place]]
 """Tasks with their numbers in a result."""
 
-Arrival = tuple[Callable[[], bool], Callable[[], Iterable[Any]]]
-"""A function that checks whether something has arrived, and one that then returns it."""
+T = TypeVar("T")
 ReturnWhen = Literal["FIRST_COMPLETED", "FIRST_EXCEPTION", "ALL_COMPLETED"]
 """What to wait for, as in `concurrent.futures`."""
 
@@ -249,7 +248,7 @@ def cancel(
     pending = pending_of(places)
     ids = [submission.task_id(index) for submission, index in pending]
     connection.answer_to(lambda number: CancelTasks(number, ids, grace_s))
-    connection.wait(lambda: False, 0)
+    connection.spin()
     return not is_ready() or any(map(was_aborted, pending))
 
 
@@ -273,18 +272,15 @@ def note_cancellation(error: BaseException) -> None:
 # -- conditions to wait for; each check continues where the last one stopped -----------
 
 
-def all_ended(places: Sequence[Place]) -> Callable[[], bool]:
-    """Return a function that checks whether all of these tasks have ended."""
-    first_pending = 0
+def all_of(is_over: Callable[[T], bool], items: Sequence[T]) -> Callable[[], bool]:
+    """Return a function that checks whether all of these items are over, which they stay."""
+    count = 0
 
     def is_done() -> bool:
-        nonlocal first_pending
-        while first_pending < len(places):
-            submission, index = places[first_pending]
-            if submission.is_pending(index):
-                return False
-            first_pending += 1
-        return True
+        nonlocal count
+        while count < len(items) and is_over(items[count]):
+            count += 1
+        return count == len(items)
 
     return is_done
 

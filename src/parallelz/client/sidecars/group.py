@@ -11,6 +11,7 @@ import secrets
 import socket
 import threading
 from collections.abc import Callable, Iterable, Sequence
+from typing import Any
 
 import cloudpickle
 
@@ -128,9 +129,10 @@ class Sidecars:
 
     def free(self, chosen: Sequence[EngineInfo]) -> list[EngineInfo]:
         """Return those of these engines that have nothing to do."""
-        ids = [int(each.engine_id) for each in chosen]
-        queues = engines.queue_status(self._connection, ids, verbose=False)
-        return [each for each in chosen if not _is_busy(queues.get(int(each.engine_id)))]
+        ids = [each.engine_id for each in chosen]
+        queues: Any = engines.queue_status(self._connection, ids, verbose=False)
+        busy = {n for n in ids if n in queues and (queues[n]["queue"] or queues[n]["tasks"])}
+        return [each for each in chosen if each.engine_id not in busy]
 
     def reachable(self, chosen: Sequence[EngineInfo]) -> Sequence[EngineInfo]:
         """Return the engines beside which the first sidecar should run.
@@ -251,7 +253,3 @@ def chosen_engines(connection: Connection, targets: engines.Targets) -> list[Eng
     """Return the connected engines that the user has selected."""
     ids = engines.resolve_to_list(connection, targets)
     return [connection.ledger.engines[engine_id] for engine_id in ids]
-
-
-def _is_busy(queue: object) -> bool:
-    return isinstance(queue, dict) and bool(queue["queue"] or queue["tasks"])

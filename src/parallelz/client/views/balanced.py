@@ -28,7 +28,7 @@ from parallelz.client.views.flags import (
     checked_seconds_or_none,
     checked_size_or_none,
 )
-from parallelz.client.views.graphs import Graph, as_call, order_of, predecessors_of
+from parallelz.client.views.graphs import Graph, order_of, predecessors_of
 from parallelz.client.views.partition import (
     Columns,
     check_chunksize,
@@ -119,7 +119,7 @@ class LoadBalancedView(View):
     _is_balanced = True
     _targets: Sequence[int] | None
 
-    def _aim(self, chosen: int | list[int] | None) -> None:
+    def _aim(self, chosen: int | Sequence[int] | None) -> None:
         self._targets = [chosen] if isinstance(chosen, int) else chosen
 
     def _options(self) -> TaskOptions | None:
@@ -134,18 +134,10 @@ class LoadBalancedView(View):
             return TaskOptions(after=after, follow=follow)
         return replace(options, after=after, follow=follow)
 
-    def _submit(
-        self,
-        function: Function,
-        args: tuple[object, ...],
-        kwargs: dict[str, object],
-        *,
-        bound: bool,
-        name: str = "",
-    ) -> AsyncResult:
+    def _submit(self, function: Function, call: Call, name: str = "") -> AsyncResult:
         if self._cache is not None and not isinstance(function, Definition | Fixed):
-            return CachedCalls(self, function, bound=bound).apply(args, kwargs)
-        call, options = (BOUND if bound else PLAIN, args, kwargs), self._options()
+            return CachedCalls(self, function, call[0]).apply(call)
+        options = self._options()
         if self._streams is not None and (streams := self._streams_for(function)):
             options, call = streams.recorded(options), streams.seeded_next(call)
         submission = self._note(self._connection.submit_task(function, call, options))
@@ -230,10 +222,12 @@ class LoadBalancedView(View):
         # In the order of `jobs`, because that of a graph with sets differs between processes.
         indices = {} if streams is None else dict(zip(jobs, streams.calls, strict=False))
         for node in order:
-            function, args, kwargs = as_call(jobs[node])
+            function = job = jobs[node]
+            call: Call = (kind, (), {})
+            if isinstance(job, partial):  # or each would be sent as a new function
+                function, call = job.func, (kind, job.args, job.keywords)
             if not callable(function):
                 raise TypeError(f"the job of node {node!r} must be callable, not {function!r}")
-            call: Call = (kind, args, kwargs)
             if streams is not None:
                 call = streams.seeded(call, indices[node])
             try:
@@ -241,9 +235,6 @@ class LoadBalancedView(View):
             except SerializationError as error:
                 raise SerializationError(f"the job of node {node!r}: {error}") from error
         return prepared
-
-    def _submit_waiting(self, function: Definition, args: tuple[object, ...]) -> AsyncResult:
-        return self._submit(function, args, {}, bound=False)
 
     # -- maps ------------------------------------------------------------------------------
 

@@ -14,7 +14,7 @@ import marshal
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from types import FunctionType, ModuleType
-from typing import ClassVar, NamedTuple, Protocol, cast
+from typing import Any, NamedTuple, cast
 
 from parallelz.client.initializers import state_of_step
 from parallelz.client.results.cached import (
@@ -51,7 +51,7 @@ from parallelz.serialize.fingerprints.calls import (
 )
 from parallelz.serialize.fingerprints.functions import Fingerprint
 from parallelz.serialize.functions.definitions import observed
-from parallelz.serialize.payload import PLAIN, Call
+from parallelz.serialize.payload import BOUND, PLAIN, Call
 from parallelz.serialize.references import Reference
 from parallelz.store.result_cache import Cache, Stored, name_of
 from parallelz.system.gc_pause import collection_paused
@@ -88,17 +88,8 @@ def refuse_cache(cache: Cache | None, what: str) -> None:
         )
 
 
-class _View(Protocol):
-    """The part of a view that its cached calls use."""
-
-    bound: bool
-    _cache: Cache | None
-    _connection: Connection
-    _is_balanced: ClassVar[bool]
-    _streams: Streams | None
-
-    def _options(self) -> TaskOptions | None: ...
-    def _submitter(self) -> Callable[..., Submission]: ...
+AnyView = Any
+"""A `View`, whose module imports this one."""
 
 
 class CachedCalls:
@@ -110,14 +101,14 @@ class CachedCalls:
         From all methods, if a result could change without its key.
     """
 
-    def __init__(self, view: _View, function: UserFunction, *, bound: bool | None) -> None:
-        assert view._cache is not None
+    def __init__(self, view: AnyView, function: UserFunction, kind: int) -> None:
         view._connection.check_open()
         if not callable(function) and not isinstance(function, Reference):
             raise TypeError(f"f must be callable, not {type(function)}")
-        self._connection, self._cache = view._connection, view._cache
-        self._function, self._streams = function, view._streams
-        self._submit = view._submitter()
+        self._connection: Connection = view._connection
+        self._cache: Cache = view._cache
+        self._streams: Streams | None = view._streams
+        self._function, self._submit = function, view._submitter()
         self._group_max = GROUP_MAX if view._is_balanced else 1
         self._name = name_of(function)
         self._fixed: Fixed | None = None
@@ -126,7 +117,7 @@ class CachedCalls:
         self._use = cache_use_of(self._connection)
         self._keeper = Keeper(self._use, self._name, self._write)
         with _refusal_for(self._name):
-            _check_options(view._options(), is_bound=view.bound if bound is None else bound)
+            _check_options(view._options(), is_bound=kind == BOUND)
 
     def _read_function(self) -> None:
         """Compute the function's digest. None of the user's code may run until it is fixed."""
@@ -163,10 +154,9 @@ class CachedCalls:
                 self._cache.directory.mkdir(0o700, parents=True, exist_ok=True)
         return self._fixed
 
-    def apply(self, args: tuple[object, ...], kwargs: dict[str, object]) -> CachedResult:
+    def apply(self, call: Call) -> CachedResult:
         """Look up or submit a single call."""
         self._read_function()
-        call: Call = (PLAIN, args, kwargs)
         call = self._streams.seeded_next(call) if self._streams else call
         places = [self._place(call)]
         if self._found_count and self._keys.digest not in self._use.said:
@@ -210,15 +200,11 @@ class CachedCalls:
                 self._former.keys.look_again()
             return self._place(call)[0]
 
-        ledger, columns = (
-            self._connection.ledger,
-            map(itertools.chain, sequences),
-        )  # values, for the keys
+        ledger, streams = self._connection.ledger, self._streams
+        columns = map(itertools.chain, sequences)  # values, for the keys
         return LazyMapIterator(
             self._connection,
-            Feed(
-                ledger, submit, columns, 1, self._streams, return_exceptions=return_exceptions
-            ),
+            Feed(ledger, submit, columns, 1, streams, return_exceptions=return_exceptions),
             limit,
             ordered=ordered,
             at_result=self._keeper.store_now,

@@ -6,9 +6,7 @@ import contextlib
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from keyword import iskeyword
-from typing import NoReturn, SupportsIndex
-
-import msgspec
+from typing import SupportsIndex
 
 from parallelz.client import engines
 from parallelz.client.engines import Targets
@@ -29,12 +27,12 @@ from parallelz.client.views.partition import (
     partition,
     slices,
 )
-from parallelz.client.views.view import Owner, View
+from parallelz.client.views.view import View
 from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CannotCache, ParallelzError
 from parallelz.ids import EngineId
-from parallelz.protocol.messages import ClearEngines, TaskOptions
+from parallelz.protocol.messages import ClearEngines
 from parallelz.serialize.functions.definitions import Definition, builtin_task, named_definition
 from parallelz.serialize.payload import BOUND, PLAIN, Call
 from parallelz.serialize.reducers.dill_fallback import use_cloudpickle, use_dill
@@ -50,41 +48,26 @@ class DirectView(View):
     """Chosen engines, which all run each call. It also works like a dict of their names.
 
     For a single id, results are plain values. For a list of ids, even with one id, they are
-    lists in the same order. ``"all"`` means the engines that exist at the time of a call.
+    lists in the same order. ``"all"`` means the engines that exist at the time of a call. A
+    method that is given ``targets`` uses these engines instead of those of the view.
     """
 
     _is_balanced = False
     __iter__ = None  # not a sequence, although it has a length and items
 
-    def __init__(self, client: Owner, targets: int | str | Sequence[int] | None) -> None:
-        super().__init__(client, targets)
-        self._note_left_out()
-
-    def _note_left_out(self) -> None:
-        """Remember the engines that the user has not chosen, as opposed to later ones."""
-        present = self._connection.ledger.engines.keys()
-        self._left_out = tuple(present - set(engines.listed(self._connection, self._targets)))
-
-    def _aim(self, chosen: int | list[int] | None) -> None:
+    def _aim(self, chosen: int | Sequence[int] | None) -> None:
         self._targets = "all" if chosen is None else chosen
-        self._note_left_out()
+        # The engines that the user has not chosen, as opposed to later ones.
+        present = self._connection.ledger.engines.keys()
+        self._left_out = tuple(present - set(engines.listed(self._connection, chosen)))
 
     def _engine_ids(self) -> list[EngineId]:
         self._connection.check_open()
         return engines.check_present(self._connection, self._targets)
 
-    def _submit(
-        self,
-        function: Function,
-        args: tuple[object, ...],
-        kwargs: dict[str, object],
-        *,
-        bound: bool,
-        name: str = "",
-    ) -> AsyncResult:
-        call: Call = (BOUND if bound else PLAIN, args, kwargs)
+    def _submit(self, function: Function, call: Call, name: str = "") -> AsyncResult:
         if function is builtin_task("execute"):
-            self._connection.engine_names.note_cell(str(args[0]))
+            self._connection.engine_names.note_cell(str(call[1][0]))
         else:
             self._connection.engine_names.note_call(function, call)
         if self._cache is not None and not isinstance(function, Definition | Fixed):
@@ -93,7 +76,7 @@ class DirectView(View):
                     "a call on several engines is not cached, because each has its own result."
                     " Use map, a load-balanced view, or one engine, as in rc[0]"
                 )
-            return CachedCalls(self, function, bound=bound).apply(args, kwargs)
+            return CachedCalls(self, function, call[0]).apply(call)
         engine_ids = self._engine_ids()
         if self._streams is not None and (streams := self._streams_for(function)):
             first = next(streams.calls)  # as in a balanced view; other engines get others
@@ -106,17 +89,6 @@ class DirectView(View):
             self._note(submission)
         is_single = isinstance(self._targets, int)
         return AsyncResult(self._connection, submission, name, is_single=is_single)
-
-    def _turns(self, count: int) -> list[EngineId]:
-        return [*itertools.islice(itertools.cycle(self._engine_ids()), count)]
-
-    def _submit_waiting(self, function: Definition, args: tuple[object, ...]) -> AsyncResult:
-        # As a balanced task, because direct tasks wait for results among their arguments here.
-        options = msgspec.structs.replace(
-            self._options() or TaskOptions(), engine_ids=self._engine_ids()
-        )
-        submission = self._connection.submit_task(function, (PLAIN, args, {}), options)
-        return AsyncResult(self._connection, self._note(submission), is_single=True)
 
     def _submitter(self) -> Callable[[Function, Call], Submission]:
         options = self._options_with(self._streams)
@@ -163,12 +135,6 @@ class DirectView(View):
         lengths = [part.stop - part.start for part in parts]
         return AsyncMapResult(self._connection, submission, chunk_lengths=lengths, **how)
 
-    def _map_saved(self, *_: object) -> NoReturn:
-        raise TypeError(
-            "save_as needs tasks that any engine can run again: use"
-            " rc.load_balanced_view(targets).map_async(..., save_as=...)"
-        )
-
     # -- namespaces ------------------------------------------------------------------------
 
     def push(
@@ -189,8 +155,6 @@ class DirectView(View):
             ``x``.
         track
             Has no effect, because `AsyncResult.wait_for_send` always works.
-        targets
-            Use these engines instead of those of the view.
         persist
             Also assign the values, as they are now, on each engine that joins later, before it
             runs a task of this client. The client keeps a copy until you push the same names
@@ -234,8 +198,6 @@ class DirectView(View):
         names
             A name, ``"a.b"``, ``"x[3]"``, or a list of these. If an engine lacks a name, this
             raises a NameError.
-        targets
-            Use these engines instead of those of the view.
         """
         if not isinstance(names, str | list | tuple | set | frozenset):
             raise TypeError(f"give a name or a list of names, not {names!r}")
@@ -283,8 +245,6 @@ class DirectView(View):
             ``"b"``: parts of neighbouring items. ``"r"``: the items are dealt out in turn.
         flatten
             Replace a part with a single item by that item.
-        targets
-            Use these engines instead of those of the view.
         """
         view = self._at(targets)
         engine_ids = view._engine_ids()
@@ -318,8 +278,6 @@ class DirectView(View):
         ----------
         dist
             How the sequence was divided.
-        targets
-            Use these engines instead of those of the view.
 
         Returns
         -------
@@ -348,8 +306,6 @@ class DirectView(View):
 
         Parameters
         ----------
-        targets
-            Use these engines instead of those of the view.
         block
             False: return an AsyncResult, and clear each engine after its earlier calls.
             Otherwise clear the engines before their waiting tasks run, and wait until that is
@@ -359,7 +315,7 @@ class DirectView(View):
         if block is False:
             # Without the initializers, so that it also works where one has failed.
             result = self._at(targets)._submit(
-                Fixed(builtin_task("clear")), (), {}, bound=True, name="clear"
+                Fixed(builtin_task("clear")), (BOUND, (), {}), "clear"
             )
         cleared = engines.resolve_to_list(connection, self._own(targets))
         is_everywhere = connection.ledger.engines.keys() <= set(cleared)
@@ -431,7 +387,7 @@ class DirectView(View):
 
     def _use(self, name: str) -> None:
         definition = named_definition("parallelz.serialize.reducers.dill_fallback", name)
-        self._submit(definition, (), {}, bound=False, name=name).get_or_cancel()
+        self._submit(definition, (PLAIN, (), {}), name).get_or_cancel()
 
     def _finish(self, result: AsyncResult, block: bool | None) -> ResultValue:  # noqa: FBT001
         return result.get_or_cancel() if self._is_blocking(block) else result
@@ -443,11 +399,8 @@ def _checked(key: object, *, is_assigned: bool = False) -> str:
         raise TypeError(f"names of a namespace are str, not {key!r}")
     if not key.isidentifier() or iskeyword(key):
         try:
-            compile(
-                f"{key} = 0" if is_assigned else key,
-                "<name>",
-                "exec" if is_assigned else "eval",
-            )
+            source, mode = (f"{key} = 0", "exec") if is_assigned else (key, "eval")
+            compile(source, "<name>", mode)
         except SyntaxError as error:
             if iskeyword(key):
                 raise ValueError(

@@ -16,6 +16,7 @@ from parallelz.client.results.outcomes import Failed, outcome_of
 from parallelz.client.results.output.echo import LINES_MAX, OutputEcho, echo_outputs
 from parallelz.client.results.task_group import (
     Place,
+    all_of,
     cancel_soon,
     deadline_of,
     pending_ids,
@@ -24,8 +25,8 @@ from parallelz.client.results.task_group import (
     was_aborted,
 )
 from parallelz.client.tasks import abort
-from parallelz.client.views.imap import Feed, Group, Show, are_in_memory, submitter_of
-from parallelz.client.views.partition import check_iterable
+from parallelz.client.views.imap import Feed, Group, Show, submitter_of
+from parallelz.client.views.partition import are_in_memory, check_iterable
 from parallelz.client.views.seeds import Streams
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Function
@@ -449,15 +450,8 @@ class ViewExecutor(Executor, Generic[V]):
 
     def wait_for(self, futures: list[TaskFuture[Any]], timeout_s: float | None) -> bool:
         """Wait until all results have arrived, and set them; return whether they have."""
-        rest = deque(futures)
-
-        def are_done() -> bool:
-            while rest and rest[0].done():
-                rest.popleft()
-            return not rest
-
         try:
-            is_done = self.connection.wait(are_done, timeout_s)
+            is_done = self.connection.wait(all_of(TaskFuture.done, futures), timeout_s)
         except (ClientClosed, ClusterError) as error:
             self.take_end(str(error))
             is_done = True
@@ -527,12 +521,7 @@ def _printed(submission: Submission, index: int) -> Outputs | None:
 class ExecutorMaps:
     """Reads the results of an executor's maps, and knows which of their tasks are unfinished.
 
-    Parameters
-    ----------
-    unread
-        Gets the output of finished tasks whose results nobody has taken yet.
-    lock
-        Guards `unread`.
+    It shares `unread` and `lock` with its `ViewExecutor`.
     """
 
     def __init__(

@@ -136,26 +136,19 @@ def options_of(kind: type) -> Mapping[str, TaskOption[Any]]:
     }
 
 
-def lasting_options(
-    kind: type, values: Mapping[str, Any], **others: object
-) -> TaskOptions | None:
+def lasting_options(view: Any) -> TaskOptions | None:  # noqa: ANN401 - a `View`
     """Prepare the declared options for tasks; None: all have their defaults.
 
     All tasks get the same object, because then `wire.outgoing.outbox` can send several as one
     message.
-
-    Parameters
-    ----------
-    kind, values
-        The class of views, and the values of its options by name.
-    **others
-        Further fields of `TaskOptions`.
     """
+    kind: type = type(view)
+    values = vars(view)
     sent = {
         k.field: k.send(values[name]) for name, k in options_of(kind).items() if name in values
     }
     fields: dict[str, Any] = {name: each for name, each in sent.items() if each is not None}
-    lasting = TaskOptions(**fields, **others)  # type: ignore[arg-type]
+    lasting = TaskOptions(**fields, engine_ids=view.targets if view.balanced else None)
     return None if lasting == TaskOptions() else lasting
 
 
@@ -251,20 +244,18 @@ class TemporaryFlags(ContextDecorator, AbstractContextManager[None]):
 def refuse(method: str, keywords: Iterable[str]) -> None:
     """Raise TypeError for the first of these unsupported keywords."""
     for name in keywords:
-        reason = _REASONS.get((method, name))
-        if reason is None and name in DECLARED_NAMES:
+        instead = f"If it is for your function, pass functools.partial(f, {name}=...)"
+        if reason := _REASONS.get((method, name)):
+            raise TypeError(f"{method} takes no {name}: {reason}")
+        if name in DECLARED_NAMES:
             raise TypeError(
                 f"{method} takes no {name}: it is an option of load-balanced views, as in"
-                f" lv.with_flags({name}=...).{method}(...). If it is for your function, pass"
-                f" functools.partial(f, {name}=...)"
+                f" lv.with_flags({name}=...).{method}(...). {instead}"
             )
-        if reason is None:
-            raise TypeError(
-                f"{method}() got an unexpected keyword argument {name!r}."
-                f" {_ADVICE.get(name, '')}If it is for your function, pass"
-                f" functools.partial(f, {name}=...)"
-            )
-        raise TypeError(f"{method} takes no {name}: {reason}")
+        raise TypeError(
+            f"{method}() got an unexpected keyword argument {name!r}."
+            f" {_ADVICE.get(name, '')}{instead}"
+        )
 
 
 # -- checks of their values ------------------------------------------------------------

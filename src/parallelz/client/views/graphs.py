@@ -6,9 +6,8 @@ dict with the predecessors of each node. Nothing here is recursive, so graphs ca
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
-from functools import partial
 from graphlib import CycleError, TopologicalSorter
 from typing import NamedTuple, Protocol, TypeVar
 
@@ -42,13 +41,7 @@ def predecessors_of(graph: Graph[N]) -> dict[N, list[N]]:
 
 
 def order_of(predecessors: Mapping[N, Sequence[N]]) -> list[N]:
-    """Return the nodes so that each follows its predecessors.
-
-    Raises
-    ------
-    graphlib.CycleError
-        If there is a cycle. The error names its nodes.
-    """
+    """Return the nodes so that each follows its predecessors, or raise CycleError."""
     try:
         return list(TopologicalSorter(predecessors).static_order())
     except CycleError as error:
@@ -57,16 +50,6 @@ def order_of(predecessors: Mapping[N, Sequence[N]]) -> list[N]:
             left_out = f"({len(cycle) - CYCLE_LENGTH_SHOWN} more)"
             cycle[CYCLE_LENGTH_SHOWN - 1 : -1] = [left_out]
         raise CycleError(f"the graph has a cycle: {' -> '.join(cycle)}") from None
-
-
-def as_call(
-    job: Callable[[], object],
-) -> tuple[Callable[..., object], tuple[object, ...], dict[str, object]]:
-    """Return the function and the arguments of a job."""
-    # Separately, because each partial would otherwise be sent as a new function.
-    if isinstance(job, partial):
-        return job.func, job.args, job.keywords
-    return job, (), {}
 
 
 # -- when and where the tasks of a graph ran -------------------------------------------

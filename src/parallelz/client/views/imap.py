@@ -38,8 +38,7 @@ from parallelz.client.wire.outgoing.slicing import Arriving
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.options.values import integer_of
-from parallelz.serialize.payload import BOUND, PLAIN, Call
-from parallelz.serialize.reducers.arrays import array_type
+from parallelz.serialize.payload import PLAIN, Call
 
 T = TypeVar("T")
 
@@ -120,7 +119,7 @@ class Feed:
         chunksize: SupportsIndex | None,
         streams: Streams | None = None,
         *,
-        is_bound: bool = False,
+        kind: int = PLAIN,
         return_exceptions: bool = False,
         may_group: bool = False,
     ) -> None:
@@ -129,7 +128,7 @@ class Feed:
         self._ledger = ledger
         self._submit = submit
         self._streams = streams
-        self._kind = BOUND if is_bound else PLAIN
+        self._kind = kind
         indices = () if streams is None else [streams.indices]
         size = 1 if chunksize is None else check_chunksize(chunksize)
         columns = as_arguments(map(as_yielded, sequences) if size > 1 else sequences)
@@ -363,19 +362,8 @@ class LazyMapIterator(ResultIterator):
         self._quick_count = min(self._quick_count, STEP_MAX * OUTSTANDING_PER_ENGINE) // 2
 
 
-def are_in_memory(sequences: Iterable[object]) -> bool:
-    """Return whether reading ahead in these inputs is immediate and has no effects."""
-    return {*map(type, sequences)} <= {list, tuple, range, array_type()}
-
-
 def limit_of(value: MaxOutstanding, count_engines: Callable[[], int]) -> Callable[[int], float]:
-    """Return a function that returns the limit of unfinished tasks; see `LazyMapIterator`.
-
-    Raises
-    ------
-    ValueError
-        If `max_outstanding` is neither ``"auto"`` nor a number.
-    """
+    """Return the ``limit`` of `LazyMapIterator` for the ``max_outstanding`` of `View.imap`."""
     if value == "auto":
         return lambda step: max(OUTSTANDING_PER_ENGINE, step) * max(1, count_engines())
     limit = integer_of(value)

@@ -14,17 +14,7 @@ from types import FrameType, ModuleType
 
 from parallelz.system import streams
 
-_PARTS_OF_IMPORT = frozenset(
-    [
-        "IMPORT_FROM",
-        "STORE_NAME",
-        "STORE_FAST",
-        "STORE_GLOBAL",
-        "STORE_DEREF",
-        "SWAP",
-        "POP_TOP",
-    ]
-)
+_PARTS_OF_IMPORT = ("IMPORT_FROM", "SWAP", "POP_TOP")  # besides those that store a name
 
 
 @contextlib.contextmanager

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from itertools import chain, islice
 from types import GeneratorType
-from typing import Any, Protocol, SupportsIndex, cast
+from typing import Any, SupportsIndex
 
 from parallelz.client.results.joining import Item, check_dist, cut, kind_of
 from parallelz.client.wire.queries import chunked
@@ -29,14 +29,8 @@ Columns = Sequence[Iterable[object]]
 """The sequences of a map: one for each argument of its function."""
 
 
-class Sliceable(Protocol):
-    """An object with a length and slices, such as a list, tuple, range or array."""
-
-    def __len__(self) -> int: ...
-
-    def __getitem__(self, key: Item, /) -> Item:
-        """Return an item, or a part for a slice."""
-        ...
+Sliceable = Any
+"""An object with a length and slices, such as a list, tuple, range or array."""
 
 
 def check_chunksize(chunksize: SupportsIndex) -> int:
@@ -146,7 +140,7 @@ def partition(sequence: Sliceable, part_count: int, dist: str = "b") -> list[Ite
 
 
 def chunks_of_columns(
-    sequences: Sequence[Iterable[object]], length: int
+    sequences: Sequence[Item], length: int
 ) -> Iterator[tuple[Sequence[object], ...]]:
     """Divide several sequences together into parts of `length`, up to the end of the shortest.
 
@@ -157,12 +151,11 @@ def chunks_of_columns(
     >>> list(chunks_of_columns([range(5)], 3))
     [(range(0, 3),), (range(3, 5),)]
     """
-    if all(map(_is_plain_sequence, sequences)):
-        sized = cast("Sequence[Sliceable]", sequences)
-        shortest = min(map(len, sized))
+    if are_in_memory(sequences):
+        shortest = min(map(len, sequences))
         for start in range(0, shortest, length):
             part = slice(start, min(start + length, shortest))
-            yield tuple(each[part] for each in sized)
+            yield tuple(each[part] for each in sequences)
     elif len(sequences) == 1:
         for items in chunked(sequences[0], length):
             yield (items,)
@@ -177,15 +170,12 @@ def chunk_call(kind: int, columns: tuple[object, ...], return_exceptions: bool) 
     return BOUND_CHUNK if kind == BOUND else CHUNK, columns, kwargs
 
 
-def _is_plain_sequence(candidate: Item) -> bool:
-    """Return whether slices have the same items as the object, which is not always true."""
-    if type(candidate) in (list, tuple, range):
-        return True
-    numpy = sys.modules.get("numpy")
-    return numpy is not None and type(candidate) is numpy.ndarray and candidate.ndim > 0
+def are_in_memory(sequences: Iterable[object]) -> bool:
+    """Return whether these inputs can be sliced and read ahead, at once and without effects."""
+    return {*map(type, sequences)} <= {list, tuple, range, array_type()}
 
 
-def columns(sequences: Sequence[Iterable[object]]) -> tuple[Sequence[object], ...]:
+def columns(sequences: Sequence[Item]) -> tuple[Sequence[object], ...]:
     """Return the sequences with equal lengths: that of the shortest, as in ``zip``.
 
     Arrays, ranges and lists keep their types. Other iterables become lists, and an endless one
@@ -197,15 +187,12 @@ def columns(sequences: Sequence[Iterable[object]]) -> tuple[Sequence[object], ..
         for each in sequences
     ]
     sized = [each for each in sequences if _is_sliceable(each)]
-    shortest = min(map(len, sized), default=None)  # type: ignore[arg-type]
+    shortest = min(map(len, sized), default=None)
     lists = [
         each if _is_sliceable(each) else list(islice(each, shortest)) for each in sequences
     ]
-    length = min(map(len, lists))  # type: ignore[arg-type]
-    return tuple(
-        each if len(each) == length else cut(each, slice(length))  # type: ignore[arg-type, misc]
-        for each in lists
-    )
+    length = min(map(len, lists))
+    return tuple(each if len(each) == length else cut(each, slice(length)) for each in lists)
 
 
 def as_sliceable(sequence: Iterable[object]) -> Sliceable:
@@ -217,7 +204,7 @@ def as_sliceable(sequence: Iterable[object]) -> Sliceable:
         If it is not iterable, or is a dict, whose values would be lost.
     """
     if _is_sliceable(sequence):
-        return cast("Sliceable", sequence)
+        return sequence
     is_mapping = isinstance(sequence, Mapping)
     if _is_scalar(sequence) or is_mapping or not isinstance(sequence, Iterable):
         raise TypeError(
@@ -238,9 +225,7 @@ def _is_sliceable(candidate: object) -> bool:
     # Arrays and series. Sets and mappings have a length, too, but no slices. A data set of
     # xarray is a mapping that claims to be an array.
     is_array = hasattr(candidate, "__len__") and hasattr(candidate, "__array__")
-    if isinstance(candidate, Mapping):
-        return False
-    return is_array and getattr(candidate, "ndim", 1) > 0
+    return is_array and not (isinstance(candidate, Mapping) or _is_scalar(candidate))
 
 
 # -- which item cannot be pickled ------------------------------------------------------

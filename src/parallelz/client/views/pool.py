@@ -16,8 +16,9 @@ from parallelz.client.results.map_results import as_arguments
 from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.results.task_group import cancel_soon, note_cancellation, places_of
 from parallelz.client.views.balanced import LoadBalancedView
-from parallelz.client.views.imap import Feed, are_in_memory
+from parallelz.client.views.imap import Feed
 from parallelz.client.views.partition import (
+    are_in_memory,
     as_yielded,
     check_chunksize,
     chunks_of_columns,

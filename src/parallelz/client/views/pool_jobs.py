@@ -336,7 +336,7 @@ class PoolIterator(Iterator[T]):
         self._items: deque[object] = deque()  # of the task that was read last
         self._taking = threading.Lock()
         self._changed = threading.Condition()
-        self._unfinished: dict[_Tasks, dict[int, _Entry]] = {}
+        self._unfinished: dict[_Tasks, set[int]] = {}
         self._unfinished_count = self._low_count = 0
         self._end = ""  # why the job was abandoned
         jobs.add(self, pool)
@@ -447,28 +447,27 @@ class PoolIterator(Iterator[T]):
 
     def _watch(self, tasks: _Tasks) -> None:
         places = range(len(tasks.group.lengths))
-        entries = {place: (tasks, place) for place in places}
         with self._changed:
-            self._unfinished[tasks] = entries
-            self._unfinished_count += len(entries)
+            self._unfinished[tasks] = set(places)
+            self._unfinished_count += len(places)
         if self._end:
             tasks.cancel()
             return
-        for entry in entries.values() if self._is_ordered else ():
-            self._entries.put(entry)
+        for place in places if self._is_ordered else ():
+            self._entries.put((tasks, place))
         tasks.watch(partial(self._look, tasks))
         for place in filter(tasks.submission.has_ended, places):
             self._look(tasks, place)
 
     def _look(self, tasks: _Tasks, place: int) -> None:
         with self._changed:
-            entries = self._unfinished.get(tasks, {})
-            if place not in entries or tasks.submission.is_pending(place):
+            places = self._unfinished.get(tasks, set())
+            if place not in places or tasks.submission.is_pending(place):
                 return
-            entry = entries.pop(place)
+            places.remove(place)
             if not self._is_ordered:
-                self._entries.put(entry)
-            if not entries:
+                self._entries.put((tasks, place))
+            if not places:
                 del self._unfinished[tasks]
                 tasks.unwatch()
             self._unfinished_count -= 1

@@ -57,8 +57,6 @@ def submit_saved(
         )
     if options is not None and options.keep:
         raise ValueError("keep leaves results on other hosts, and save_as needs them here")
-    if (fail_fast := how["fail_fast"]) and how["return_exceptions"]:
-        raise ValueError("choose either fail_fast or return_exceptions")
     tasks = _prepared(connection, function, list(calls))
     reading = how["ordered"], how["return_exceptions"]
     saved = SavedMap.create(About(name, name_of(function), len(tasks), options, *reading))
@@ -74,7 +72,7 @@ def submit_saved(
             error.add_note(f"Nothing was submitted or saved as {name!r}.")
         raise
     places: list[Place] = [(submission, 0) for submission in submissions]
-    return SavedMapResult(connection, saved, places, fail_fast=fail_fast), submissions
+    return SavedMapResult(connection, saved, places, fail_fast=how["fail_fast"]), submissions
 
 
 def _prepared(

@@ -9,10 +9,12 @@ from abc import ABC, abstractmethod
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
-from itertools import chain
+from itertools import chain, cycle, islice
 from pathlib import Path
 from types import MappingProxyType
-from typing import ClassVar, Literal, Never, Protocol, Self, SupportsIndex, cast, overload
+from typing import Any, ClassVar, Literal, Never, Self, SupportsIndex, cast, overload
+
+from msgspec.structs import replace
 
 from parallelz.client import engines, history, tasks
 from parallelz.client.engines import Targets, is_all
@@ -47,13 +49,13 @@ from parallelz.client.views.imap import (
     Feed,
     LazyMapIterator,
     MaxOutstanding,
-    are_in_memory,
     limit_of,
     submitter_of,
 )
 from parallelz.client.views.partition import (
     Columns,
     Sliceable,
+    are_in_memory,
     as_yielded,
     check_sequences,
     partition,
@@ -86,16 +88,8 @@ __tracebackhide__ = is_parallelz_error
 _TO_CALL = ". To call a function, use apply_sync(f, *args)"
 
 
-class Owner(Protocol):
-    """The part of a client that its views use."""
-
-    @property
-    def connection(self) -> Connection:
-        """The connection of the client."""
-
-    @property
-    def block(self) -> bool:
-        """Whether calls wait by default."""
+Owner = Any
+"""A `Client`, whose module imports this one."""
 
 
 class View(ABC):
@@ -123,18 +117,19 @@ class View(ABC):
     keep = TaskOption[bool]("keep", False, checked_flag)  # noqa: FBT003
 
     _is_balanced: ClassVar[bool]
+    _targets: int | str | Sequence[int] | None
     _lasting: list[TaskOptions | None]  # prepared options; empty: they must be prepared again
     _streams: Streams | None = None
     _cache: Cache | None = None
 
     def __init__(self, client: Owner, targets: int | str | Sequence[int] | None) -> None:
         self._client = client
-        self._connection = client.connection
-        self._targets = targets
+        self._connection: Connection = client.connection
+        self._aim(None if isinstance(targets, str) else targets)
         # The first number and the end of each range of this view's tasks. There may be millions
         # if several views take turns, so they must not be objects.
         self._runs = array("q")
-        self._block = client.block
+        self._block: bool = client.block
 
     def __repr__(self) -> str:
         if self._targets is None:
@@ -259,8 +254,7 @@ class View(ABC):
         """Return the options for a task, or None if it has none."""
         prepared = self._lasting
         if not prepared:
-            choice = self.targets if self._is_balanced else None
-            prepared.append(lasting_options(type(self), vars(self), engine_ids=choice))
+            prepared.append(lasting_options(self))
         return prepared[0]
 
     def _streams_for(self, function: Function) -> Streams | None:
@@ -286,7 +280,7 @@ class View(ABC):
             The result (see `AsyncResult.get`) if `block` is True. Otherwise an AsyncResult,
             without waiting.
         """
-        result = self._submit(f, args, kwargs, bound=self.bound)
+        result = self._submit(f, (BOUND if self.bound else PLAIN, args, kwargs))
         return result.get_or_cancel() if self.block else result
 
     def apply_with_flags(
@@ -301,34 +295,26 @@ class View(ABC):
 
     def apply_async(self, f: UserFunction, /, *args: object, **kwargs: object) -> AsyncResult:
         """Call ``f(*args, **kwargs)`` without waiting."""
-        return self._submit(f, args, kwargs, bound=False)
+        return self._submit(f, (PLAIN, args, kwargs))
 
     def apply_sync(self, f: UserFunction, /, *args: object, **kwargs: object) -> ResultValue:
         """Call ``f(*args, **kwargs)`` and return the result."""
-        return self._submit(f, args, kwargs, bound=False).get_or_cancel()
+        return self._submit(f, (PLAIN, args, kwargs)).get_or_cancel()
 
     def apply_async_bound(
         self, f: UserFunction, /, *args: object, **kwargs: object
     ) -> AsyncResult:
         """Call ``f(namespace, *args, **kwargs)`` without waiting."""
-        return self._submit(f, args, kwargs, bound=True)
+        return self._submit(f, (BOUND, args, kwargs))
 
     def apply_sync_bound(
         self, f: UserFunction, /, *args: object, **kwargs: object
     ) -> ResultValue:
         """Call ``f(namespace, *args, **kwargs)`` and return the result."""
-        return self._submit(f, args, kwargs, bound=True).get_or_cancel()
+        return self._submit(f, (BOUND, args, kwargs)).get_or_cancel()
 
     @abstractmethod
-    def _submit(
-        self,
-        function: Function,
-        args: tuple[object, ...],
-        kwargs: dict[str, object],
-        *,
-        bound: bool,
-        name: str = "",
-    ) -> AsyncResult: ...
+    def _submit(self, function: Function, call: Call, name: str = "") -> AsyncResult: ...
 
     def _submit_each(
         self,
@@ -344,16 +330,17 @@ class View(ABC):
         if streams := self._streams_for(function):
             calls = [*map(streams.seeded, calls, indices)]
         options = self._options_with(streams)
-        if engine_ids := engine_ids or self._turns(len(calls)):
-            return self._note(connection.submit_direct(function, [*calls], engine_ids, options))
+        if engine_ids := engine_ids or self._engine_ids():
+            turns = [*islice(cycle(engine_ids), len(calls))]
+            return self._note(connection.submit_direct(function, [*calls], turns, options))
         return self._note(connection.submit_map(function, calls, options))
 
-    def _turns(self, count: int) -> list[EngineId] | None:
-        """Return an engine for each of `count` tasks; None: the controller chooses them."""
+    def _engine_ids(self) -> list[EngineId] | None:
+        """Return the engines for a call; None: the controller chooses them."""
         return None
 
     def _builtin_task(self, name: str, *args: object) -> AsyncResult:
-        return self._submit(builtin_task(name), args, {}, bound=True, name=name)
+        return self._submit(builtin_task(name), (BOUND, args, {}), name)
 
     def execute(
         self,
@@ -421,7 +408,7 @@ class View(ABC):
         return other
 
     @abstractmethod
-    def _aim(self, chosen: int | list[int] | None) -> None:
+    def _aim(self, chosen: int | Sequence[int] | None) -> None:
         """Set the engines of the view; None: all."""
 
     # -- maps ------------------------------------------------------------------------------
@@ -447,6 +434,11 @@ class View(ABC):
         """Call `f` on each item without waiting; see `map`."""
         refuse("map_async", others)
         check_sequences("map", sequences)
+        if fail_fast and return_exceptions:
+            raise ValueError(
+                "fail_fast ends the map at the first exception, and return_exceptions collects"
+                " all of them: choose one"
+            )
         sequences = tuple(map(as_yielded, sequences))
         size = self._checked_chunksize(chunksize) or 1
         kind = BOUND if (self.bound if bound is None else bound) else PLAIN
@@ -459,7 +451,7 @@ class View(ABC):
         if save_as is not None:
             return view._map_saved(save_as, f, kind, sequences, how)
         if view._cache is not None:
-            return CachedCalls(view, f, bound=bound).map(sequences, **how)
+            return CachedCalls(view, f, kind).map(sequences, **how)
         sequences = as_arguments(sequences)
         return view._map(f, kind, sequences, size, how)
 
@@ -473,11 +465,14 @@ class View(ABC):
     ) -> AsyncMapResult:
         """Submit a map whose tasks have `size` items each, as far as the view allows that."""
 
-    @abstractmethod
     def _map_saved(
         self, name: str, f: UserFunction, kind: int, sequences: Columns, how: MapOptions
     ) -> AsyncMapResult:
         """Submit a map with ``save_as``."""
+        raise TypeError(
+            "save_as needs tasks that any engine can run again: use"
+            " rc.load_balanced_view(targets).map_async(..., save_as=...)"
+        )
 
     def map_parts(
         self,
@@ -650,38 +645,31 @@ class View(ABC):
         ----------
         *sequences
             These may be endless, because they are read while you take results, in this thread.
-        bound
-            None: as in the view.
         chunksize
             Items per task. None: 1. A DirectView gives tasks to its engines in turn.
-        ordered
-            Whether results keep the order of the input. Otherwise they come when they are
-            ready.
-        return_exceptions
-            Return exceptions in place of results instead of raising them.
         max_outstanding
             How many tasks may be unfinished or have unread results. ``"auto"``: a few per
             engine, and up to 64 while the items of a list, tuple, range or array take less than
             a millisecond and have small results. 0: submit all tasks at once.
-        label, tags, seed, cache
+        bound, ordered, return_exceptions, label, tags, seed, cache
             See `map`.
         """
         refuse("imap", others)
         check_sequences("imap", sequences)
-        is_bound = self.bound if bound is None else bound
+        kind = BOUND if (self.bound if bound is None else bound) else PLAIN
         view = self.marked(label, tags, seed=seed, cache=cache)
         limit = limit_of(max_outstanding, self.__len__)
         if view._cache is not None:
             how = {"ordered": ordered, "return_exceptions": return_exceptions}
             warn_of_downloads(sequences)
-            return CachedCalls(view, f, bound=bound).imap(sequences, limit, **how)
+            return CachedCalls(view, f, kind).imap(sequences, limit, **how)
         feed = Feed(
             self._connection.ledger,
             submitter_of(self._connection, f, view._submitter()),
             sequences,
             chunksize,
             view._streams,
-            is_bound=is_bound,
+            kind=kind,
             return_exceptions=return_exceptions,
             may_group=self.balanced and chunksize is None and are_in_memory(sequences),
         )
@@ -752,9 +740,13 @@ class View(ABC):
         del sequence  # as in `map`
         return finish()  # type: ignore[no-any-return]
 
-    @abstractmethod
     def _submit_waiting(self, function: Definition, args: tuple[object, ...]) -> AsyncResult:
-        """Submit one task that waits for the results among its arguments."""
+        """Submit a balanced task: a direct one would wait here for the results among `args`."""
+        options = self._options()
+        if engine_ids := self._engine_ids():
+            options = replace(options or TaskOptions(), engine_ids=engine_ids)
+        submission = self._connection.submit_task(function, (PLAIN, args, {}), options)
+        return AsyncResult(self._connection, self._note(submission), is_single=True)
 
     def remote(
         self,

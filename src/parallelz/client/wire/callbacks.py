@@ -18,9 +18,9 @@ THREAD_IDLE_S = 1.0  # the thread ends after this time; the next call starts a n
 class CallbackThread:
     """Calls functions one after another."""
 
-    def __init__(self, idle_s: float | None = None) -> None:
+    def __init__(self, idle_s: float = THREAD_IDLE_S) -> None:
         self._calls: SimpleQueue[Callable[[], object]] = SimpleQueue()
-        self._idle_s = THREAD_IDLE_S if idle_s is None else idle_s
+        self._idle_s = idle_s
         self._lock = threading.RLock()  # guards start and end of the thread
         self._thread: threading.Thread | None = None
 
@@ -51,7 +51,7 @@ class CallbackThread:
         """End the thread after all pending calls. Later ones start it again for a moment."""
         with self._lock:
             self._idle_s = 0.0
-            self._calls.put(_do_nothing)  # wakes the thread
+            self._calls.put(lambda: None)  # wakes the thread
             thread = self._thread
         if thread is None:
             self._run()
@@ -77,7 +77,3 @@ class CallbackThread:
                 return self._calls.get()
             self._thread = None
             return None
-
-
-def _do_nothing() -> None:
-    pass

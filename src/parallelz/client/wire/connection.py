@@ -39,7 +39,7 @@ from parallelz.client.wire.outgoing.outbox import (
     API,
     FOLLOWING,
     Unsent,
-    direct_message,
+    submit_message,
     unix_now_s,
     unsent_of,
     with_inputs,
@@ -117,7 +117,7 @@ class Request(NamedTuple):
 
 
 class Connection:
-    """The part of a client behind its public methods.
+    """The part of a client behind its public methods. It raises the errors of `Client`.
 
     Parameters
     ----------
@@ -132,8 +132,6 @@ class Connection:
 
     Attributes
     ----------
-    info, origin
-        As above.
     definitions, generators
         The functions and the random generators that it has sent.
     initializers
@@ -142,10 +140,8 @@ class Connection:
         The names that this client has set on engines.
     held
         The large results that have stayed on other hosts.
-    max_outstanding
-        No more tasks are submitted while this many are unfinished.
-    when_full
-        What a call does at that limit: wait, or raise `QueueFull`.
+    max_outstanding, when_full
+        See `Client`.
     history_start
         Number of the first task that the user has not purged.
     why_no_engines
@@ -156,11 +152,6 @@ class Connection:
     why_stuck
         Why no unfinished task can run on the engines of the cluster, as far as `LastTasks` has
         found out; otherwise "".
-
-    Raises
-    ------
-    ClusterError
-        If the controller does not answer in time, or refuses.
     """
 
     def __init__(
@@ -181,7 +172,7 @@ class Connection:
         self.why_no_engines: Callable[[], str] = lambda: ""
         self.at_close: list[Callable[[], object]] = []
         self.why_stuck = ""
-        self._end = ""  # why the connection is closed; "": it is open
+        self.end = ""  # why the connection is closed; "": it is open
         self._next_request = 0  # changed in the context of `_registration`
         self._sharing = Sharing(info, self.session_id)
         self._copies = Copies()
@@ -199,7 +190,11 @@ class Connection:
         self._tunnel = tunnel
         disowned_by_forks(self)
         exit_handler.wait_for(self.pump)
-        self._join(timeout_s, origin, endpoint.urls)
+        try:
+            self._join(timeout_s, endpoint.urls)
+        except BaseException:
+            self.close()
+            raise
 
     def _link(self, endpoint: Endpoint, name: LinkName) -> PeerLink[ToClient]:
         return PeerLink(
@@ -242,25 +237,17 @@ class Connection:
     def __reduce__(self) -> NoReturn:
         raise TypeError(NOT_SENT)
 
-    def _join(self, timeout_s: float, origin: str, urls: Sequence[str]) -> None:
-        try:
-            is_welcome = self.pump.wait(
-                lambda: bool(self.ledger.refusal) or all(self.ledger.welcomed.values()),
-                timeout_s,
-            )
-        except BaseException:
-            self.close()
-            raise
-        if self.ledger.refusal or not is_welcome:
-            self.close()
-        if self.ledger.refusal:
-            raise ClusterError(
-                f"the cluster of {origin} refused this client: {self.ledger.refusal}"
-            )
+    def _join(self, timeout_s: float, urls: Sequence[str]) -> None:
+        ledger, cluster = self.ledger, f"the cluster of {self.origin}"
+        is_welcome = self.pump.wait(
+            lambda: bool(ledger.refusal) or all(ledger.welcomed.values()), timeout_s
+        )
+        if ledger.refusal:
+            raise ClusterError(f"{cluster} refused this client: {ledger.refusal}")
         if not is_welcome:
             raise ClusterError(
-                f"the cluster of {origin} did not answer within {timeout_s:.3g} s at"
-                f" {', '.join(urls)}. Is it running? If not, use `ipclusterz start`"
+                f"{cluster} did not answer within {timeout_s:.3g} s at {', '.join(urls)}."
+                " Is it running? If not, use `ipclusterz start`"
             )
 
     def close(self, end: str = "this client was closed", *, ends_cluster: bool = False) -> None:
@@ -279,25 +266,20 @@ class Connection:
             while self.at_close:
                 self.at_close.pop()()
         finally:
-            if not self._end:
+            if not self.end:
                 is_early = bool(self.ledger.awaited)
-                self._end = f"{end} before all results had arrived" if is_early else end
+                self.end = f"{end} before all results had arrived" if is_early else end
             self._finalizer()
 
     @property
     def is_closed(self) -> bool:
         """Whether the connection is closed."""
-        return bool(self._end)
-
-    @property
-    def end(self) -> str:
-        """Why the connection is closed; "" if it is open."""
-        return self._end
+        return bool(self.end)
 
     def check_open(self) -> None:
         """Raise ClientClosed if this is closed, or ClusterError if the controller has ended."""
-        if self._end:
-            raise ClientClosed(self._end)
+        if self.end:
+            raise ClientClosed(self.end)
         if self.pump.obstacle:
             raise ClusterError(self.pump.obstacle)
 
@@ -307,7 +289,7 @@ class Connection:
         self._sharing.disown()
         if self._tunnel is not None:
             self._tunnel.disown()
-        self._end = (
+        self.end = (
             "this client belongs to the parent of this process, which was forked: make a new"
             " Client() here"
         )
@@ -318,7 +300,7 @@ class Connection:
         self, function: Function, call: Call, options: TaskOptions | None = None
     ) -> Submission:
         """Submit one task for any free engine."""
-        if self._end or self.pump.obstacle:
+        if self.end or self.pump.obstacle:
             self.check_open()
         ledger = self.ledger
         if len(ledger.awaited) >= self.max_outstanding:
@@ -344,17 +326,11 @@ class Connection:
         if found is not None:
             submission.inputs = {0: found.holds}
         if buffers or not self._registration.add(submission, definition.digest, data):
-            submission.track_buffers(buffers, self.pump.nudge)
             with self._registration:
-                submission.first_number = self._registration.next_number
-                self._registration.next_number += 1
-                ledger.expect(submission)
-                self._define(definition, submission)
-                payload = Payload(data, buffers)
-                self.pump.waiting.append(unsent_of(submission, definition, payload))
+                self._queue(submission, definition, Payload(data, buffers))
         self.pump.wake()
         if len(self.pump.waiting) > WAITING_COUNT_MAX:
-            self._push_back()
+            self.pump.wait(lambda: len(self.pump.waiting) < WAITING_COUNT_MAX // 2)
         return submission
 
     def fixed(self, function: Function) -> Fixed:
@@ -386,25 +362,35 @@ class Connection:
             # Nothing was changed so far, and nothing below can fail.
             for (definition, payload, found), options, engine in chosen:
                 own = options if found is None else with_inputs(options, found)
-                submission = self._start(1, now_s, engine, own, definition)
+                submission = Submission(
+                    self.session_id, -1, now_s, engine, own, definition.name
+                )
                 if found is not None:
                     submission.inputs = {0: found.holds}
-                submission.track_buffers(payload.buffers, self.pump.nudge)
                 submissions.append(submission)
-                self.pump.waiting.append(unsent_of(submission, definition, payload))
+                self._queue(submission, definition, payload)
         self.pump.wake()
         return submissions
 
-    def prepare(self, function: Function, call: Call) -> PreparedTask:
+    def prepare(
+        self, function: Function, call: Call, *, is_direct: bool = False
+    ) -> PreparedTask:
         """Pickle a call in its current state, for `submit_prepared`."""
         definition = self.definitions.of(function)
         if (simple := dump_simple_call(call)) is not None:
             return PreparedTask(definition, Payload(simple, ()), None)
-        return self._prepared(function, definition, call)
+        return self._prepared(function, definition, call, is_direct=is_direct)
 
-    def _prepared(self, function: Function, definition: Definition, call: Call) -> PreparedTask:
-        pickler = CallPickler(self.definitions, function, [call], self._seen)
-        (called, payload), found = pickling(self.ledger, pickler.dump, definition, call)
+    def _prepared(
+        self, function: Function, definition: Definition, call: Call, *, is_direct: bool = False
+    ) -> PreparedTask:
+        pickler = CallPickler(
+            self.definitions, function, [call], self._seen, is_direct=is_direct
+        )
+        opened: OpenCall | Ledger = self.ledger
+        if is_direct:
+            pickler.classes, opened = None, OpenCall(self.ledger, is_direct=True)
+        (called, payload), found = pickling(opened, pickler.dump, definition, call)
         if called is definition and pickler.classes:
             called = self.definitions.with_classes(definition, pickler.classes)
         return PreparedTask(called, self._placed(payload), found)
@@ -554,15 +540,18 @@ class Connection:
         They get the same call, which is pickled once, or each gets its own from a list.
         """
         self._check_room()
-        definition, count = self.definitions.of(function), len(engine_ids)
         if isinstance(call, list):
+            definition = self.definitions.of(function)
             calls, count = self._dumped(function, definition, call, is_direct=True), 1
         else:
-            calls = [self._prepared_for_all(function, definition, call)]
+            calls, count = [self.prepare(function, call, is_direct=True)], len(engine_ids)
             self.generators.check(calls[0].definition.name, [call], count, function)
         now_s, options, last = unix_now_s(), with_trace(options), calls[0].definition
+        submission = Submission(self.session_id, -1, now_s, engine_ids, options, last.name)
+        if len(calls) * count != 1:
+            submission.with_tasks(len(calls) * count)
         with self._registration:
-            submission = self._start(len(calls) * count, now_s, engine_ids, options, last)
+            self._start(submission, last)
             for index, (definition, payload, found) in enumerate(calls):
                 if definition.digest != last.digest:
                     self._define(last := definition, submission)
@@ -572,46 +561,28 @@ class Connection:
                     submission.inputs = submission.inputs or {}
                     submission.inputs.update(dict.fromkeys(range(start, end), found.holds))
                 submission.track_buffers(payload.buffers, self.pump.nudge)
-                number, ids = submission.first_number + start, engine_ids[start:end]
-                message = direct_message(number, ids, definition, now_s, payload, own)
+                message = submit_message(submission, start, definition, payload, own, count)
                 self.pump.waiting.append(message)
         self.pump.wake()
         return submission
-
-    def _prepared_for_all(
-        self, function: Function, definition: Definition, call: Call
-    ) -> PreparedTask:
-        if (simple := dump_simple_call(call)) is not None:
-            return PreparedTask(definition, Payload(simple, ()), None)
-        pickler = CallPickler(self.definitions, function, [call], self._seen, is_direct=True)
-        pickler.classes = None
-        opened = OpenCall(self.ledger, is_direct=True)
-        (definition, payload), found = pickling(opened, pickler.dump, definition, call)
-        return PreparedTask(definition, self._placed(payload), found)
 
     def keep(self, definition: Definition) -> Definition:
         """Return a definition as it is sent, which the user cannot change."""
         with self._registration:
             return self.definitions.keep(definition)
 
-    def _start(
-        self,
-        count: int,
-        now_s: float,
-        engine_ids: Sequence[EngineId] | None,
-        options: TaskOptions | None,
-        definition: Definition,
-    ) -> Submission:
-        number = self._registration.next_number
-        self._registration.next_number = number + count
-        submission = Submission(
-            self.session_id, number, now_s, engine_ids, options, definition.name
-        )
-        if count != 1:
-            submission.with_tasks(count)
+    def _start(self, submission: Submission, definition: Definition) -> None:
+        """Give tasks their numbers, and expect their answers. The caller holds the lock."""
+        submission.first_number = self._registration.next_number
+        self._registration.next_number += submission.count
         self.ledger.expect(submission)
         self._define(definition, submission)
-        return submission
+
+    def _queue(self, submission: Submission, definition: Definition, payload: Payload) -> None:
+        """Start the only task of a submission, and queue it to be sent."""
+        self._start(submission, definition)
+        submission.track_buffers(payload.buffers, self.pump.nudge)
+        self.pump.waiting.append(unsent_of(submission, definition, payload))
 
     def _define(self, definition: Definition, submission: Submission) -> None:
         """Send a definition if the controller lacks it; keep it until the tasks have ended."""
@@ -638,21 +609,13 @@ class Connection:
 
     def _make_room(self) -> None:
         """Wait until fewer than `max_outstanding` tasks are unfinished, or raise QueueFull."""
-        awaited = self.ledger.awaited
-        if self.when_full == "block":
-            self.wait(lambda: len(awaited) < self.max_outstanding)
-            return
-        self.wait(lambda: len(awaited) < self.max_outstanding, 0)
-        if len(awaited) >= self.max_outstanding:
+        awaited, timeout_s = self.ledger.awaited, None if self.when_full == "block" else 0
+        if not self.wait(lambda: len(awaited) < self.max_outstanding, timeout_s):
             raise QueueFull(
                 f"{len(awaited)} tasks of this client have not ended, and max_outstanding is"
                 f" {self.max_outstanding}: wait for some of them, raise max_outstanding, or"
                 ' set when_full="block"'
             )
-
-    def _push_back(self) -> None:
-        waiting = self.pump.waiting
-        self.pump.wait(lambda: len(waiting) < WAITING_COUNT_MAX // 2)
 
     # -- asking and waiting ----------------------------------------------------------------
 

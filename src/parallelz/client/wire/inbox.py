@@ -13,7 +13,7 @@ from parallelz.client.wire.debugger import Debuggers
 from parallelz.client.wire.held_results import HeldMessage, HeldResults
 from parallelz.client.wire.outgoing.definitions import Definitions
 from parallelz.client.wire.outgoing.name_conflicts import NameConflicts
-from parallelz.client.wire.outgoing.outbox import FOLLOWING, Unsent, numbers_in, pop_definitions
+from parallelz.client.wire.outgoing.outbox import FOLLOWING, Unsent, numbers_in, pop_all
 from parallelz.client.wire.pending.held_result import HeldResult
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Answer
@@ -26,6 +26,7 @@ from parallelz.protocol.envelope import Buffer, Item
 from parallelz.protocol.messages import (
     BatchEnded,
     DebuggerSaid,
+    DefineFunction,
     FetchValues,
     Goodbye,
     LiveOutput,
@@ -188,7 +189,7 @@ class Inbox:
     def introduce_bulk(self, envelope_count: int) -> list[Item]:
         """Return the functions of tasks that follow, and which sent tasks are unfinished."""
         with self._registration:
-            pop_definitions(self.pump.waiting)  # they come first now
+            pop_all(self.pump.waiting, DefineFunction)  # they come first now
             # A copy, because other threads append requests.
             first_unsent = _first_number(self.pump.waiting.copy())
             first_again, digests = _sent_tasks(self.kept_messages())

@@ -27,7 +27,13 @@ from itertools import islice
 from typing import Literal, Protocol
 
 from parallelz.client.wire.backpressure import Backpressure
-from parallelz.client.wire.outgoing.outbox import Unsent, as_message, pop_merged, pop_urgent
+from parallelz.client.wire.outgoing.outbox import (
+    URGENT,
+    Unsent,
+    as_message,
+    pop_all,
+    pop_merged,
+)
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.errors import ClusterError
 from parallelz.ids import EngineId, task_id_of
@@ -87,19 +93,16 @@ class OutageNotice:
 
     def __init__(self, notices: MutableSequence[str]) -> None:
         self._notices = notices
-        self._was_there = False
-        self._since_s = math.inf  # inf: it is connected, or the user was warned
+        self._due_s: float | None = math.inf  # None: it is connected; inf: no warning is due
 
     def update(self, now_s: float, *, is_there: bool) -> None:
         """Record whether the controller is connected now."""
         if is_there:
-            self._was_there = True
-            self._since_s = math.inf
-        elif self._was_there:
-            self._was_there = False
-            self._since_s = now_s
-        elif now_s - self._since_s >= NOTICE_S:
-            self._since_s = math.inf
+            self._due_s = None
+        elif self._due_s is None:
+            self._due_s = now_s + NOTICE_S
+        elif now_s >= self._due_s:
+            self._due_s = math.inf
             self._notices.append(
                 f"the controller has not answered for {NOTICE_S:g} s: engines go on with their"
                 " tasks, and you get the results when the controller is back"
@@ -130,10 +133,8 @@ class Pump:
 
     Attributes
     ----------
-    waiting
-        As above.
     control_waiting
-        The same for `control`.
+        The same as `waiting`, for `control`.
     notices
         Messages for the user. They become warnings in a waiting thread, or log lines if none
         waits.
@@ -149,7 +150,7 @@ class Pump:
         Anything with the number of unfinished tasks as its length. The owner sets it.
     is_handed_over
         Called before the end to find out whether anything would be lost. The owner sets it.
-    crowding
+    backpressure
         Knows why messages cannot be sent.
     """
 
@@ -355,14 +356,12 @@ class Pump:
             self._step(min(max(left_s, 0.0), POLL_MAX_S))
             if is_done():
                 return True
-            if left_s <= 0 or self.notices or self._is_obstructed():
+            is_obstructed = self.obstacle or self._is_closing or signal_delay.is_due
+            if left_s <= 0 or self.notices or is_obstructed:
                 return False
             if self._waiter_count > 1:
                 with self._lock:
                     self._turn.notify_all()
-
-    def _is_obstructed(self) -> bool:
-        return bool(self.obstacle or self._is_closing or signal_delay.is_due)
 
     def _stop_driving(self) -> None:
         with self._lock:
@@ -557,7 +556,7 @@ class Pump:
         """Send those waiting messages that need no room."""
         if self._has_urgent:
             self._has_urgent = False
-            for message, buffers in pop_urgent(self.waiting):
+            for message, buffers in pop_all(self.waiting, URGENT):
                 self._bulk.put(message, buffers)
 
     def _put_many(self, link: PeerLink[ToClient], waiting: deque[Unsent]) -> None:

@@ -30,12 +30,7 @@ def ask_recorder(
     what: object,
     kind: Any = Any,  # noqa: ANN401 - a type
 ) -> Any:  # noqa: ANN401
-    """Ask the recorder; return the answer, decoded as `kind`.
-
-    Parameters
-    ----------
-    question, what
-        See `store.recorder`.
+    """Ask a question of `store.recorder`; return the answer, decoded as `kind`.
 
     Raises
     ------

@@ -8,7 +8,6 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Callable
-from types import TracebackType
 
 from parallelz.client.wire.outgoing.definitions import Definitions
 from parallelz.client.wire.outgoing.outbox import SmallTask, Unsent
@@ -91,12 +90,7 @@ class Registration:
         self._has_paused = has_paused
         self._first = self.next_number
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, kind: object, error: object, trace: object) -> None:
         is_holding, first, end = self._is_holding, self._first, self.next_number
         has_paused = self._has_paused
         self._is_open = False

@@ -8,11 +8,12 @@ from hypothesis import strategies as st
 from parallelz.client.wire.outgoing.outbox import (
     ALIKE_COUNT,
     MERGED_COUNT_MAX,
+    URGENT,
     SmallTask,
     Unsent,
     as_message,
+    pop_all,
     pop_merged,
-    pop_urgent,
 )
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import Digest, SessionId, TaskId
@@ -135,5 +136,5 @@ def test_questions_and_values_pass_what_waits_for_room() -> None:
     define = (DefineFunction(G, "g", b""), ())
     first, last = task(2), task(3, G)
     waiting = deque([first, question, define, value, last])
-    assert pop_urgent(waiting) == [question, value]
+    assert pop_all(waiting, URGENT) == [question, value]
     assert [*waiting] == [first, define, last]

@@ -56,7 +56,7 @@ class OutputEcho:
         self, task_id: TaskId, engine_id: EngineId | None, outputs: Outputs
     ) -> None:
         """Write the output of a task, unless equal text has appeared."""
-        is_equal = is_cut = False
+        is_equal, cut = False, ""  # the first kind of output that is incomplete
         stdout, stderr = outputs.shown or (outputs.stdout, outputs.stderr)
         for kind, text in (("stdout", stdout), ("stderr", stderr)):
             if not text:
@@ -66,14 +66,10 @@ class OutputEcho:
                 continue
             heading = f"[{kind}:{engine_id}] " if self._has_headings else ""
             if not self._write(kind, heading, text):
-                is_cut = True
-                if not self._cut:
-                    self._cut[task_id] = kind
-        if self._has_left_out_displays(engine_id, outputs):
-            is_cut = True
-            self._cut = self._cut or {task_id: "outputs"}
+                cut = cut or kind
+        if self._has_left_out_displays(engine_id, outputs) or cut:
+            self.leave_out(task_id, 1, cut or "outputs")
         self._equal_count += is_equal
-        self._cut_count += is_cut
 
     def _has_left_out_displays(self, engine_id: EngineId | None, outputs: Outputs) -> bool:
         """Show the displays of a task in a notebook; return whether there were too many."""
@@ -91,9 +87,9 @@ class OutputEcho:
         self._displays_left = max(self._displays_left - len(displays), 0)
         return is_cut
 
-    def leave_out(self, task_id: TaskId, count: int) -> None:
+    def leave_out(self, task_id: TaskId, count: int, kind: str = "stdout") -> None:
         """Record that the output of `count` tasks, one of them `task_id`, is not available."""
-        self._cut = self._cut or {task_id: "stdout"}
+        self._cut = self._cut or {task_id: kind}
         self._cut_count += count
 
     def _write(self, kind: str, heading: str, text: str) -> bool:

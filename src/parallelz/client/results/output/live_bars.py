@@ -41,15 +41,8 @@ class TerminalLines:
         size = shutil.get_terminal_size()
         lines = [_COLOUR.sub("", line) for line in shortened(lines, size.lines - 2)]
         lines = [line[: size.columns - 1] for line in lines]
-        if lines != self._shown:
-            self._replace(lines)
-
-    def clear(self) -> None:
-        """Remove the lines, so that other text can follow."""
-        if self._shown:
-            self._replace([])
-
-    def _replace(self, lines: list[str]) -> None:
+        if lines == self._shown:
+            return
         up = f"\x1b[{len(self._shown) - 1}A" if len(self._shown) > 1 else ""
         self._shown = lines
         # In one piece, so that nothing flickers.
@@ -67,10 +60,6 @@ class NotebookLines:
     def show(self, lines: Sequence[str]) -> None:
         """Replace the lines; the first `LINES_MAX` appear."""
         self.replace("\n".join(shortened(lines, LINES_MAX)))
-
-    def clear(self) -> None:
-        """Remove the lines, so that other text can follow."""
-        self.replace("")
 
     def replace(self, text: str) -> None:
         """Show a text of any length in place of the previous one."""
@@ -148,7 +137,7 @@ class _LiveBars:
             self._is_over.set()
             if self._thread is not None:
                 self._thread.join()
-            self._lines.clear()
+                self._lines.show([])
             self._show_widgets()
             if (left_out := self._widget_count - WIDGETS_COUNT_MAX) > 0:
                 streams.write(

@@ -11,7 +11,7 @@ from typing import Self
 from parallelz.client.results.output.display import KINDS, HeadedWriter
 from parallelz.client.results.output.live_bars import live_lines
 from parallelz.client.results.output.reader import NewOutput, OutputReader
-from parallelz.client.results.task_group import submissions_of, watching
+from parallelz.client.results.task_group import Place, submissions_of, watching
 from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.pending.submission import Submission
 
@@ -30,62 +30,57 @@ class OutputStream:
 
     def __init__(
         self,
-        places: Sequence[tuple[Submission, int]],
+        places: Sequence[Place],
         callbacks: CallbackThread,
         look: Callable[[], object],
         *,
         has_headings: bool,
     ) -> None:
-        self._places = places
         self._callbacks = callbacks
         self._look = look
         self._writer = HeadedWriter(has_headings=has_headings)
-        self._readers = [OutputReader(place) for place in places]
-        self._changing: dict[int, list[str]] = {}  # progress bars, by number of the task
+        self._readers = {place: OutputReader(place) for place in places}
+        self._changing: dict[Place, list[str]] = {}  # progress bars
         self._lines = live_lines()
-        note = partial(self._note, {place: number for number, place in enumerate(places)})
-        self._watching = watching(submissions_of(places), note, is_live=True)
+        self._watching = watching(submissions_of(places), self._note, is_live=True)
         self._lock = threading.Lock()
 
     def __enter__(self) -> Self:
         self._watching.__enter__()
-        for number in range(len(self._places)):
-            self._show(number)
+        for task in self._readers:
+            self._show(task)
         return self
 
     def __exit__(self, *exc_info: object) -> None:
         self._watching.__exit__(None, None, None)
         self._look()
-        for number in range(len(self._places)):
-            self._show(number)
+        for task in self._readers:
+            self._show(task)
         if self._lines is not None:
-            self._lines.clear()
+            self._lines.show([])
 
-    def _note(
-        self, numbers: dict[tuple[Submission, int], int], submission: Submission, index: int
-    ) -> None:
+    def _note(self, submission: Submission, index: int) -> None:
         """Have new output of a task shown. The thread that drives the connection calls this."""
-        number = numbers.get((submission, index))
-        if number is not None:
-            self._callbacks.call(partial(self._show, number))
+        if (submission, index) in self._readers:
+            self._callbacks.call(partial(self._show, (submission, index)))
 
-    def _show(self, number: int) -> None:
+    def _show(self, task: Place) -> None:
         with self._lock:
-            new = self._readers[number].read()
+            new = self._readers[task].read()
             if new is None:
                 return
             if self._lines is not None and (any(new.texts) or new.displays):
-                self._lines.clear()
+                self._lines.show([])
             for kind, text in zip(KINDS, new.texts, strict=True):
                 self._writer.write(kind, new.engine_id, text)
             for place, display in new.displays:
-                self._writer.display(new.engine_id, (number, place), display)
-            self._show_changing(number, new)
+                self._writer.display(new.engine_id, (task, place), display)
+            self._show_changing(task, new)
 
-    def _show_changing(self, number: int, new: NewOutput) -> None:
+    def _show_changing(self, task: Place, new: NewOutput) -> None:
         if not any(new.changing):
-            self._changing.pop(number, None)
+            self._changing.pop(task, None)
         else:
-            self._changing[number] = self._writer.changing_lines(new.engine_id, new.changing)
+            self._changing[task] = self._writer.changing_lines(new.engine_id, new.changing)
         if self._lines is not None and self._writer.is_at_line_start:
             self._lines.show([*chain(*self._changing.values())])

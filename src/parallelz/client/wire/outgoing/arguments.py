@@ -40,17 +40,13 @@ class OpenCall:
         The tasks whose results are arguments, and what keeps these results, in order.
     """
 
-    __slots__ = ("_ledger", "_numbers", "holds", "inputs", "is_direct")
+    __slots__ = ("_numbers", "holds", "inputs", "is_direct", "ledger")
 
     def __init__(self, ledger: Ledger | None, *, is_direct: bool = False) -> None:
-        self._ledger, self.is_direct = ledger, is_direct
+        self.ledger, self.is_direct = ledger, is_direct
         self._numbers: dict[TaskId, int] = {}
         self.inputs: list[TaskId] = []
         self.holds: list[Hold] = []
-
-    def accepts(self, ledger: Ledger) -> bool:
-        """Return whether tasks of this ledger can be inputs of the call."""
-        return self._ledger is ledger
 
     def refer_to(
         self, places: Sequence[tuple[Submission, int]], how: How
@@ -73,8 +69,8 @@ class OpenCall:
         if number == len(self.inputs):
             self.inputs.append(task_id)
             self.holds.append(Hold(submission, index))
-            assert self._ledger is not None  # see `accepts`
-            self._ledger.borrow(submission, index)
+            assert self.ledger is not None  # otherwise it has no inputs
+            self.ledger.borrow(submission, index)
         return number
 
 

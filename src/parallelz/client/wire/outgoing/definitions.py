@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Container, Iterable, Sequence, Set
+from collections.abc import Callable, Iterable, Sequence, Set
 from functools import partial
 from types import FunctionType
 from typing import NamedTuple, cast
@@ -138,7 +138,8 @@ class Definitions:
             started_s = time.monotonic()
             definition = self._cache.definition_of(function)
             duration_s = time.monotonic() - started_s
-        if duration_s > CHECK_S_MAX and definition.digest in self._seen():
+        sent = self.initializers.wrapped if self.initializers.entries else self.kept
+        if duration_s > CHECK_S_MAX and definition.digest in sent:
             self._warn_of_slow_checks(definition, duration_s)
         return definition
 
@@ -156,10 +157,6 @@ class Definitions:
             if not callable(function):
                 return frozenset()
         return self._cache.ids_reached_by(function)
-
-    def _seen(self) -> Container[Digest]:
-        """Return the digests of the plain definitions that were sent before."""
-        return self.initializers.wrapped if self.initializers.entries else self.kept
 
     def _warn_of_slow_checks(self, definition: Definition, duration_s: float) -> None:
         """Warn if it has taken long to find out again and again that nothing has changed."""
@@ -215,24 +212,17 @@ class Definitions:
         """Return a definition as it is sent, which the user cannot change."""
         kept = self.kept.get(definition.digest)
         if kept is None:
-            data = self._with_copied_buffers(definition.payload)
+            data = definition.payload
+            if data.buffers:  # the user may change them before they are sent
+                placed = self._place(data.buffers)
+                copies = [
+                    k if isinstance(k, SharedBuffer) else bytes(view_of(k)) for k in placed
+                ]
+                data = Payload(data.data, copies)
             parts = tuple(map(self.keep, definition.parts))
             kept = (msgspec.structs.replace(definition, payload=data, parts=parts),)
             self.kept[definition.digest] = kept
         return kept[0]
-
-    def _with_copied_buffers(self, pickled: Payload) -> Payload:
-        """Copy buffers that the user may change before they are sent."""
-        if not pickled.buffers:
-            return pickled
-        placed = self._place(pickled.buffers)
-        return Payload(
-            pickled.data,
-            [
-                each if isinstance(each, SharedBuffer) else bytes(view_of(each))
-                for each in placed
-            ],
-        )
 
     def anew(self, definitions: Iterable[Definition]) -> list[Item]:
         """Return these definitions, which were kept, for a controller that knows none.

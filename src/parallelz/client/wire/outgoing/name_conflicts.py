@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from types import FunctionType, ModuleType
 from typing import NamedTuple
@@ -194,10 +194,9 @@ class NameConflicts:
     def take_warnings(self) -> list[str]:
         """Return warnings about names that new engines lack, each once."""
         self.checked = self._ledger.engines
-        return self._lacking(list(self._settings))
+        return list(self._lacking(list(self._settings)))
 
-    def _rebound(self, names: Collection[str]) -> list[str]:
-        texts: list[str] = []
+    def _rebound(self, names: Collection[str]) -> Iterator[str]:
         for name in names:
             setting, value = self._settings.get(name), _program().get(name, _MISSING)
             if setting is None or not setting.is_bound or name in self._warned_rebound:
@@ -208,15 +207,13 @@ class NameConflicts:
             )
             if value is not _MISSING and not is_same and has_holder:
                 self._warned_rebound.add(name)
-                texts.append(
+                yield (
                     f"{self._readers[name]} reads {name!r}, which you set on the engines and"
                     " later assigned in this program. Tasks use the value of the engines. To"
                     f" use the new one, push it: rc[:].push({{{name!r}: {name}}})"
                 )
-        return texts
 
-    def _lacking(self, names: Collection[str]) -> list[str]:
-        texts: list[str] = []
+    def _lacking(self, names: Collection[str]) -> Iterator[str]:
         for name in names:
             setting, reader = self._settings.get(name), self._readers.get(name)
             if (
@@ -231,9 +228,8 @@ class NameConflicts:
             has_other = value is not _MISSING and _fingerprint(value) != setting.pushed
             if new_ids and (has_other or setting.is_outdated or "." in name):
                 self._warned_lacking.add(name)
-                texts.append(
+                yield (
                     f"engine {new_ids[0]} joined after you set {name!r} on the other engines,"
                     f" so {reader} uses a different value there, and results may be wrong. To"
                     " set up all engines, use rc.add_initializer(f) or push(..., persist=True)"
                 )
-        return texts

@@ -21,13 +21,12 @@ import msgspec
 
 from parallelz.client.wire.outgoing import arguments
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.ids import Digest, EngineId, TaskId, number_of
+from parallelz.ids import Digest, number_of
 from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import (
     TRACE_TAG,
     AskHistory,
     AskQueues,
-    DefineFunction,
     Message,
     ProvideValue,
     SubmitDirect,
@@ -48,6 +47,7 @@ ALIKE_COUNT = 8  # this many tasks with the same options are a long series
 FOLLOWING = AskHistory | AskQueues
 """Requests that follow submissions on their link, so that their answers include earlier
 ones."""
+URGENT = FOLLOWING | ProvideValue  # these must not wait for room
 
 
 def with_inputs(options: TaskOptions | None, call: arguments.OpenCall) -> TaskOptions:
@@ -56,31 +56,20 @@ def with_inputs(options: TaskOptions | None, call: arguments.OpenCall) -> TaskOp
 
 
 def submit_message(
-    task_id: TaskId,
+    submission: Submission,
+    index: int,
     definition: Definition,
-    now_s: float,
     payload: Payload,
     options: TaskOptions | None,
+    count: int = 1,
 ) -> Item:
-    """Return the message that submits one balanced task."""
+    """Return the message that submits one call, as the `count` tasks from `index` on."""
     data, buffers = payload
-    message = SubmitTask(task_id, definition.digest, now_s, data, len(buffers), options)
-    return (message, buffers)
-
-
-def direct_message(
-    number: int,
-    engine_ids: Sequence[EngineId],
-    definition: Definition,
-    now_s: float,
-    payload: Payload,
-    options: TaskOptions | None,
-) -> Item:
-    """Return the message that submits one call to each of these engines."""
-    data, buffers = payload
-    digest, count = definition.digest, len(buffers)
-    message = SubmitDirect(number, [*engine_ids], digest, now_s, data, count, options)
-    return (message, buffers)
+    call = (definition.digest, submission.submitted_s, data, len(buffers), options)
+    if submission.engine_ids is None:
+        return SubmitTask(submission.task_id(index), *call), buffers
+    engine_ids = [*submission.engine_ids[index : index + count]]
+    return SubmitDirect(submission.first_number + index, engine_ids, *call), buffers
 
 
 def unix_now_s() -> float:
@@ -128,10 +117,7 @@ def unsent_of(submission: Submission, definition: Definition, payload: Payload) 
     """Return the only task of a submission as it waits to be sent."""
     if not (payload.buffers or submission.engine_ids):
         return SmallTask(submission, definition.digest, payload.data)
-    parts = (definition, submission.submitted_s, payload, submission.options)
-    if submission.engine_ids:
-        return direct_message(submission.first_number, submission.engine_ids, *parts)
-    return submit_message(submission.task_id(0), *parts)
+    return submit_message(submission, 0, definition, payload, submission.options)
 
 
 def as_message(unsent: Unsent) -> Item:
@@ -210,21 +196,7 @@ def pop_merged(
         yield _merged(together, alike_count)
 
 
-def pop_urgent(waiting: deque[Unsent]) -> list[Item]:
-    """Remove the messages that must not wait for room: requests, and values for other tasks.
-
-    Room appears when tasks end. A user who asks about tasks cannot wait for that, and tasks
-    that wait for a value would never end.
-    """
-    return _all_out(waiting, FOLLOWING | ProvideValue)
-
-
-def pop_definitions(waiting: deque[Unsent]) -> list[Item]:
-    """Take out definitions, which a new controller gets before everything else."""
-    return _all_out(waiting, DefineFunction)
-
-
-def _all_out(waiting: deque[Unsent], kinds: type[Message] | UnionType) -> list[Item]:
+def pop_all(waiting: deque[Unsent], kinds: type[Message] | UnionType) -> list[Item]:
     """Take out all messages of some kinds. The others stay in order."""
     found: list[Item] = []
     staying: list[Unsent] = []

@@ -15,7 +15,6 @@ from parallelz.client.wire.outgoing.copies import BYTES_MAX
 from parallelz.client.wire.outgoing.outbox import Unsent, submit_message, with_inputs
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import HAS_GIL, Submission
-from parallelz.ids import task_id_of
 from parallelz.protocol.buffers import Frame, SharedBuffer
 from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import SubmitMap, TaskOptions
@@ -260,25 +259,16 @@ class OpenMap:
         self._ledger.awaited.add_to_map(last, count)
         self.count += count
         if isinstance(part, PreparedTask):
+            index = number - last.first_number
             if part.call is not None:
                 options = with_inputs(options, part.call)
                 last.inputs = last.inputs or {}
-                last.inputs[number - last.first_number] = part.call.holds
-            task_id = task_id_of(session_id, number)
-            return last, submit_message(task_id, definition, now_s, part.payload, options)
+                last.inputs[index] = part.call.holds
+            return last, submit_message(last, index, definition, part.payload, options)
         items, frames = for_message(part)
-        following_count = max(self.expected_count - self.count, 0)
-        message = SubmitMap(
-            number,
-            definition.digest,
-            now_s,
-            items,
-            options,
-            [],
-            [],
-            len(frames),
-            following_count,
-        )
+        head = (number, definition.digest, now_s, items, options)
+        left_count = max(self.expected_count - self.count, 0)
+        message = SubmitMap(*head, frame_count=len(frames), following_count=left_count)
         return last, (message, frames)
 
     def close(self) -> None:
