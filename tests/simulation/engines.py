@@ -115,7 +115,8 @@ class SimEngine(SimProcess):
     @property
     def started(self) -> list[TaskId]:
         """What it has started and whose results the controller may not have."""
-        return self._queue.open_ids()
+        self._queue._part_first()
+        return list(self._queue._open_runs())
 
     @property
     def finished(self) -> list[Result]:

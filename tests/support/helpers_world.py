@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 
 from helpers_core import NOBODY, engine_session
+from helpers_queue import batch_of
 from simulation.invariants import validate
 
 from parallelz.core.events import (
@@ -28,7 +29,7 @@ from parallelz.core.events import (
 )
 from parallelz.core.scheduler import Scheduler
 from parallelz.core.task import Stop, TaskState
-from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
+from parallelz.engine.tasks.workqueue import QueuedTask, WorkQueue
 from parallelz.ids import EngineId, SessionId, TaskId, number_of, session_of
 from parallelz.protocol.messages import (
     BatchFinished,
@@ -265,7 +266,7 @@ class Cluster:
         engine = self.engines[number]
         for action in engine.inbox:
             items = [b""] * action.count
-            batch = QueuedBatch.of(action.session_id, action.number, action.run, None, items)
+            batch = batch_of(action.session_id, action.number, action.run, None, items)
             engine.queue.extend([batch])
         engine.inbox.clear()
         self._start(number)

@@ -32,19 +32,18 @@ from typing import Any
 from msgspec.structs import replace
 
 from parallelz.engine.crash_log.log import OPEN_COUNT_MAX, CrashLog, Phase
-from parallelz.engine.crash_log.plain_result import PlainResult
 from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.engine.isolation.forked import call_in_children
 from parallelz.engine.isolation.memory import FreedMemory
 from parallelz.engine.isolation.randomness import draw_other_numbers
 from parallelz.engine.isolation.signal_handlers import SignalHandlers, stop_alarm, without_alarm
-from parallelz.engine.options import NO_OPTIONS, EngineOptions
+from parallelz.engine.options import EngineOptions
 from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.startup import run_startup
 from parallelz.engine.stack_dump import serve_dumps
-from parallelz.engine.stacks import StackTaker
+from parallelz.engine.stacks import take_stacks
 from parallelz.engine.tasks import flush_interval
 from parallelz.engine.tasks.batch_runner import BatchRunner
 from parallelz.engine.tasks.import_hooks import watch_imports
@@ -130,7 +129,7 @@ class Engine:
     options
         The engine reports its labels and resources to the controller.
     started
-        Where it notes the tasks that it starts. None: nowhere.
+        Where it notes the tasks that it starts, and their results.
     files
         The large values of its depot. None: it has no depot.
 
@@ -149,10 +148,10 @@ class Engine:
         self,
         info: ConnectionInfo,
         session_id: SessionId,
-        parent_fd: int | None = None,
-        options: EngineOptions = NO_OPTIONS,
-        started: CrashLog | None = None,
-        files: ValueFiles | None = None,
+        parent_fd: int | None,
+        options: EngineOptions,
+        started: CrashLog,
+        files: ValueFiles | None,
     ) -> None:
         self._info = info
         self._options = options
@@ -173,10 +172,10 @@ class Engine:
         self._sharing = Sharing(info, session_id)
         self._kept = None if files is None else KeptResults(files, self._report)
         self._parent = None if parent_fd is None else WatchedFd(parent_fd)
-        if started is not None:
+        if parent_fd is not None:
             serve_dumps(started)
-            # Before a controller can hear of it; see `Supervises.starting`.
-            started.enter(Phase.WORKING)
+        # Before a controller can hear of it; see `Supervises.starting`.
+        started.enter(Phase.WORKING)
         self._bulk = self._link("bulk")
         self._bulk.open_values = None if files is None else files.open_values
         self._control = self._link("control")
@@ -184,12 +183,8 @@ class Engine:
         self._main_waker = Waker()
         self._io_waker = Waker()
         self._results = Results(self._queue)
-        self._batch_runner = (
-            None
-            if started is None
-            else BatchRunner(
-                self._runner, started, self._results, self._sharing.room_for, self._kept
-            )
+        self._batch_runner = BatchRunner(
+            self._runner, started, self._results, self._sharing.room_for, self._kept
         )
         self._bulk_controller_id = ""
         self._is_armed = False
@@ -247,18 +242,12 @@ class Engine:
         """
         for number, (handler, _) in self._handlers.items():
             signal.signal(number, handler)
-        if hasattr(os, "register_at_fork"):
-            call_in_children(self.disown)
+        call_in_children(self.disown)
         lenders[:] = [self]
         self._runner.monitor.install(self._session_id)
         output.on_news = relay.on_news = self._live.note
         output.install()
-        debugging.install(
-            self._main,
-            self._say,
-            wait_s=self._options.breakpoint_wait_s,
-            kept_nbytes=self._options.debug_memory,
-        )
+        debugging.install(self._say, self._options)
         io_thread = threading.Thread(target=self._run_io, name="engine-io", daemon=True)
         io_thread.start()
         try:
@@ -346,14 +335,12 @@ class Engine:
         task = self._queue.start_at_once(message, function, buffers, self._bulk_controller_id)
         if task is None:
             return False
-        number = 0 if self._started is None else self._started.add(task.session_id, task.number)
-        outcome = self._runner.run(task)
-        result = outcome[0]
+        number = self._started.add(task.session_id, task.number)
+        finished, buffers = outcome = self._runner.run(task)
         self._freed.note_task()
-        if type(result) is PlainResult and self._bulk.has_room and not self._results:
-            if self._started is not None:
-                self._started.finish_plain(number, task.run, result)
-            finished = result.message(message.task_id, task.run)
+        is_plain = not buffers and finished.status == "ok"
+        if is_plain and self._bulk.has_room and not self._results:
+            self._started.finish(number, finished, ())
             self._results.put_at_once(task.start, finished, self._bulk)
             self._check_others()
             self._bulk.flush()
@@ -369,7 +356,7 @@ class Engine:
             batch = queue.first()
             if batch is None:
                 return
-            if self._batch_runner is None or not self._batch_runner.accepts(batch):
+            if not self._batch_runner.accepts(batch):
                 if self._results:
                     self._arm()
                 task = queue.start_next()
@@ -390,9 +377,7 @@ class Engine:
             self._check_others()
 
     def _run_task(self, task: QueuedTask) -> None:
-        number = 0
-        if self._started is not None:
-            number = self._started.add(task.session_id, task.number)
+        number = self._started.add(task.session_id, task.number)
         self._end_task(task, number, self._runner.run(task))
 
     def _end_task(self, task: QueuedTask, number: int, outcome: Outcome) -> None:
@@ -412,11 +397,8 @@ class Engine:
                 else each
                 for each in self._sharing.place(buffers)
             ]
-        if self._started is not None:
-            if isinstance(result, PlainResult):
-                self._started.finish_plain(number, task.run, result)
-            else:
-                self._started.finish(number, result, buffers)
+        if self._parent is not None:  # otherwise nobody would read it
+            self._started.finish(number, result, buffers)
         self._results.add(task, result, buffers)
 
     def _check_others(self) -> None:
@@ -430,7 +412,7 @@ class Engine:
         if self._queue:
             if time.monotonic() - self._results.since_s >= flush_interval.PERIOD_S:
                 self._take_in(self._bulk.receive())  # more tasks may put the report off
-                if self._batch_runner is None or self._batch_runner.is_due(self._queue):
+                if self._batch_runner.is_due(self._queue):
                     self._flush_results()
                 self._freed.tick(time.monotonic() - BUSY_TRIM_DELAY_S)
             else:
@@ -490,7 +472,7 @@ class Engine:
                 case RunBatch():
                     function = self._function(message.digest)
                     batches.append(QueuedBatch.of_batch(message, function, buffers))
-                    if message.is_last and self._batch_runner is not None:
+                    if message.is_last:
                         self._batch_runner.was_idle = False
                 case DefineFunction():
                     while self.before_first_task:
@@ -513,7 +495,7 @@ class Engine:
 
     def _settle(self) -> None:
         """Forget the results that the controller has acknowledged on `bulk`."""
-        if self._results.settle(self._bulk) and self._started is not None:
+        if self._results.settle(self._bulk):
             self._started.settle(self._queue.settled_count)
 
     def _function(self, digest: Digest) -> DefinedFunction | None:
@@ -532,8 +514,7 @@ class Engine:
     def _run_between(self) -> None:
         while self._between:
             self._between.pop(0)()
-            if self._batch_runner is not None:
-                self._batch_runner.is_prepared = False
+            self._batch_runner.is_prepared = False
 
     def _clear(self, request_key: str) -> None:
         self._main.clear()
@@ -546,16 +527,10 @@ class Engine:
 
     def _on_terminate(self, number: int, frame: FrameType | None) -> None:
         """Stop, unless a task is running that may have sent this to its own children."""
-        is_asked = self._started is None or self._started.phase is Phase.LEAVING
+        is_asked = self._parent is None or self._started.phase is Phase.LEAVING
         if is_asked or self._runner.running is None:
             name = signal.Signals(number).name
             self.stop(f"stopped by {name}, as when its cluster or batch job ends")
-
-    def _leave_for(self, reason: str) -> None:
-        """Stop at the controller's request; the supervisor then starts no replacement."""
-        if self._started is not None:
-            self._started.enter(Phase.LEAVING)
-        self.stop(reason)
 
     def stop(self, reason: str, exit_code: int = 0) -> None:
         """See `Lender`."""
@@ -610,7 +585,7 @@ class Engine:
     def _introduce(self, _: int) -> list[Item]:
         """Return what a new controller must know about this engine."""
         task_ids, runs = self._queue.begin(self._control.controller_id)
-        count = -1 if self._started is None else self._started.count
+        count = -1 if self._parent is None else self._started.count
         returned: Item = (EngineReturned(task_ids, runs, count), ())
         changed: list[Item] = [(message, ()) for message in relay.unanswered()]
         return [returned, *self._results.unacknowledged("bulk"), *changed]
@@ -638,13 +613,15 @@ class Engine:
             case KeepResults() if self._kept is not None:
                 self._kept.add(message)
             case TakeStacks():
-                StackTaker(message, self._report).start()
+                take = partial(take_stacks, message, self._report)
+                threading.Thread(target=take, name="engine-stacks", daemon=True).start()
             case TellDebugger():
                 if debugging.take(message):
                     signal.pthread_kill(self._main_thread_id, signal.SIGINT)
             case StopEngine():
                 self._must_crash = message.restart
-                self._leave_for(message.reason)
+                self._started.enter(Phase.LEAVING)  # so that it is not replaced
+                self.stop(message.reason)
             case Goodbye():
                 logger.info("= the controller said goodbye: %s", message.reason)
             case Refused():
@@ -681,7 +658,7 @@ class Engine:
         self._results.put_on(self._control)
         if self._orphaned_s < math.inf:
             hand_over(self._results, self._control, poller, self._io_waker)
-        count = -1 if self._started is None else self._started.count
+        count = -1 if self._parent is None else self._started.count
         self._control.put(Goodbye(self._stop_reason, count))
         self._control.flush()
         if not is_out or self._must_crash:

@@ -19,9 +19,8 @@ from parallelz.engine.crash_log.log import SPARE_START, CrashLog
 from parallelz.engine.stacks import StackTable, calls_in_task
 from parallelz.protocol.answers import Stacks
 
-DUMP_SIGNAL: int = getattr(signal, "SIGWINCH", 0)
-"""Asks for the stack. By default it is ignored, so it never ends a process that does not know
-about this. 0: this system has no such signal, and no supervisors."""
+DUMP_SIGNAL = signal.SIGWINCH
+"""Asks for the stack. It is ignored by default, so it ends no process that does not know it."""
 
 DUMP_TIMEOUT_S = 2.0
 CHECK_PERIOD_S = 0.01  # the supervisor polls, because nothing notifies it of a write

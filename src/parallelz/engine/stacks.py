@@ -15,6 +15,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
+from itertools import dropwhile
 from pathlib import Path
 from types import FrameType
 
@@ -44,25 +45,10 @@ TRANSFER: StackEntry = ("parallelz", 0, "<reads arguments or packs a result>")
 """The activity of a task while none of its own calls is on the stack."""
 
 
-class StackTaker(threading.Thread):
-    """Performs one `TakeStacks` and exits.
-
-    Parameters
-    ----------
-    report
-        Called with the answer, in this thread.
-    """
-
-    def __init__(self, order: TakeStacks, report: Callable[[StacksTaken], object]) -> None:
-        super().__init__(name="engine-stacks", daemon=True)
-        self._order = order
-        self._report = report
-
-    def run(self) -> None:
-        """Sample the other threads, and report."""
-        stacks = sample(self._order.seconds) if self._order.seconds > 0 else snapshot()
-        data = msgspec.msgpack.encode(stacks)
-        self._report(StacksTaken(self._order.request_key, data))
+def take_stacks(order: TakeStacks, report: Callable[[StacksTaken], object]) -> None:
+    """Look at the other threads, and report. Call this in a thread of its own."""
+    stacks = sample(order.seconds) if order.seconds > 0 else snapshot()
+    report(StacksTaken(order.request_key, msgspec.msgpack.encode(stacks)))
 
 
 def snapshot() -> Stacks:
@@ -119,17 +105,13 @@ def _calls(frame: FrameType | None) -> list[StackEntry]:
 
 def calls_in_task(calls: Sequence[StackEntry]) -> list[StackEntry]:
     """Return the calls that a task has made, from all calls of the main thread."""
-    begin = next((n for n, call in enumerate(calls) if call[0] == runner.__file__), len(calls))
-    if begin == len(calls):
-        return []
-    return _without_ours(calls[begin:]) or [TRANSFER]
+    rest = list(dropwhile(lambda call: call[0] != runner.__file__, calls))
+    return (_without_ours(rest) or [TRANSFER]) if rest else []
 
 
 def _calls_in_thread(calls: Sequence[StackEntry]) -> list[StackEntry]:
     """Return the stack of a thread; empty if it is not one of the user's threads."""
-    rest = list(calls)
-    while rest and rest[0][0] in _THREAD_FILES:
-        del rest[0]
+    rest = list(dropwhile(lambda call: call[0] in _THREAD_FILES, calls))
     return _without_ours(rest) if rest and _without_ours(rest[:1]) else []
 
 
@@ -137,11 +119,8 @@ def _without_ours(calls: Sequence[StackEntry]) -> list[StackEntry]:
     """Leave out the calls of parallelz and of imports, and the outermost ones that run us."""
     modules = filter(None, map(sys.modules.get, _RUNNING_US))
     outer = (PACKAGE_DIR, *(str(Path(module.__file__ or "").parent) for module in modules))
-    begin = next(
-        (n for n, call in enumerate(calls) if not call[0].startswith((*outer, _IMPORTS))),
-        len(calls),
-    )
-    return [call for call in calls[begin:] if not call[0].startswith((PACKAGE_DIR, _IMPORTS))]
+    rest = dropwhile(lambda call: call[0].startswith((*outer, _IMPORTS)), calls)
+    return [call for call in rest if not call[0].startswith((PACKAGE_DIR, _IMPORTS))]
 
 
 class StackTable:

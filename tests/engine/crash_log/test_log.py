@@ -21,7 +21,6 @@ from parallelz.engine.crash_log.log import (
     Series,
     slot_of,
 )
-from parallelz.engine.crash_log.plain_result import PlainResult
 from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.buffers import SharedBuffer, SharedRef, view_of
 from parallelz.protocol.messages import TaskFinished
@@ -171,7 +170,12 @@ def test_whatever_a_crashing_process_has_written_over_can_be_read(
     started = CrashLog()
     run(started, 0, b"A" * 100)
     run(started, 1, b"", b"buffer")
-    started.finish_plain(started.add(SessionId("a"), 2), 1, PlainResult(1.0, 2.0, b"plain"))
+    started.expect(SessionId("a"), [2])
+    started.counters[0] = 3
+    series = Series(3, 3, 1, 1.0, is_large=True)
+    started.begin(series, 1, 5)
+    started.cells["q"][2], started.completed_s[2] = started.append(b"plain"), 2.0
+    assert len(started.finished(pytest.fail)) == 3
     start = os.pread(started.fd, 16 * MEBIBYTE, 0).index(b"A") - 100 if is_result else 0
     os.pwrite(started.fd, data, start + place)
     assert started.phase in Phase

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import threading
 
 import msgspec
 import pytest
@@ -39,7 +40,7 @@ def test_streams_are_kept_apart_and_for_one_task_only(output: TaskOutput) -> Non
 
 def test_text_between_tasks_goes_to_the_log() -> None:
     log = io.StringIO()
-    stream = TaskStream(log)
+    stream = TaskStream(log, threading.RLock(), lambda: None)
     stream.write("to the log")
     assert log.getvalue() == "to the log"
     assert not stream.is_used

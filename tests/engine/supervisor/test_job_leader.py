@@ -78,12 +78,18 @@ def test_the_job_ends_with_a_supervisor_that_ends_by_itself(job: Job) -> None:
 def test_a_job_that_is_to_end_before_there_is_a_supervisor_starts_none() -> None:
     code = """
 import os, signal
-from parallelz.engine.supervisor.job_leader import _Leader
-leader = _Leader(passes_signals=True)
-os.kill(os.getpid(), signal.SIGTERM)
-os._exit(3 if leader.fork() else 4)
+from parallelz.engine.supervisor.job_leader import lead_job
+fork = os.fork
+def refuse():
+    os.fork = fork
+    os.kill(os.getpid(), signal.SIGTERM)
+    raise BlockingIOError
+os.fork = refuse
+lead_job(passes_signals=True)
+print("a supervisor", flush=True)
 """
-    assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 143
+    ended = subprocess.run([sys.executable, "-c", code], check=False, capture_output=True)
+    assert (ended.returncode, ended.stdout) == (ENDED, b"")
 
 
 def test_the_job_goes_on_if_the_system_refuses_a_supervisor_at_first() -> None:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from types import SimpleNamespace
 
 import pytest
+from helpers_queue import batch_of
 
 from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.runtime.namespace import Main
@@ -47,7 +48,7 @@ class Stage:
         self.functions.define(definition.digest, definition.name, *definition.payload)
         items = [payload.dump((payload.PLAIN, (number,), {})).data for number in range(count)]
         defined = self.functions.find(definition.digest)
-        self.queue.extend([QueuedBatch.of(ME, 0, 1, defined, items)])
+        self.queue.extend([batch_of(ME, 0, 1, defined, items)])
         first = self.queue.first()
         assert first is not None
         return first
@@ -133,7 +134,7 @@ def test_what_a_task_prints_is_reported_with_it(stage: Stage) -> None:
 
 
 def test_only_the_task_that_is_meant_is_interrupted(stage: Stage) -> None:
-    stage.runner.interrupt(TaskId("me-1"), 1)
+    stage.runner.to_interrupt.put((TaskId("me-1"), 1), None)
     batch = stage.begin(abs, 3)
     task, result = stage.last_of(batch)
     assert task.task_id == "me-1"
@@ -210,7 +211,7 @@ def test_a_kill_at_any_line_leaves_no_wrong_result(stage: Stage, values: list) -
     try:
         while batch.left_count:
             if last := stage.batch_runner.run(batch, 60.0):
-                stage.started.finish_plain(last.number, 1, last.outcome[0])
+                stage.started.finish(last.number, *last.outcome)
     finally:
         sys.settrace(before)
     assert [each for each in left if each != values[: len(each)]] == []

@@ -10,7 +10,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from parallelz.engine.crash_log.plain_result import PlainResult
 from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.tasks.runner import Runner
@@ -55,8 +54,6 @@ class Stage:
             SessionId("t"), 0, 1, self.table.find(definition.digest), *call, self.inputs
         )
         result, self.buffers = self.runner.run(task)
-        if isinstance(result, PlainResult):
-            return result.message(task.task_id, task.run)
         return result
 
     def value(self, function: object, kind: int, *args: object, **kwargs: object) -> object:

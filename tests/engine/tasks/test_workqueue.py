@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 
 import hypothesis.strategies as st
+from helpers_queue import batch_of, open_ids
 from hypothesis import example, given
 
 from parallelz.engine.tasks.workqueue import QueuedBatch, WorkQueue
@@ -14,11 +15,11 @@ A, B = TaskId("me-1"), TaskId("you-1")
 
 
 def task(task_id: TaskId, run: int = 1) -> list[QueuedBatch]:
-    return [QueuedBatch.of(session_of(task_id), number_of(task_id), run, None, [b""])]
+    return [batch_of(session_of(task_id), number_of(task_id), run, None, [b""])]
 
 
 def batch(first: int, count: int, run: int = 1) -> list[QueuedBatch]:
-    return [QueuedBatch.of(SessionId("me"), first, run, None, [b""] * count)]
+    return [batch_of(SessionId("me"), first, run, None, [b""] * count)]
 
 
 def started(queue: WorkQueue) -> tuple[TaskId, int] | None:
@@ -76,11 +77,11 @@ def test_what_has_started_again_is_open_until_the_result_of_that_run_is_there() 
     for each in (task(A, 1), task(B), task(A, 2)):
         queue.extend(each)
         queue.start_next()
-    assert queue.open_ids() == [B, A]
+    assert open_ids(queue) == [B, A]
     queue.close(0, 1)
     assert queue.begin("another") == ([B, A], [1, 2])
     queue.close(1, 2)
-    assert queue.open_ids() == []
+    assert open_ids(queue) == []
 
 
 def test_of_a_batch_what_has_started_is_open_and_the_rest_can_be_revoked() -> None:
@@ -88,11 +89,11 @@ def test_of_a_batch_what_has_started_is_open_and_the_rest_can_be_revoked() -> No
     queue.extend(batch(0, 6))
     queue.extend(task(B))
     assert [started(queue), started(queue)] == [(id_, 1) for id_ in ids(0, 1)]
-    assert queue.open_ids() == ids(0, 1)
+    assert open_ids(queue) == ids(0, 1)
     assert queue.revoke(ids(1, 3), [1, 1]) == (ids(3), ids(1))
     rest = [*ids(2, 4, 5), B]
     assert [started(queue) for _ in rest] == [(id_, 1) for id_ in rest]
-    assert queue.open_ids() == [*ids(0, 1), *rest]
+    assert open_ids(queue) == [*ids(0, 1), *rest]
 
 
 def test_starts_may_be_closed_in_any_order() -> None:
@@ -101,11 +102,11 @@ def test_starts_may_be_closed_in_any_order() -> None:
     for _ in range(5):
         queue.start_next()
     queue.close(3, 2)
-    assert (queue.settled_count, queue.open_ids()) == (0, ids(0, 1, 2))
+    assert (queue.settled_count, open_ids(queue)) == (0, ids(0, 1, 2))
     queue.close(0, 1)
-    assert (queue.settled_count, queue.open_ids()) == (1, ids(1, 2))
+    assert (queue.settled_count, open_ids(queue)) == (1, ids(1, 2))
     queue.close(1, 2)
-    assert (queue.settled_count, queue.open_ids()) == (5, [])
+    assert (queue.settled_count, open_ids(queue)) == (5, [])
 
 
 def test_a_thread_may_revoke_tasks_while_another_one_takes_them() -> None:

@@ -22,7 +22,6 @@ from typing import Any
 import msgspec
 
 from parallelz.engine.crash_log.chunks import CHUNK_BYTES, CHUNKS_COUNT, ChunkAllocator
-from parallelz.engine.crash_log.plain_result import PlainResult
 from parallelz.errors import SerializationError
 from parallelz.ids import SessionId, TaskId, task_id_of
 from parallelz.protocol.buffers import Frame, SharedBuffer, SharedRef, copies_of, view_of
@@ -231,15 +230,6 @@ class CrashLog:
         self.completed_s[slot : slot + count] = zeros.cast("d")
         return count
 
-    def finish_plain(self, number: int, run: int, result: PlainResult) -> None:
-        """Record the result of a task without output and buffers; see `finish`."""
-        self._end_series()
-        entry = _SERIES.pack(-number, run, result.started_s, 0, 0, _NO_CODE) + result.data
-        slot, place = slot_of(number), self._add_entry(entry)
-        self._places[slot] = 0  # or a kill now would make these cells a result of its series
-        self.completed_s[slot], self.cells["q"][slot] = result.completed_s, self._position
-        self._places[slot] = place
-
     def begin(self, series: Series, count: int, nbytes: int) -> int:
         """Begin a series of at most `count` expected starts, with room for `nbytes`.
 
@@ -322,27 +312,13 @@ class CrashLog:
             view_of(each).cast("B") for each in buffers if not isinstance(each, SharedBuffer)
         ]
         shared = encode(refs) if refs else b""
-        parts: list[bytes | memoryview] = [
-            _HEAD.pack(number, len(message), len(shared), len(frames)),
-            struct.pack(f"={len(frames)}Q", *map(len, frames)),
-            message,
-            shared,
-            *frames,
-        ]
-        self._write(number, parts)
-
-    def _write(self, number: int, parts: Sequence[bytes | memoryview]) -> None:
-        """Record a result where there is room for it, unless it is too large."""
-        size = sum(map(len, parts))
-        if size > RESULT_BYTES_MAX:
-            return
-        if self._position + size > self._end:
-            self._advance(size)
-        place = self._position
-        for part in [b"".join(parts)] if size <= CHUNK_BYTES else parts:
-            os.pwrite(self.fd, part, self._position)  # releases the GIL
-            self._position += len(part)
-        self._places[slot_of(number)] = place
+        sizes = struct.pack(f"={len(frames)}Q", *map(len, frames))
+        parts: list[Frame] = [sizes, message, shared, *frames]
+        if (nbytes := sum(map(len, parts))) + _HEAD.size <= RESULT_BYTES_MAX:
+            head = _HEAD.pack(number, len(message), len(shared), len(frames))
+            place = self._add_entry(head, nbytes)
+            if self.append(parts) == place + len(head) + nbytes:  # otherwise memory is full
+                self._places[slot_of(number)] = place
 
     def _advance(self, size: int) -> None:
         for number in self._room.advance(size, self.count, self._first_open() - 1):

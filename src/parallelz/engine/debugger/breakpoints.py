@@ -16,7 +16,8 @@ from typing import Any
 
 from parallelz.engine.debugger.post_mortem import KeptErrors
 from parallelz.engine.debugger.remote_io import RemoteIO, Say
-from parallelz.engine.runtime.namespace import Main
+from parallelz.engine.options import EngineOptions
+from parallelz.engine.runtime.current_shell import main_module
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.user_frames import users_part
 from parallelz.ids import SessionId, TaskId, number_of, session_of
@@ -37,26 +38,22 @@ class Debugging:
         self.kept = KeptErrors(0, {})
         self._say: Say | None = None
         self._wait_s = 0.0
-        self._main: Main | None = None
         self._remote_io: RemoteIO | None = None  # of the running task, since it stopped first
         self._debuggers: dict[int, Any] = {}  # by thread, for the same time
         # By client: tasks below this number skip their breakpoints, because no user responded.
         self._unattended: LRU[SessionId, int] = LRU(CLIENTS_COUNT_MAX)
 
-    def install(self, main: Main, say: Say, *, wait_s: float, kept_nbytes: int) -> None:
+    def install(self, say: Say, options: EngineOptions) -> None:
         """Handle breakpoints and failures from now on.
 
         Parameters
         ----------
         say
             Sends a message to the client of a task; called from any thread.
-        wait_s
-            How long a task that has stopped waits for a user. 0: tasks do not stop.
-        kept_nbytes
-            See `KeptErrors`.
         """
-        self._main, self._say, self._wait_s = main, say, wait_s
-        self.kept = KeptErrors(kept_nbytes, main.names)
+        main = main_module()
+        self._say, self._wait_s = say, options.breakpoint_wait_s
+        self.kept = KeptErrors(options.debug_memory, main.names)
         main.before_clear.append(self.kept.clear)
         sys.breakpointhook = self._on_breakpoint
         for name in WITH_SET_TRACE:
@@ -88,10 +85,9 @@ class Debugging:
                 self._say(DebuggerSaid(order.task_id, "closed"))  # it has ended meanwhile
             return False
         if order.what == "interrupt":
-            if talk.is_open:
-                talk.expect_interrupt()
+            talk.is_command_interrupted |= talk.is_open
             return talk.is_open
-        talk.take(order)
+        talk.orders.put(order)
         return False
 
     def note_interrupt(self) -> None:
@@ -153,9 +149,8 @@ class Debugging:
         from parallelz.engine.debugger.task_pdb import TaskDebugger  # IPython is slow to import
 
         assert self._say is not None
-        assert self._main is not None
-        if self._end_task not in self._main.after_task:
-            self._main.after_task.append(self._end_task)
+        if self._end_task not in main_module().after_task:
+            main_module().after_task.append(self._end_task)
         talk = self._remote_io
         if talk is None or talk.task_id != task_id or talk.ending is not None:
             talk = self._remote_io = RemoteIO(task_id, self._say)

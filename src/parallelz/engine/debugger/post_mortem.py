@@ -7,14 +7,19 @@ and no open resources.
 
 from __future__ import annotations
 
+import gc
+import logging
 import math
+import sys
+import threading
 import time
+import traceback
+import types
 from collections import OrderedDict
-from collections.abc import Mapping
-from types import FrameType
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import islice
 from typing import NamedTuple
 
-from parallelz.engine.debugger.frame_sizes import held_by
 from parallelz.engine.runtime.user_frames import users_part
 from parallelz.ids import TaskId
 from parallelz.lru import LRU
@@ -25,6 +30,13 @@ COUNT_MAX = 10
 KEPT_S = 3600.0
 REASONS_COUNT_MAX = 1000
 CHAIN_LENGTH_MAX = 10
+OBJECTS_COUNT_MAX = 5_000  # to visit, which takes milliseconds
+ITEMS_COUNT_MAX = 1_000  # of one list or dictionary
+SMALL_NBYTES = 64  # for each object beyond these limits
+
+_SHARED = (type, types.ModuleType, types.FunctionType, types.FrameType, logging.Logger)
+"""Objects that live on anyway, or that lead to everything else in the process."""
+_LOCKS = (type(threading.Lock()), type(threading.RLock()))
 
 
 class Kept(NamedTuple):
@@ -51,7 +63,7 @@ class KeptErrors:
         self._names = names
         self._kept: OrderedDict[TaskId, Kept] = OrderedDict()
         self._reasons: LRU[TaskId, str] = LRU(REASONS_COUNT_MAX)  # why others are not kept
-        self._callers: list[FrameType] = []  # frames of the engine that still run
+        self._callers: list[types.FrameType] = []  # frames of the engine that still run
 
     def add(self, task_id: TaskId, error: BaseException) -> None:
         """Keep an error, or remember why not."""
@@ -59,31 +71,33 @@ class KeptErrors:
             return
         error.__traceback__ = users_part(error.__traceback__)
         if error.__traceback__ is None:
-            self._refuse(task_id, "it failed before its function began")
-            return
-        try:
-            held = held_by(_chain_of(error), self._names.values())
-        except Exception as trouble:  # noqa: BLE001 - a property of the user's own classes
-            self._refuse(task_id, f"its variables cannot be measured ({text_of(trouble)})")
-            return
-        if held.opened:
-            self._refuse(
-                task_id,
-                f"it had something open ({held.opened}), which the engine has closed so that"
-                " others can use it",
-            )
-        elif held.nbytes > self._nbytes_max:
-            self._refuse(
-                task_id,
-                f"its variables need {size_text(held.nbytes)}, and the engine keeps"
-                f" {size_text(self._nbytes_max)} (option debug_memory)",
-            )
+            self._reasons.put(task_id, "it failed before its function began")
+        elif isinstance(nbytes := self._size_of(error), str):
+            self._reasons.put(task_id, nbytes)
         else:
-            self._kept[task_id] = Kept(error, held.nbytes, time.monotonic() + KEPT_S)
+            self._kept[task_id] = Kept(error, nbytes, time.monotonic() + KEPT_S)
             self._callers.append(error.__traceback__.tb_frame)
             nbytes = sum(kept.nbytes for kept in self._kept.values())
             while len(self._kept) > COUNT_MAX or nbytes > self._nbytes_max:
                 nbytes -= self._drop("later tasks have failed there")
+
+    def _size_of(self, error: BaseException) -> int | str:
+        """Return how much memory only the frames of an error hold, or why not to keep them."""
+        try:
+            nbytes, opened = _held_by(error, self._names.values())
+        except Exception as trouble:  # noqa: BLE001 - a property of the user's own classes
+            return f"its variables cannot be measured ({text_of(trouble)})"
+        if opened:
+            return (
+                f"it had something open ({opened}), which the engine has closed so that others"
+                " can use it"
+            )
+        if nbytes > self._nbytes_max:
+            return (
+                f"its variables need {size_text(nbytes)}, and the engine keeps"
+                f" {size_text(self._nbytes_max)} (option debug_memory)"
+            )
+        return nbytes
 
     def find(self, task_id: str) -> BaseException | str:
         """Return the error of a task, or why there is none. "": the last one."""
@@ -133,18 +147,80 @@ class KeptErrors:
     def _drop(self, reason: str) -> int:
         """Drop the oldest error; return how much memory it took."""
         task_id, kept = self._kept.popitem(last=False)
-        self._refuse(task_id, reason)
+        self._reasons.put(task_id, reason)
         return kept.nbytes
 
-    def _refuse(self, task_id: TaskId, reason: str) -> None:
-        self._reasons.put(task_id, reason)
+
+def _held_by(error: BaseException, others: Iterable[object]) -> tuple[int, str]:
+    """Estimate the memory that frames hold; also return the type of anything open there, or "".
+
+    `others` live on anyway, and do not count.
+    """
+    seen = {id(other) for other in (*others, sys.stdout, sys.stderr, sys.stdin)}
+    waiting: list[object] = list(_locals_of(error))
+    nbytes = count = 0
+    while waiting and count < OBJECTS_COUNT_MAX:
+        value = waiting.pop()
+        if id(value) in seen or isinstance(value, _SHARED):
+            continue
+        seen.add(id(value))
+        count += 1
+        if _is_open(value):
+            return nbytes, type(value).__name__
+        nbytes += _nbytes_of(value)
+        if isinstance(value, list | tuple | dict | set | frozenset):
+            nbytes += SMALL_NBYTES * max(len(value) - ITEMS_COUNT_MAX, 0)
+            waiting += islice(value, ITEMS_COUNT_MAX)
+            if isinstance(value, dict):
+                waiting += islice(value.values(), ITEMS_COUNT_MAX)
+        else:
+            waiting += gc.get_referents(value)
+    return nbytes + SMALL_NBYTES * len(waiting), ""
 
 
-def _chain_of(error: BaseException) -> list[BaseException]:
-    """Return an error with those that caused it."""
-    chain: list[BaseException] = []
-    following: BaseException | None = error
-    while following is not None and len(chain) < CHAIN_LENGTH_MAX:
-        chain.append(following)
-        following = following.__cause__ or following.__context__
-    return chain
+def _locals_of(error: BaseException | None) -> Iterator[object]:
+    """Yield the variables in the frames of an error, and of those that caused it."""
+    for _ in range(CHAIN_LENGTH_MAX):
+        if error is None:
+            return
+        for frame, _line in traceback.walk_tb(error.__traceback__):
+            if frame.f_locals is not frame.f_globals:  # otherwise these are the engine's names
+                yield from frame.f_locals.values()
+        error = error.__cause__ or error.__context__
+
+
+def _nbytes_of(value: object) -> int:
+    """Return the size of one object, without calling code that is written in Python.
+
+    That could be slow: pandas inspects each string in a column.
+    """
+    kind = type(value)
+    if _is_builtin(getattr(kind, "nbytes", None)):  # arrays of numpy, torch, Arrow and others
+        return int(value.nbytes)  # type: ignore[attr-defined]
+    if _is_builtin(kind.__sizeof__):
+        return value.__sizeof__()
+    return object.__sizeof__(value)
+
+
+def _is_open(value: object) -> bool:
+    """Return whether an object is a file, a connection or a lock that others may wait for."""
+    if isinstance(value, _LOCKS):
+        # Before Python 3.14, a recursive lock reveals that only in its repr.
+        return repr(value).startswith("<locked")
+    kind = type(value)
+    is_closable = _is_builtin(getattr(kind, "close", None)) and (
+        hasattr(kind, "__exit__") or hasattr(kind, "valid")  # the latter in h5py
+    )
+    is_socket = hasattr(kind, "getsockopt") and hasattr(kind, "fileno")
+    if is_socket:
+        return bool(value.fileno() >= 0)  # type: ignore[attr-defined]
+    if not is_closable:
+        return False
+    return not getattr(value, "closed", False) and bool(getattr(value, "valid", True))
+
+
+def _is_builtin(attribute: object) -> bool:
+    """Return whether an attribute of a class exists and is written in C."""
+    return attribute is not None and not isinstance(
+        attribute, property | types.FunctionType | types.MethodType
+    )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import enum
 import io
 import threading
 import time
@@ -20,14 +19,8 @@ PROMPT_TIMEOUT_S = 3600.0
 
 Say = Callable[[DebuggerSaid], object]
 Saying = Literal["stopped", "prompt", "completions", "closed"]
-
-
-class SessionEnd(enum.Enum):
-    """Why the user no longer answers."""
-
-    QUIT = enum.auto()
-    NOBODY_THERE = enum.auto()
-    INTERRUPTED = enum.auto()
+SessionEnd = Literal["quit", "nobody", "interrupted"]
+"""Why the user no longer answers."""
 
 
 class RemoteIO(io.TextIOBase):
@@ -61,27 +54,17 @@ class RemoteIO(io.TextIOBase):
         self._say_message = say
         self._written: list[str] = []
         self._length = 0
-        self._orders: SimpleQueue[TellDebugger | None] = SimpleQueue()
-        self._is_command_interrupted = False
+        self.orders: SimpleQueue[TellDebugger | None] = SimpleQueue()  # the user's input
+        self.is_command_interrupted = False  # the next interrupt is not for the whole task
         self._is_announced = False  # the client believes that the task has stopped
 
-    # -- called by other threads and by signal handlers -------------------------------------
-
-    def take(self, order: TellDebugger) -> None:
-        """Forward the user's input."""
-        self._orders.put(order)
-
-    def expect_interrupt(self) -> None:
-        """Apply the next interrupt only to the running debugger command."""
-        self._is_command_interrupted = True
-
     def note_interrupt(self) -> None:
-        """End the conversation, because the task is interrupted."""
-        if self._is_command_interrupted:
-            self._is_command_interrupted = False
+        """End the conversation, because the task is interrupted; for signal handlers."""
+        if self.is_command_interrupted:
+            self.is_command_interrupted = False
         else:
-            self._end(SessionEnd.INTERRUPTED)
-            self._orders.put(None)  # another thread may be waiting
+            self._end("interrupted")
+            self.orders.put(None)  # another thread may be waiting
 
     # -- called by the debugger ------------------------------------------------------------
 
@@ -130,7 +113,7 @@ class RemoteIO(io.TextIOBase):
                     raise  # the user's, which came too late for the command
                 return ""
             if order is None:
-                self._end(SessionEnd.NOBODY_THERE)
+                self._end("nobody")
                 return ""
             match order.what:
                 case "line":
@@ -141,8 +124,7 @@ class RemoteIO(io.TextIOBase):
                     fragment, texts = self.complete(order.text)
                     self._say("completions", "\n".join([fragment, *texts]))
                 case "quit" | "nobody":
-                    is_quit = order.what == "quit"
-                    self._end(SessionEnd.QUIT if is_quit else SessionEnd.NOBODY_THERE)
+                    self._end(order.what)
                     return ""
                 case _:
                     pass  # it arrived too late
@@ -178,7 +160,7 @@ class RemoteIO(io.TextIOBase):
     def _next_order(self, until_s: float) -> TellDebugger | None:
         """Wait for the user; return None if nobody answers or the task is interrupted."""
         try:
-            return self._orders.get(timeout=max(until_s - time.monotonic(), 0.0))
+            return self.orders.get(timeout=max(until_s - time.monotonic(), 0.0))
         except Empty:
             return None
 

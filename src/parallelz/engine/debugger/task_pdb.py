@@ -11,7 +11,7 @@ from typing import Any
 from IPython.core.completer import IPCompleter
 from IPython.core.debugger import Pdb
 
-from parallelz.engine.debugger.remote_io import RemoteIO, SessionEnd
+from parallelz.engine.debugger.remote_io import RemoteIO
 from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.user_frames import is_below_task, is_ours
 
@@ -66,10 +66,10 @@ class TaskDebugger(Pdb):
                 super().interaction(frame, tb_or_exc)  # type: ignore[no-untyped-call]
         finally:
             sys.stdin = before
-        if talk.ending is SessionEnd.INTERRUPTED:
+        if talk.ending == "interrupted":
             self.set_continue()
             raise KeyboardInterrupt
-        if talk.ending is SessionEnd.NOBODY_THERE:
+        if talk.ending == "nobody":
             self.set_continue()
             sys.stderr.write("This task went on, because nobody answered its debugger.\n")
 

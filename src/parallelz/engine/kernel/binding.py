@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import secrets
-import tempfile
-from pathlib import Path
 from typing import Any
 
 from parallelz.system.lending import lenders
@@ -40,18 +37,10 @@ def bind_kernel() -> str:
         )
     if not (_attached and _attached[0].is_open):
         try:
-            from parallelz.engine.kernel.thread import AttachedKernel
+            from parallelz.engine.kernel.kernel import AttachedKernel
         except ModuleNotFoundError as error:
             error.add_note("Install it for the engines: pip install 'parallelz[notebook]'")
             raise
-        own_directory = None
-        directory = engine.runtime_dir
-        if directory is None:
-            directory = own_directory = Path(tempfile.mkdtemp(prefix="parallelz-kernel-"))
-        # A new name, because the files of an earlier kernel may be about to be removed.
-        name = f"kernel-{secrets.token_hex(4)}"
-        kernel = AttachedKernel(engine, directory / name, own_directory)
-        kernel.start()
-        engine.at_end.append(kernel.close)
-        _attached[:] = [kernel]
+        _attached[:] = [AttachedKernel(engine)]
+        engine.at_end.append(_attached[0].close)
     return str(_attached[0].connection_file)

@@ -15,7 +15,7 @@ from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.cell_output import CellOutput
 from parallelz.engine.runtime.hints import add_hint
 from parallelz.engine.runtime.output import output
-from parallelz.engine.runtime.shell import IPYTHON_FILES
+from parallelz.engine.runtime.user_frames import files_to_skip
 from parallelz.serialize.exceptions import describe
 
 Reply = dict[str, Any]
@@ -43,7 +43,7 @@ def run_cell(
     """
     shell = current_shell.shell()
     reply: Reply = {"status": "ok", "execution_count": shell.execution_count, "payload": []}
-    with output.diverted(shown.write, shown.display, shown.clear), _asking(ask):
+    with output.diverted(shown), _asking(ask):
         try:
             shell.run(code, silent=silent)
             reply["user_expressions"] = shell.user_expressions(expressions)
@@ -61,7 +61,7 @@ def run_cell(
 def failure_of(error: BaseException) -> Reply:
     """Describe an error with the user's own lines of its traceback."""
     add_hint(error)
-    info, _ = describe(error, [IPYTHON_FILES])
+    info, _ = describe(error, files_to_skip())
     lines = info.traceback.splitlines()
     return {"ename": info.ename, "evalue": info.evalue, "traceback": lines}
 

@@ -1,18 +1,27 @@
-"""Speaks Jupyter's protocol for an engine."""
+"""Speaks Jupyter's protocol for an engine, in a thread of its own."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import json
+import logging
 import platform
+import secrets
+import shutil
+import tempfile
+import threading
 import time
 from collections.abc import Callable, Collection
 from functools import partial
 from importlib.metadata import version
+from pathlib import Path
 from typing import Any
 
 from ipykernel._version import kernel_protocol_version
 from ipykernel.jsonutil import json_clean
 from ipykernel.kernelbase import Kernel
+from jupyter_client.session import Session
 
 from parallelz.engine.engine import Engine
 from parallelz.engine.kernel import cells
@@ -20,7 +29,13 @@ from parallelz.engine.kernel.cells import Reply
 from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.cell_output import CellOutput
 from parallelz.engine.tasks.runner import MainThreadCall
+from parallelz.transport.kernel_sockets import KernelSockets
+from parallelz.transport.security import write_private
 
+logger = logging.getLogger(__name__)
+
+START_TIMEOUT_S = 30.0
+END_TIMEOUT_S = 2.0
 OUTPUT_PERIOD_S = 0.05
 BUSY_NOTICE_S = 1.0
 BUSY_TIMEOUT_S = 0.5
@@ -190,3 +205,72 @@ class EngineKernel(Kernel):  # type: ignore[misc]
         content = {"status": "ok", "restart": False}
         self.session.send(stream, "shutdown_reply", content, parent, ident=ident)
         self._on_shutdown()
+
+
+class AttachedKernel:
+    """A kernel of Jupyter in its thread. Creating it waits until frontends can connect."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        directory = engine.runtime_dir or Path(tempfile.mkdtemp(prefix="parallelz-kernel-"))
+        # A new name, because the files of an earlier kernel may be about to be removed.
+        self._prefix = directory / f"kernel-{secrets.token_hex(4)}"
+        self.connection_file = self._prefix.with_suffix(".json")
+        self._has_started = threading.Event()
+        self._error: BaseException | None = None
+        self._over = asyncio.Event()
+        self._thread = threading.Thread(target=self._run, name="engine-kernel", daemon=True)
+        self._thread.start()
+        if not self._has_started.wait(START_TIMEOUT_S):
+            raise TimeoutError(
+                f"the kernel did not start within {START_TIMEOUT_S:g} s; the host of the engine"
+                " may be overloaded, so try again later"
+            )
+        if self._error is not None:
+            raise self._error
+
+    @property
+    def is_open(self) -> bool:
+        """Whether frontends can connect."""
+        return self._thread.is_alive() and not self._over.is_set()
+
+    def close(self) -> None:
+        """Detach all frontends, and remove the files."""
+        with contextlib.suppress(RuntimeError):  # the loop has ended already
+            self._loop.call_soon_threadsafe(self._over.set)
+        self._thread.join(END_TIMEOUT_S)
+
+    def _run(self) -> None:
+        try:
+            asyncio.run(self._serve())
+        except Exception as error:
+            self._error = error
+            logger.exception("! the kernel for notebooks and consoles has failed")
+        finally:
+            self._has_started.set()
+            for path in self._prefix.parent.glob(f"{self._prefix.name}[-.]*"):
+                path.unlink(missing_ok=True)
+            if self._engine.runtime_dir is None:
+                shutil.rmtree(self._prefix.parent, ignore_errors=True)
+
+    async def _serve(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        sockets = KernelSockets(str(self._prefix))
+        try:
+            key = secrets.token_hex(32)
+            kernel = EngineKernel(
+                session=Session(key=key.encode()),
+                shell_stream=sockets.stream("shell"),
+                control_stream=sockets.stream("control"),
+                iopub_socket=sockets.iopub,
+                stdin_socket=sockets.stdin,
+                log=logger,
+            )
+            sockets.echo_heartbeats()
+            kernel.serve(self._engine, self._over.set)
+            content = json.dumps(sockets.connection_info(key), indent=1)
+            write_private(self.connection_file, content.encode())
+            self._has_started.set()
+            await self._over.wait()
+        finally:
+            sockets.close()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from itertools import groupby
 from operator import itemgetter
 
@@ -16,10 +17,11 @@ class CellOutput:
     """Collects output in order until the kernel's thread takes it, many times per second.
 
     Any thread may add something. There is no lock, because a process that the cell forks could
-    find it locked forever.
+    find it locked forever. `on_news` is called after each addition.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, on_news: Callable[[], object] = lambda: None) -> None:
+        self._on_news = on_news
         self._shown: deque[tuple[str, str | dict[str, object]]] = deque()
         self._length = self._cut_length = 0
 
@@ -31,18 +33,12 @@ class CellOutput:
         self._cut_length += len(text) - len(kept)
         if kept:
             self._shown.append((name, kept))
+        self._on_news()
 
     def add(self, kind: str, content: dict[str, object]) -> None:
         """Add a message of Jupyter's protocol, such as ``error``."""
         self._shown.append((kind, content))
-
-    def display(self, item: dict[str, object]) -> None:
-        """Add a displayed object."""
-        self.add("display_data", {**item, "transient": {}})
-
-    def clear(self, *, wait: bool) -> None:
-        """Remove all earlier output; see `IPython.display.clear_output`."""
-        self.add("clear_output", {"wait": wait})
+        self._on_news()
 
     def take(self) -> list[tuple[str, dict[str, object]]]:
         """Return the messages to send, by type and content."""

@@ -6,6 +6,7 @@ that were defined on the engine.
 
 from __future__ import annotations
 
+import linecache
 import sys
 import types
 from collections.abc import Callable, Iterator, MutableMapping
@@ -41,47 +42,41 @@ class Namespace(_Mapping):  # type: ignore[misc]
     """
 
     __slots__ = ("_names",)
-    _names: dict[str, object]
+    _names: Names
 
     def __init__(self, names: dict[str, object]) -> None:
         object.__setattr__(self, "_names", names)
         # If this were empty, `json` would write an empty dictionary.
         Names.__setitem__(self, "__builtins__", names["__builtins__"])
 
-    def _settle(self) -> None:
-        """Move names that C code stored here to the module."""
+    def _settled(self) -> Names:
+        """Move names that C code stored here to the module; return all names."""
         if Names.__len__(self) > 1:
             for name in [name for name in Names.keys(self) if name != "__builtins__"]:
                 self._names[name] = Names.pop(self, name)
+        return self._names
 
     def __getitem__(self, name: str) -> object:
-        self._settle()
-        return self._names[name]
+        return self._settled()[name]
 
     def __setitem__(self, name: str, value: object) -> None:
-        self._settle()
-        self._names[name] = value
+        self._settled()[name] = value
 
     def __delitem__(self, name: str) -> None:
-        self._settle()
-        del self._names[name]
+        del self._settled()[name]
 
     def __iter__(self) -> Iterator[str]:
-        self._settle()
-        return iter(self._names)
+        return iter(self._settled())
 
     def __reversed__(self) -> Iterator[str]:
-        self._settle()
-        return reversed(self._names)
+        return reversed(self._settled())
 
     def __len__(self) -> int:
-        self._settle()
-        return len(self._names)
+        return len(self._settled())
 
     def copy(self) -> dict[str, object]:
         """Return a plain dictionary with the same names."""
-        self._settle()
-        return self._names.copy()
+        return self._settled().copy()
 
     def __or__(self, other: Any) -> Any:  # noqa: ANN401 - as that of a dict
         return self.copy() | other
@@ -128,6 +123,8 @@ class Main:
         Functions that `clear` calls first.
     after_task
         Functions to call when a task has returned or raised, while its output is captured.
+    shell
+        The `EngineShell` that works here; None until `current_shell.shell` has created it.
     """
 
     def __init__(self) -> None:
@@ -138,6 +135,7 @@ class Main:
         if not self.names.get("__package__"):  # otherwise relative imports need the real one
             self.module.__spec__ = ModuleSpec(MainName(self.names), None)
         self.namespace = Namespace(self.names)
+        self.shell: Any = None
         self.before_clear: list[Callable[[], object]] = []
         self.after_task: list[Callable[[], object]] = []
         if program:
@@ -146,9 +144,14 @@ class Main:
         self._initial = dict(self.names)
         sys.modules["__main__"] = self.module
 
+    def run(self, code: str, filename: str) -> None:
+        """Run the text of a file here, and keep its lines for tracebacks."""
+        linecache.cache[filename] = (len(code), None, code.splitlines(keepends=True), filename)
+        exec(compile(code, filename, "exec"), self.names)
+
     def settle(self) -> None:
         """Move names that C code stored in `namespace` to the module."""
-        self.namespace._settle()
+        self.namespace._settled()
 
     def clear(self) -> None:
         """Delete all names but those that existed at the start."""

@@ -19,6 +19,7 @@ from typing import Any, Protocol, TextIO
 import msgspec
 
 from parallelz.engine.isolation import inheriting
+from parallelz.engine.runtime.cell_output import CellOutput
 from parallelz.engine.runtime.descriptors import CapturedDescriptor, quote, unbuffer_c_stdout
 from parallelz.engine.runtime.user_frames import is_below_task
 from parallelz.ids import TaskId
@@ -90,15 +91,12 @@ class TaskStream(io.TextIOBase):
     """
 
     def __init__(
-        self,
-        log: TextIO,
-        lock: threading.RLock | None = None,
-        on_news: Callable[[], object] = lambda: None,
+        self, log: TextIO, lock: threading.RLock, on_news: Callable[[], object]
     ) -> None:
         super().__init__()
         self._log = log
         self.write_idle: Callable[[str], object] = log.write  # while no task runs
-        self._lock = threading.RLock() if lock is None else lock
+        self._lock = lock
         self._on_news = on_news
         self.descriptor: CapturedDescriptor | None = None
         self._begin()
@@ -107,7 +105,7 @@ class TaskStream(io.TextIOBase):
         # `print` writes each word and each space separately, so `write` must be fast.
         self._new: list[str] = []
         self._new_length = 0
-        self._changing = ChangingLines()
+        self.changing = ChangingLines()  # such as progress bars
         self._live: list[str] = []  # not yet taken by `take_live`
         self._live_length = self._live_cut_length = 0
         self.length = 0  # of everything that this task has written, and that stays
@@ -115,16 +113,6 @@ class TaskStream(io.TextIOBase):
         self._shown = TruncatedText()  # as on a terminal, with the last state of progress bars
         self.is_catching = False
         self.is_used = False
-
-    def suspend(self) -> dict[str, object]:
-        """Stop capturing for now; return the state for `resume`."""
-        state = vars(self).copy()
-        self._begin()
-        return state
-
-    def resume(self, state: dict[str, object]) -> None:
-        """Restore the state from before `suspend`."""
-        vars(self).update(state)
 
     @property
     def encoding(self) -> str:  # type: ignore[override]
@@ -192,7 +180,7 @@ class TaskStream(io.TextIOBase):
         """Return the text so far, as a terminal shows it."""
         with self._lock:
             self._sort_in()
-            return self._shown.text() + self.changing
+            return self._shown.text() + self.changing.text
 
     def _sort_in(self) -> None:
         """Take the collected text, except lines that may still change."""
@@ -200,7 +188,7 @@ class TaskStream(io.TextIOBase):
         self._new.clear()
         self._new_length = 0
         self._written.add(text)
-        self._keep(self._changing.feed(text))
+        self._keep(self.changing.feed(text))
 
     def _keep(self, text: str) -> None:
         """Add text that can no longer change to the live output and the shown text."""
@@ -220,21 +208,11 @@ class TaskStream(io.TextIOBase):
         self.write_idle = self._log.write
         self.is_catching = False
 
-    @property
-    def changing(self) -> str:
-        """Progress bars and other lines that the task may still overwrite."""
-        return self._changing.text
-
-    @property
-    def has_more(self) -> bool:
-        """Whether `take_live` will return more even if the task writes nothing."""
-        return self._changing.has_more
-
     def take_live(self) -> str:
         """Return the text written since the last call, at most `LIVE_LENGTH_MAX` of it."""
         with self._lock:
             self._sort_in()
-            self._keep(self._changing.settle())
+            self._keep(self.changing.settle())
             text = "".join(self._live)
             if self._live_cut_length:
                 text += (
@@ -248,7 +226,7 @@ class TaskStream(io.TextIOBase):
         """Return the text as written and as shown, and the length cut from that; reset."""
         with self._lock:
             self._sort_in()
-            self._keep(self._changing.finish())
+            self._keep(self.changing.finish())
             texts = self._written.text(), self._shown.text(), self._shown.cut_length
             self._begin()
         return texts
@@ -322,40 +300,42 @@ class TaskOutput:
         self.stderr = TaskStream(sys.stderr, self._lock, self._note_news)
         self.on_news: Callable[[], object] = lambda: None
         self.is_touched = False
-        self._display_idle: Callable[[dict[str, object]], object] | None = None
-        self._clear_idle: Callable[..., object] = lambda *, wait: None
+        self._diverted: CellOutput | None = None
         self._begin()
 
     def _begin(self) -> None:
-        self.displays: list[bytes] = []  # each as msgpack
-        self._displays_bytes = 0
+        self._forget_displays()
         self.execute_result: dict[str, object] | None = None
         self._task: RunningTask | None = None
         self._has_news = False
         self._displays_cut = 0
-        self._displays_shown = 0  # by `take_live`
-        self._display_places: dict[str, int] = {}  # of displays that may change, by their id
-        self._is_to_clear = False  # before the next display
         self._published: list[Published] = []
         self._published_bytes = 0
         self._published_shown = 0
         self._facts: dict[str, Any] = {}
 
-    def suspend(self) -> list[dict[str, object]]:
-        """Start to capture another task; return the state for `resume`."""
+    def _forget_displays(self) -> None:
+        self.displays: list[bytes] = []  # each as msgpack
+        self._displays_bytes = 0
+        self._displays_shown = 0  # by `take_live`
+        self._display_places: dict[str, int] = {}  # of displays that may change, by their id
+        self._is_to_clear = False  # before the next display
+
+    @contextlib.contextmanager
+    def suspended(self) -> Iterator[None]:
+        """Put the output of the running task aside during a block."""
+        parts: list[TaskOutput | TaskStream] = [self, self.stdout, self.stderr]
         with self._lock:
             self.read_descriptors()
-            states = [vars(self).copy(), self.stdout.suspend(), self.stderr.suspend()]
-            self._begin()
-        return states
-
-    def resume(self, states: list[dict[str, object]]) -> None:
-        """Continue with the task that was running before `suspend`."""
-        with self._lock:
-            own, stdout, stderr = states
-            vars(self).update(own)
-            self.stdout.resume(stdout)
-            self.stderr.resume(stderr)
+            states = [vars(part).copy() for part in parts]
+            for part in parts:
+                part._begin()
+        try:
+            yield
+        finally:
+            with self._lock:
+                for part, state in zip(parts, states, strict=True):
+                    vars(part).update(state)
 
     def install(self) -> None:
         """Replace `sys.stdout` and `sys.stderr`, unless they are those of the program."""
@@ -422,34 +402,16 @@ class TaskOutput:
         self.is_touched = True
 
     @contextlib.contextmanager
-    def diverted(
-        self,
-        write: Callable[[str, str], object],
-        display: Callable[[dict[str, object]], object],
-        clear: Callable[..., object],
-    ) -> Iterator[None]:
-        """Divert the output of the block, except that of tasks which run in it.
-
-        Parameters
-        ----------
-        write
-            Called with ``"stdout"`` or ``"stderr"`` and a string, from any thread.
-        display
-            Called with each displayed object.
-        clear
-            Called with `wait` by `clear_output`.
-        """
-        before = self.stdout.write_idle, self.stderr.write_idle, self._display_idle
-        clear_before = self._clear_idle
-        self.stdout.write_idle = partial(write, "stdout")
-        self.stderr.write_idle = partial(write, "stderr")
-        self._display_idle = display
-        self._clear_idle = clear
+    def diverted(self, shown: CellOutput) -> Iterator[None]:
+        """Divert the output of the block, except that of tasks which run in it."""
+        before = self.stdout.write_idle, self.stderr.write_idle, self._diverted
+        self.stdout.write_idle = partial(shown.write, "stdout")
+        self.stderr.write_idle = partial(shown.write, "stderr")
+        self._diverted = shown
         try:
             yield
         finally:
-            self._clear_idle = clear_before
-            self.stdout.write_idle, self.stderr.write_idle, self._display_idle = before
+            self.stdout.write_idle, self.stderr.write_idle, self._diverted = before
 
     def disown(self) -> None:
         """Write to the descriptors from now on, in a process that the task has forked."""
@@ -457,8 +419,7 @@ class TaskOutput:
         self._lock = threading.RLock()
         for stream in (self.stdout, self.stderr):
             stream.disown(self._lock)
-        self._display_idle = None
-        self._task = None
+        self._diverted = self._task = None
 
     def begin(self, task: RunningTask) -> None:
         """Start to capture output for this task."""
@@ -482,8 +443,8 @@ class TaskOutput:
             A name for `change_display`.
         """
         with self._lock:
-            if self._task is None and self._display_idle is not None:
-                self._display_idle(item)
+            if self._task is None and self._diverted is not None:
+                self._diverted.add("display_data", {**item, "transient": {}})
                 return
             if self._is_to_clear:
                 self._forget_displays()
@@ -520,20 +481,13 @@ class TaskOutput:
         """Forget what the task has displayed; `wait`: when it displays something else."""
         with self._lock:
             if self._task is None:
-                self._clear_idle(wait=wait)
-                return
-            if wait:
+                if self._diverted is not None:
+                    self._diverted.add("clear_output", {"wait": wait})
+            elif wait:
                 self._is_to_clear = True
             else:
                 self._forget_displays()
                 self._note_news()
-
-    def _forget_displays(self) -> None:
-        self.displays.clear()
-        self._displays_bytes = 0
-        self._displays_shown = 0
-        self._display_places.clear()
-        self._is_to_clear = False
 
     def publish(self, data: Mapping[str, object]) -> None:
         """See `publish_data`."""
@@ -573,10 +527,13 @@ class TaskOutput:
                 (stdout.length, stderr.length),
                 _encode_displays(displays),
                 data,
-                changing=(sendable_text(stdout.changing), sendable_text(stderr.changing)),
+                changing=(
+                    sendable_text(stdout.changing.text),
+                    sendable_text(stderr.changing.text),
+                ),
                 displays_start=displays_start,
             )
-            if stdout.has_more or stderr.has_more:
+            if stdout.changing.has_more or stderr.changing.has_more:
                 self._note_news()
             return live
 

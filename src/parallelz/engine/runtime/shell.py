@@ -6,11 +6,9 @@ import linecache
 import sys
 import traceback
 import warnings
-from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, NoReturn
 
-import IPython
 from IPython.core.compilerop import CachingCompiler
 from IPython.core.displayhook import DisplayHook
 from IPython.core.displaypub import DisplayPublisher
@@ -23,8 +21,6 @@ from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.runtime.output import close_returned, output
 
 CELLS_COUNT_MAX = 1000  # for tracebacks and `In`
-
-IPYTHON_FILES = str(Path(IPython.__file__).parent)
 
 
 class TaskDisplayPublisher(DisplayPublisher):

@@ -6,7 +6,6 @@ whose startup fails never gets a task.
 
 from __future__ import annotations
 
-import linecache
 import logging
 import os
 import traceback
@@ -15,13 +14,12 @@ from pathlib import Path
 from parallelz.engine.isolation import forked
 from parallelz.engine.options import EngineOptions
 from parallelz.engine.runtime.namespace import Main
+from parallelz.engine.runtime.user_frames import users_part
 from parallelz.system.text_files import read_text
 
 logger = logging.getLogger(__name__)
 
 CODE_NAME = "<startup>"  # the file name of startup code in tracebacks
-
-
 EXIT_STARTUP = 78  # a status that tasks are unlikely to exit with
 
 
@@ -41,23 +39,15 @@ def run_startup(main: Main, options: EngineOptions) -> None:
     try:
         if options.startup_file:
             path = Path(options.startup_file).expanduser()
-            _run(main, read_text(path), str(path))
+            main.run(read_text(path), str(path))
         if options.startup_code:
-            _run(main, options.startup_code, CODE_NAME)
+            main.run(options.startup_code, CODE_NAME)
     except (Exception, SystemExit) as error:
         if os.getpid() != pid:
             forked.leave(error)
-        # The first two frames belong to this module.
-        frames = error.__traceback__ and error.__traceback__.tb_next
-        frames = (frames and frames.tb_next) or frames
-        lines = traceback.format_exception(type(error), error, frames)
+        lines = traceback.format_exception(type(error), error, users_part(error.__traceback__))
         text = "".join(lines).rstrip()
         logger.error("! the startup file or code of the engine failed\n%s", text)
         raise StartupFailed(text.splitlines()[-1]) from error
     if os.getpid() != pid:
         forked.leave()
-
-
-def _run(main: Main, code: str, name: str) -> None:
-    linecache.cache[name] = (len(code), None, code.splitlines(keepends=True), name)
-    exec(compile(code, name, "exec"), main.names)

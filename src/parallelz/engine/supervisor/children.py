@@ -106,7 +106,6 @@ class Child:
         slot: Slot,
         started: CrashLog,
         files: Sequence[int] = (),
-        process: subprocess.Popen[bytes] | None = None,
     ) -> None:
         self.session_id = session_id
         self.pid = pid
@@ -118,7 +117,6 @@ class Child:
         self.end_reason = ""
         self.backoff = Backoff(PAUSE_MIN_S)  # its successors inherit it
         self.kill_due_s = math.inf
-        self._process = process
         self._started_s = processes.clock()
         self._sent: list[int] = []
 
@@ -127,17 +125,12 @@ class Child:
 
         This waits for one pid, because `waitpid(-1)` would also reap children of `subprocess`.
         """
-        if self._process is not None:
-            return self._process.poll()
         pid, status = os.waitpid(self.pid, os.WNOHANG)
         return os.waitstatus_to_exitcode(status) if pid else None
 
     def wait(self) -> None:
         """Wait for the process to end."""
-        if self._process is not None:
-            self._process.wait()
-        else:
-            os.waitpid(self.pid, 0)
+        os.waitpid(self.pid, 0)
 
     def end(self, reason: str, now_s: float, grace_s: float = 0.0) -> None:
         """Send SIGTERM, and SIGKILL after `grace_s`; with 0, send SIGKILL now.
@@ -297,7 +290,8 @@ def spawn(plan: Plan, slot: Slot, alive_fd: int, *, is_replacement: bool = True)
     assert process.stdin is not None
     with contextlib.suppress(BrokenPipeError), process.stdin as first:  # it may be dead already
         first.write(msgspec.json.encode(plan.info) + b"\n")
-    return Child(session_id, process.pid, slot, started, files, process)
+    process.returncode = 0  # so that `subprocess` leaves the waiting to `Child`
+    return Child(session_id, process.pid, slot, started, files)
 
 
 def log_path(log_dir: Path, name: str) -> Path:
@@ -335,7 +329,9 @@ def run_engine(
     sidecars.serve(plan.info, alive_fd, plan.options.memory_limit)
     try:
         files = None if plan.depot_dir is None else ValueFiles(plan.depot_dir)
-        engine = Engine(plan.info, session_id, alive_fd, plan.options, started, files)
+        engine = Engine(
+            plan.info, session_id, alive_fd, plan.options, started or CrashLog(), files
+        )
         if not (plan.options.startup_file or plan.options.startup_code):
             # No library has started threads by then, and more engines may have joined.
             engine.before_first_task.append(share_cores)

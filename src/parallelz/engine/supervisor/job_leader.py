@@ -38,67 +38,42 @@ def lead_job(*, passes_signals: bool) -> int:
     int
         The pid of the leader: when it is gone, the supervisor must end.
     """
-    leader = _Leader(passes_signals=passes_signals)
-    pid = os.getpid()
-    while leader.fork():
-        leader.wait()
-    return pid
+    leader_pid, backoff = os.getpid(), Backoff()
+    pid, is_ending = 0, False  # of the supervisor; 0: there is none now
 
-
-class _Leader:
-    def __init__(self, *, passes_signals: bool) -> None:
-        self._passes_signals = passes_signals
-        self._is_ending = False
-        self._pid = 0  # of the supervisor; 0: there is none now
-        self._started_s = 0.0
-        self._backoff = Backoff()
-        numbers = (signal.SIGTERM, *PASSED_ON)
-        self._usual = {number: signal.signal(number, self._take) for number in numbers}
-
-    def _take(self, number: int, _frame: FrameType | None) -> None:
+    def take(number: int, _frame: FrameType | None) -> None:
+        nonlocal is_ending
         is_end = number == signal.SIGTERM
-        if is_end and not self._pid:
+        if is_end and not pid:
             sys.exit(128 + number)  # no supervisor has to end first
-        self._is_ending = self._is_ending or is_end
-        if self._pid and (is_end or self._passes_signals):
+        is_ending = is_ending or is_end
+        if pid and (is_end or passes_signals):
             with contextlib.suppress(ProcessLookupError):
-                os.kill(self._pid, number)
+                os.kill(pid, number)
 
-    def fork(self) -> bool:
-        """Start a supervisor; return True in the leader and False in the supervisor.
-
-        If the system refuses, try again until it allows that.
-        """
-        while True:
-            self._started_s = time.monotonic()
-            try:
-                return self._fork() != 0
-            except OSError as error:  # such as too many processes, which may pass
-                logger.warning("! cannot start a supervisor yet; trying again: %s", error)
-                time.sleep(self._backoff.after(0.0))
-
-    def _fork(self) -> int:
-        signal.pthread_sigmask(signal.SIG_BLOCK, self._usual)  # until the pid is known
+    usual = {number: signal.signal(number, take) for number in (signal.SIGTERM, *PASSED_ON)}
+    while True:
+        started_s = time.monotonic()
+        signal.pthread_sigmask(signal.SIG_BLOCK, usual)  # until the pid is known
         try:
-            self._pid = os.fork()
-            if not self._pid:
-                for number, handler in self._usual.items():
+            if not (pid := os.fork()):
+                for number, handler in usual.items():
                     signal.signal(number, handler)
+                return leader_pid
+        except OSError as error:  # such as too many processes, which may pass
+            logger.warning("! cannot start a supervisor yet; trying again: %s", error)
         finally:
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, self._usual)
-        return self._pid
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, usual)
+        if pid:
+            code, pid = _exit_code_of(pid), 0
+            if is_ending or code >= 0:
+                sys.exit(128 + signal.SIGTERM if is_ending else code)
+            logger.warning("! the supervisor was %s; starts another one", cause_of(code))
+        time.sleep(backoff.after(time.monotonic() - started_s))  # its engines notice, and end
 
-    def wait(self) -> None:
-        """Wait until the supervisor was killed and may be replaced; otherwise exit."""
-        pid = 0
-        while pid != self._pid:  # the first process of a container gets all orphans, too
-            pid, status = os.waitpid(-1, 0)
-        self._pid = 0
-        code = os.waitstatus_to_exitcode(status)
-        if self._is_ending:
-            sys.exit(128 + signal.SIGTERM)
-        if code >= 0:
-            sys.exit(code)
-        pause_s = self._backoff.after(time.monotonic() - self._started_s)
-        logger.warning("! the supervisor was %s; starts another one", cause_of(code))
-        time.sleep(pause_s)  # its engines notice, and end
+
+def _exit_code_of(pid: int) -> int:
+    while True:  # the first process of a container gets all orphans, too
+        ended_pid, status = os.waitpid(-1, 0)
+        if ended_pid == pid:
+            return os.waitstatus_to_exitcode(status)

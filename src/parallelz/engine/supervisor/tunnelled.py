@@ -11,7 +11,6 @@ import signal
 import subprocess
 import sys
 from collections.abc import Sequence
-from types import FrameType
 
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.transport.tunnel import SSHServer, Tunnel
@@ -46,20 +45,12 @@ def run_through(server: SSHServer, info: ConnectionInfo, arguments: Sequence[str
 
 
 def _run(command: Sequence[str]) -> int:
-    signals: list[int] = []  # received before the process had started
-    engines: subprocess.Popen[bytes] | None = None
-
-    def pass_on(number: int, frame: FrameType | None) -> None:
-        if engines is None:
-            signals.append(number)
-        else:
-            engines.send_signal(number)
-
-    before = {number: signal.signal(number, pass_on) for number in STOP_SIGNALS}
+    engines = subprocess.Popen(command)  # after an earlier signal, they end with their parent
+    before = {
+        number: signal.signal(number, lambda number, _: engines.send_signal(number))
+        for number in STOP_SIGNALS
+    }
     try:
-        engines = subprocess.Popen(command)
-        for number in signals:
-            engines.send_signal(number)
         code = engines.wait()
     finally:
         for number, handler in before.items():

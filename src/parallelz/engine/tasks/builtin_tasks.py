@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import itertools
-import linecache
 from typing import Any
 
 from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.engine.isolation.inheriting import finish_worker
-from parallelz.engine.runtime.current_shell import hidden_names, main_module, shell
+from parallelz.engine.runtime.current_shell import main_module, shell
 from parallelz.engine.runtime.namespace import Namespace
 from parallelz.protocol.states import RETIRED
 from parallelz.serialize.execute_reply import ExecuteReply
@@ -88,9 +87,7 @@ def execute(
     number = None
     try:
         if filename:
-            lines = code.splitlines(keepends=True)
-            linecache.cache[filename] = (len(code), None, lines, filename)
-            exec(compile(code, filename, "exec"), main_module().names)
+            main_module().run(code, filename)
         else:
             number = shell().execution_count - silent  # a silent cell gets no number of its own
             shell().run(code, silent=silent)
@@ -101,7 +98,7 @@ def execute(
 
 def names(namespace: Namespace) -> list[str]:
     """Return the names that users have defined."""
-    hidden = hidden_names()
+    hidden = getattr(main_module().shell, "user_ns_hidden", {})  # those of IPython itself
     return [
         name
         for name, value in main_module().names.items()

@@ -7,20 +7,15 @@ do not import these libraries at their start, because that would take longer tha
 from __future__ import annotations
 
 import functools
-import math
 import sys
-import time
-from types import FrameType
 from typing import Any
 
 from parallelz.engine.isolation import inheriting
 from parallelz.engine.isolation.randomness import prevent_seeding_on_import
 from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.output import track_figures
-from parallelz.serialize.modules.files import is_own_file
 from parallelz.system.after_import import call_after_import
 
-IMPORT_WAIT_S = 60.0  # some packages take long, but one may also hang
 INLINE_BACKEND = "module://matplotlib_inline.backend_inline"
 
 
@@ -41,35 +36,6 @@ def watch_imports() -> None:
     call_after_import("matplotlib.figure", track_figures)
     call_after_import("comm", _connect_widgets)
     call_after_import("multiprocessing.shared_memory", untrack_attached_blocks)
-
-
-class Imports:
-    """Detects when an interrupt would leave an installed package half imported.
-
-    Many packages, such as numpy, cannot be imported again afterwards, so that all later tasks
-    that need them would fail.
-    """
-
-    def __init__(self) -> None:
-        self._until_s = math.inf  # how long to wait for the import
-
-    def must_end(self, frame: FrameType | None) -> bool:
-        """Return whether to wait until the import in this frame has ended."""
-        now_s = time.monotonic()
-        is_importing = _is_importing_package(frame)
-        self._until_s = min(self._until_s, now_s + IMPORT_WAIT_S) if is_importing else math.inf
-        return is_importing and now_s < self._until_s
-
-
-def _is_importing_package(frame: FrameType | None) -> bool:
-    while frame is not None:
-        if frame.f_code.co_name == "<module>":
-            spec = frame.f_globals.get("__spec__")
-            is_new = getattr(spec, "_initializing", False)
-            if is_new and not is_own_file(frame.f_code.co_filename):
-                return True
-        frame = frame.f_back
-    return False
 
 
 def _draw_inline() -> None:

@@ -11,9 +11,11 @@ from types import FrameType
 from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.engine.tasks.runner import Runner
 from parallelz.ids import TaskId
+from parallelz.serialize.modules.files import is_own_file
 from parallelz.transport.sockets import Waker
 
 INTERRUPT_PERIOD_S = 0.05
+IMPORT_WAIT_S = 60.0  # some packages take long, but one may also hang
 
 INTERRUPT_TASK_SIGNAL = signal.SIGURG
 """Interrupts one particular task. SIGINT interrupts any task, so a late one could hit the wrong
@@ -34,10 +36,11 @@ class Interrupts:
         self._waker = waker
         self._main_thread_id = threading.get_ident()
         self.due_s = math.inf  # when to send the signal to a task that must stop
+        self._import_end_s = math.inf  # how long to wait for an import
 
     def request(self, task_id: TaskId, run: int) -> None:
         """Interrupt a run of a task; called from any thread."""
-        self._runner.interrupt(task_id, run)
+        self._runner.to_interrupt.put((task_id, run), None)
         self.due_s = 0.0
         self._waker.wake()
 
@@ -64,8 +67,27 @@ class Interrupts:
     def on_task_signal(self, number: int, frame: FrameType | None) -> None:
         """Interrupt one particular task, if it is still running.
 
-        Signal handlers run in the main thread, so the task cannot end in between.
+        Signal handlers run in the main thread, so the task cannot end in between. While it
+        imports an installed package, the interrupt waits for the next signal: many packages,
+        such as numpy, cannot be imported again, so that all later tasks would fail.
         """
-        if self._runner.must_stop(frame):
+        running, now_s = self._runner.running, time.monotonic()
+        if running is None:
+            return
+        is_importing = _is_importing_package(frame)
+        end_s = min(self._import_end_s, now_s + IMPORT_WAIT_S)
+        self._import_end_s = end_s if is_importing else math.inf
+        if (not is_importing or now_s >= end_s) and self._runner.is_to_interrupt(running):
             debugging.note_interrupt()
             raise KeyboardInterrupt
+
+
+def _is_importing_package(frame: FrameType | None) -> bool:
+    while frame is not None:
+        if frame.f_code.co_name == "<module>":
+            spec = frame.f_globals.get("__spec__")
+            is_new = getattr(spec, "_initializing", False)
+            if is_new and not is_own_file(frame.f_code.co_filename):
+                return True
+        frame = frame.f_back
+    return False

@@ -69,8 +69,6 @@ class KeptResults:
     def stored(self, task: QueuedTask, outcome: Outcome) -> Outcome:
         """Return the outcome to report: with markers in place of its buffers, if they stay."""
         finished, buffers = outcome
-        if not isinstance(finished, TaskFinished):
-            return outcome
         if finished.status != "ok":
             return self._unless_vanished(task, finished), buffers
         nbytes = sum(map(size_of, buffers))

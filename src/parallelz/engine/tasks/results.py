@@ -4,7 +4,7 @@ The main thread sends them on `bulk`. While it is busy, the I/O thread sends the
 After the controller was replaced, the I/O thread immediately sends the new one all results that
 the previous one did not acknowledge.
 
-Plain results are collected in one message if their tasks were started one after another.
+The plain results of a batch travel in one message; see `LoggedResults`.
 """
 
 from __future__ import annotations
@@ -13,26 +13,24 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Protocol
 
 import msgspec
 
 from parallelz import settings
 from parallelz.engine.crash_log.log import CrashLog, Series
-from parallelz.engine.crash_log.plain_result import PlainResult
 from parallelz.engine.tasks.workqueue import QueuedTask, WorkQueue
-from parallelz.ids import SessionId, task_id_of
+from parallelz.ids import SessionId
 from parallelz.protocol.envelope import Buffer, Item
 from parallelz.protocol.messages import (
     BatchFinished,
     LinkName,
-    Message,
     Refused,
     StopEngine,
     TaskFinished,
 )
 from parallelz.protocol.roles import ToEngine
 from parallelz.protocol.slices import MANY_BYTES_MIN, Pickles, for_message
+from parallelz.transport.link import LinkEnd
 from parallelz.transport.peer import PeerLink, PeerPoller
 from parallelz.transport.sockets import Waker
 
@@ -44,57 +42,6 @@ class _Report(msgspec.Struct, gc=False):
     task_count: int
     message: TaskFinished | BatchFinished
     buffers: Sequence[Buffer] = ()
-
-
-class ResultList:
-    """Plain results of a client's single tasks that were started one after another.
-
-    The main thread adds results without a lock. Any thread may take them out.
-    """
-
-    __slots__ = ("_first", "_numbers", "_results", "_taken_count")
-
-    def __init__(self, first: QueuedTask) -> None:
-        self._first = first
-        self._numbers: list[int] = []
-        self._results: list[PlainResult] = []  # that were not taken out
-        self._taken_count = 0
-
-    def __bool__(self) -> bool:
-        return bool(self._results)
-
-    def add(self, task: QueuedTask, result: PlainResult) -> bool:
-        """Add the result of a task if it may come next; return whether it was added."""
-        first = self._first
-        if (
-            task.start != first.start + len(self._numbers)
-            or task.run != first.run
-            or task.session_id != first.session_id
-        ):
-            return False
-        self._numbers.append(task.number)
-        self._results.append(result)
-        return True
-
-    def take(self) -> _Report:
-        """Take out all results, of which there must be some."""
-        first, before, results = self._first, self._taken_count, self._results.copy()
-        self._taken_count += len(results)
-        del self._results[: len(results)]
-        numbers = self._numbers[before : self._taken_count]
-        if len(results) == 1:
-            task_id = task_id_of(first.session_id, numbers[0])
-            return _Report(first.start + before, 1, results[0].message(task_id, first.run))
-        batch = BatchFinished(
-            first.session_id,
-            numbers[0],
-            first.run,
-            [each.started_s for each in results],
-            [each.completed_s for each in results],
-            [each.data for each in results],
-            _unless_consecutive(numbers),
-        )
-        return _Report(first.start + before, len(results), batch)
 
 
 class LoggedResults:
@@ -134,6 +81,8 @@ class LoggedResults:
             if is_many and (frame := self._pack(items.data)) is not None:
                 items = Pickles(items.bounds, frame, are_small=True)
         items, frames = for_message(items)
+        in_a_row = range(numbers[0], numbers[0] + len(numbers))
+        is_in_a_row = isinstance(numbers, range) or [*numbers] == [*in_a_row]
         batch = BatchFinished(
             self._session_id,
             numbers[0],
@@ -141,37 +90,11 @@ class LoggedResults:
             started_s,
             completed_s,
             items,
-            _unless_consecutive(numbers),
+            [] if is_in_a_row else [*numbers],
             series.head,
             len(frames),
         )
         return _Report(first - 1, len(numbers), batch, frames)
-
-
-def _unless_consecutive(numbers: Sequence[int]) -> list[int]:
-    """Return the `numbers` of a message."""
-    if isinstance(numbers, range) or [*numbers] == [
-        *range(numbers[0], numbers[0] + len(numbers))
-    ]:
-        return []
-    return [*numbers]
-
-
-class ResultLink(Protocol):
-    """What `Results` needs from a link; see `transport.link.LinkEnd`."""
-
-    link: LinkName
-
-    @property
-    def put_count(self) -> int:
-        """Number of the envelope that holds the last message, counted from 1."""
-
-    @property
-    def acknowledged_count(self) -> int:
-        """How many envelopes the controller has acknowledged."""
-
-    def put(self, message: Message, buffers: Sequence[Buffer] = ()) -> None:
-        """Add to the next envelope."""
 
 
 class Results:
@@ -198,7 +121,7 @@ class Results:
         self._queue = queue
         self._lock = threading.Lock()
         self._in_hand: list[_Report] = []
-        self._latest: ResultList | LoggedResults | None = None  # also unsent, after the others
+        self._latest: LoggedResults | None = None  # also unsent, after the others
         self._put: dict[LinkName, deque[tuple[int, list[_Report]]]] = {
             "bulk": deque(),
             "control": deque(),
@@ -207,36 +130,27 @@ class Results:
     def add(
         self,
         task: QueuedTask,
-        result: PlainResult | TaskFinished,
+        result: TaskFinished,
         buffers: Sequence[Buffer] = (),
         now_s: float | None = None,
     ) -> None:
         """Add a result to those in hand."""
-        if isinstance(result, PlainResult):
-            latest = self._latest
-            if not (type(latest) is ResultList and latest and latest.add(task, result)):
-                self.begin(latest := ResultList(task), now_s)
-                latest.add(task, result)
-            return
         with self._lock:
             self._close_latest(now_s)
             self._in_hand.append(_Report(task.start, 1, result, buffers))
         if buffers:
             self.hold_buffers = True
 
-    def begin(
-        self, latest: ResultList | LoggedResults | None, now_s: float | None = None
-    ) -> None:
+    def begin(self, latest: LoggedResults | None, now_s: float | None = None) -> None:
         """Add results to those in hand that are still to come; None: no more will."""
         with self._lock:
             self._close_latest(now_s)
             self._latest = latest
 
     def _close_latest(self, now_s: float | None) -> None:
-        if self._latest is not None:
-            if self._latest:
-                self._in_hand.append(self._latest.take())
-            self._latest = None
+        if self._latest:
+            self._in_hand.append(self._latest.take())
+        self._latest = None
         if not self._in_hand:
             self.since_s = time.monotonic() if now_s is None else now_s
 
@@ -254,7 +168,7 @@ class Results:
         """Return whether any result is in hand."""
         return bool(self._in_hand or self._latest)
 
-    def put_on(self, link: ResultLink) -> None:
+    def put_on(self, link: LinkEnd[ToEngine]) -> None:
         """Put all unsent results on a link of the calling thread, which must flush it."""
         with self._lock:
             reports, self._in_hand = self._in_hand, []
@@ -267,7 +181,7 @@ class Results:
                 link.put(report.message, report.buffers)
             self._put[link.link].append((link.put_count, reports))
 
-    def put_at_once(self, start: int, message: TaskFinished, link: ResultLink) -> None:
+    def put_at_once(self, start: int, message: TaskFinished, link: LinkEnd[ToEngine]) -> None:
         """Put a result without buffers on a link while no other is in hand.
 
         Parameters
@@ -280,7 +194,7 @@ class Results:
             link.put(message)
             self._put[link.link].append((link.put_count, [report]))
 
-    def settle(self, link: ResultLink) -> bool:
+    def settle(self, link: LinkEnd[ToEngine]) -> bool:
         """Forget results that the controller has acknowledged; return whether any were."""
         put = self._put[link.link]
         count = link.acknowledged_count

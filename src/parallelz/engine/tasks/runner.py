@@ -9,22 +9,17 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
-from types import FrameType
-from typing import Any, Generic, NamedTuple, TypeVar, cast
+from functools import partial
+from typing import Any, Generic, TypeVar, cast
 
-import msgspec
-
-from parallelz.engine.crash_log.plain_result import PlainResult
 from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.engine.isolation import forked
 from parallelz.engine.isolation.seeded_data import with_own_arguments
 from parallelz.engine.isolation.seeding import borrowed, end_streams, seeded, stream_suspended
-from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.hints import add_hint
 from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.user_frames import files_to_skip
-from parallelz.engine.tasks.import_hooks import Imports
 from parallelz.engine.tasks.monitor import TaskMonitor
 from parallelz.engine.tasks.thread_pools import call_with_threads
 from parallelz.engine.tasks.tracing import Tracing
@@ -32,6 +27,7 @@ from parallelz.engine.tasks.unseeded import watch_new_generators
 from parallelz.engine.tasks.workqueue import QueuedTask
 from parallelz.errors import ImpossibleDependency, RemoteError, UnknownFunction, UnmetDependency
 from parallelz.ids import SessionId, TaskId, program_of
+from parallelz.lru import LRU
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import ErrorInfo, TaskFinished
 from parallelz.protocol.safe_strings import sendable_text
@@ -51,9 +47,9 @@ from parallelz.serialize.references import (
 from parallelz.serialize.writable_arrays import WRITABLE, writable_call
 from parallelz.transport.sockets import belong_to
 
-INTERRUPTS_COUNT_MAX = 1000
+INTERRUPTS_COUNT_MAX = 1000  # some orders are for tasks that have already ended
 
-Outcome = tuple[PlainResult | TaskFinished, Sequence[Buffer]]
+Outcome = tuple[TaskFinished, Sequence[Buffer]]
 """The report about a task, and the buffers of its result."""
 
 T = TypeVar("T")
@@ -88,7 +84,7 @@ class Runner:
     tracing
         Records spans for tasks that belong to a trace.
     to_interrupt
-        Runs of tasks that must be interrupted, also if they start later.
+        Runs of tasks that must be interrupted, also if they start later; for any thread.
     after_task
         See `Main.after_task`.
     monitor
@@ -108,8 +104,7 @@ class Runner:
         self._client_id = SessionId("")  # whose task ran last
         self._items: Iterator[object] = iter(())  # first arguments of the running chunk
         self._failed_item = -1  # in the chunk that has just failed
-        self.to_interrupt: dict[tuple[TaskId, int], None] = {}
-        self._imports = Imports()
+        self.to_interrupt: LRU[tuple[TaskId, int], None] = LRU(INTERRUPTS_COUNT_MAX)
         self._observer: Any = None  # the `Observer` of the cached function that ran last
         self.monitor = TaskMonitor(self.after_task, self._running_key)
 
@@ -127,7 +122,9 @@ class Runner:
                 self.running = task
                 if self.to_interrupt:
                     self.obey_interrupt(task)
-                call = self._call_on_cores if task.core_count else self.call
+                call: Callable[[QueuedTask], object] = self.call
+                if task.core_count:
+                    call = partial(call_with_threads, task.core_count, call)
                 value = self.tracing.call(task, call) if self.tracing.expected else call(task)
             except BaseException as error:  # noqa: BLE001 - the user's code may raise SystemExit
                 return self.fail(task, error, started_s)
@@ -137,9 +134,6 @@ class Runner:
         finally:
             if borrowed:
                 end_streams()
-
-    def _call_on_cores(self, task: QueuedTask) -> object:
-        return call_with_threads(task.core_count, lambda: self.call(task))
 
     def succeed(self, task: QueuedTask, value: object, started_s: float) -> Outcome:
         """Return the outcome of a task whose function has returned."""
@@ -162,19 +156,9 @@ class Runner:
         self, task: QueuedTask, data: bytes, buffers: Sequence[Buffer], started_s: float
     ) -> Outcome:
         """Return the outcome of a task whose result is pickled, and end its output."""
-        completed_s, outputs = time.time(), output.end()
-        if outputs is None and not buffers:
-            return PlainResult(started_s, completed_s, data), ()
+        task_id, ended_s, outputs = task.task_id, time.time(), output.end()
         finished = TaskFinished(
-            task.task_id,
-            "ok",
-            started_s,
-            completed_s,
-            data,
-            len(buffers),
-            None,
-            outputs,
-            run=task.run,
+            task_id, "ok", started_s, ended_s, data, len(buffers), None, outputs, run=task.run
         )
         return finished, buffers
 
@@ -182,19 +166,30 @@ class Runner:
         """Return the outcome of a task that has raised an error."""
         if self.is_forked:
             forked.leave(error)
-        if isinstance(error, Exception) and current_shell.stops_at_errors():
+        shell = self._main.shell
+        if isinstance(error, Exception) and shell is not None and shell.call_pdb:  # %pdb on
             debugging.stop_at_error(error)
         self.monitor.note_error(error)
-        failure = self._failure(error)
+        item, self._failed_item = self._failed_item, -1
+        try:  # this may run the user's code
+            for call in self.after_task:
+                call()
+            add_hint(error)
+            info, pickled = describe(error, files_to_skip())
+            ename, evalue, text = map(sendable_text, (info.ename, info.evalue, info.traceback))
+            info = ErrorInfo(ename, evalue, text, item)
+            retry_after_s = _retry_after_s(error) if _is_unmet(error) else None
+        except BaseException:  # noqa: BLE001 - an interrupt, or an odd exception class
+            info, pickled, retry_after_s = _named(error), None, None
         self.running = None
-        if isinstance(error, Exception) and failure.retry_after_s is None:
+        if isinstance(error, Exception) and retry_after_s is None:
             debugging.kept.add(task.task_id, error)
-        return _report(task, failure, started_s)
+        return _failure(task, started_s, info, pickled, retry_after_s)
 
     def give_up(self, task: QueuedTask, error: BaseException, started_s: float) -> Outcome:
         """Return the outcome of a task if an interrupt has hit the engine's own code."""
         self.running = None
-        return _report(task, _Failure.of_name(error), started_s)
+        return _failure(task, started_s, _named(error))
 
     def run_call(self, call: MainThreadCall[Any]) -> None:
         """Call the function, unless it was cancelled."""
@@ -222,13 +217,11 @@ class Runner:
         self.is_disturbed = True
         before = self.running, self._items
         modules = importable.modules or NO_MODULES
-        shown = output.suspend()
         try:
-            with stream_suspended(), self.monitor.suspended():
+            with output.suspended(), stream_suspended(), self.monitor.suspended():
                 yield
         finally:
             importable.use(modules)
-            output.resume(shown)
             self.running, self._items = before
         if self.running is not None:
             if self.running.session_id != self._client_id:
@@ -248,26 +241,10 @@ class Runner:
         self.is_forked = self.is_disturbed = True
         deque(self._items, maxlen=0)
 
-    def interrupt(self, task_id: TaskId, run: int) -> None:
-        """Request the interruption of a run of a task; called from any thread."""
-        self.to_interrupt[task_id, run] = None
-        if len(self.to_interrupt) > INTERRUPTS_COUNT_MAX:  # of a task that had already ended
-            self.to_interrupt.pop(next(iter(self.to_interrupt)), None)
-
     @property
     def has_to_interrupt(self) -> bool:
         """Whether the running task must be interrupted; for any thread."""
         return self._running_key() in self.to_interrupt
-
-    def must_stop(self, frame: FrameType | None) -> bool:
-        """Return whether to interrupt the running task, which is in this frame, now.
-
-        Otherwise the I/O thread asks again, as long as there is an order.
-        """
-        running = self.running
-        if running is None or self._imports.must_end(frame):
-            return False
-        return self.is_to_interrupt(running)
 
     def is_to_interrupt(self, task: QueuedTask) -> bool:
         """Return whether this run must be interrupted, and forget the order."""
@@ -359,12 +336,7 @@ class Runner:
     ) -> list[object]:
         sequences = cast("tuple[Sequence[object], ...]", args)
         if kind == BOUND_CHUNK:
-            namespace = self._main.namespace
-            inner = function
-
-            def function(*items: object) -> object:
-                return inner(namespace, *items)
-
+            function = partial(function, self._main.namespace)
         if may_refer and any(map(column_may_refer, sequences)):
             with_values = function
 
@@ -411,62 +383,35 @@ class Runner:
                 results.append(FailedItem.of(error, files_to_skip()))
         return results
 
-    def _failure(self, error: BaseException) -> _Failure:
-        """Describe an error; this may run the user's code, which can be interrupted."""
-        try:
-            for call in self.after_task:
-                call()
-            failure = _described(error)
-            item, self._failed_item = self._failed_item, -1
-            if item < 0:
-                return failure
-            return failure._replace(info=msgspec.structs.replace(failure.info, item=item))
-        except BaseException:  # noqa: BLE001 - an interrupt, or an odd exception class
-            return _Failure.of_name(error)
+
+def _named(error: BaseException) -> ErrorInfo:
+    """Name the class of an error without calling any of its methods."""
+    name = type(error).__name__
+    return ErrorInfo(name, "", f"{name}, which could not be described")
 
 
-class _Failure(NamedTuple):
-    """The engine's report about a failed task."""
-
-    info: ErrorInfo
-    pickled: payload.Payload = payload.Payload(b"", ())
-    retry_after_s: float | None = None  # None: do not try another engine
-
-    @classmethod
-    def of_name(cls, error: BaseException) -> _Failure:
-        """Name the class of an error without calling any of its methods."""
-        name = type(error).__name__
-        return cls(ErrorInfo(name, "", f"{name}, which could not be described"))
-
-
-def _described(error: BaseException) -> _Failure:
-    add_hint(error)
-    info, pickled = describe(error, files_to_skip())
-    ename, evalue, text = map(sendable_text, (info.ename, info.evalue, info.traceback))
-    retry_after_s = _retry_after_s(error) if _is_unmet(error) else None
-    return _Failure(
-        ErrorInfo(ename, evalue, text), pickled or payload.Payload(b"", ()), retry_after_s
-    )
-
-
-def _report(
-    task: QueuedTask, failure: _Failure, started_s: float
-) -> tuple[TaskFinished, Sequence[Buffer]]:
-    """Return the message that reports a failed task, and end its output."""
-    info, pickled, retry_after_s = failure
+def _failure(
+    task: QueuedTask,
+    started_s: float,
+    info: ErrorInfo,
+    pickled: payload.Payload | None = None,
+    retry_after_s: float | None = None,  # None: do not try another engine
+) -> Outcome:
+    """Return the outcome of a failed task, and end its output."""
+    data, buffers = pickled or (b"", ())
     finished = TaskFinished(
         task.task_id,
         "error" if retry_after_s is None else "unmet",
         started_s,
         time.time(),
-        pickled.data,
-        len(pickled.buffers),
+        data,
+        len(buffers),
         info,
         output.end(),
         retry_after_s or 0.0,
         task.run,
     )
-    return finished, pickled.buffers
+    return finished, buffers
 
 
 def load_call(task: QueuedTask, function: DefinedFunction) -> Call:

@@ -26,7 +26,7 @@ MPI_DEFAULTS = {
 task's cores, and binds the ranks of all tasks to the same first cores."""
 
 
-def call_with_threads(count: int, function: Callable[[], object]) -> object:
+def call_with_threads(count: int, function: Callable[..., object], *args: object) -> object:
     """Call a function while libraries and programs use `count` threads.
 
     Afterwards each library has what it had before, or what it would have got at its import.
@@ -42,7 +42,7 @@ def call_with_threads(count: int, function: Callable[[], object]) -> object:
         for name in names:
             _set_variable(name, str(count))
         _resize(count, {}, count)
-        return function()
+        return function(*args)
     finally:
         for name, text in variables.items():
             _set_variable(name, text)

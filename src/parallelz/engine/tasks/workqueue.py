@@ -23,7 +23,6 @@ from operator import length_hint
 
 import msgspec
 
-from parallelz.engine.tasks.latest_starts import REMEMBERED_COUNT_MAX, LatestStarts, Started
 from parallelz.ids import SessionId, TaskId, number_of, session_of, task_id_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import RunBatch, RunTask
@@ -32,6 +31,7 @@ from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.inputs import PickledInput
 
 COUNTED_MAX = 16
+REMEMBERED_COUNT_MAX = 50_000  # many times what is placed on an engine at once
 
 
 class QueuedTask(msgspec.Struct, gc=False):
@@ -68,21 +68,6 @@ class QueuedBatch(msgspec.Struct, gc=False):
     core_count: int = 0
 
     @classmethod
-    def of(
-        cls,
-        session_id: SessionId,
-        first_number: int,
-        run: int,
-        function: DefinedFunction | None,
-        items: list[bytes],
-        buffers: Sequence[Buffer] = (),
-        inputs: Sequence[PickledInput] = (),
-    ) -> QueuedBatch:
-        """Return a batch with a task for each of `items`, which is its data."""
-        numbers, places = range(first_number, first_number + len(items)), range(len(items))
-        return cls(session_id, numbers, run, function, items, iter(places), buffers, inputs)
-
-    @classmethod
     def of_task(
         cls, message: RunTask, function: DefinedFunction | None, buffers: Sequence[Buffer]
     ) -> QueuedBatch:
@@ -96,7 +81,8 @@ class QueuedBatch(msgspec.Struct, gc=False):
                 inputs.append((each.data, buffers[start:end]))
                 start = end
         session_id, number = session_of(message.task_id), number_of(message.task_id)
-        batch = cls.of(session_id, number, message.run, function, [message.data], own, inputs)
+        numbers, items, places = range(number, number + 1), [message.data], iter(range(1))
+        batch = cls(session_id, numbers, message.run, function, items, places, own, inputs)
         batch.core_count = message.core_count
         return batch
 
@@ -136,6 +122,59 @@ class QueuedBatch(msgspec.Struct, gc=False):
         return msgspec.structs.replace(self, numbers=numbers, items=items, places=places)
 
 
+class Started(msgspec.Struct, gc=False):
+    """Tasks of a client that were started one after another."""
+
+    start: int  # how many tasks the engine had started before
+    end: int  # and afterwards
+    session_id: SessionId
+    numbers: Sequence[int]
+    run: int
+
+
+class LatestStarts:
+    """Answers which run of a task was started last, for the latest tasks.
+
+    Starts are frequent and queries are rare. So a start only records its batch, and a query
+    indexes the single tasks.
+    """
+
+    def __init__(self) -> None:
+        self._new: deque[Started] = deque()  # not in the index yet
+        self._new_count = 0
+        # The index has two generations, because forgetting tasks one by one is slow.
+        self._runs: dict[SessionId, dict[int, int]] = {}
+        self._older: dict[SessionId, dict[int, int]] = {}
+        self._indexed_count = 0  # in `_runs`
+
+    def add(self, started: Started) -> None:
+        """Record tasks that were started."""
+        self._new.append(started)
+        self._new_count += len(started.numbers)
+        if self._new_count > REMEMBERED_COUNT_MAX:
+            while self._new_count - len(self._new[0].numbers) >= REMEMBERED_COUNT_MAX:
+                self._new_count -= len(self._new.popleft().numbers)
+
+    def run_of(self, session_id: SessionId, number: int) -> int:
+        """Return the last run of a task that was started; 0: none, or long ago."""
+        if self._new:
+            self._index()
+        for runs in (self._runs, self._older):
+            if session_id in runs and number in runs[session_id]:
+                return runs[session_id][number]
+        return 0
+
+    def _index(self) -> None:
+        if self._indexed_count >= REMEMBERED_COUNT_MAX:
+            self._older, self._runs, self._indexed_count = self._runs, {}, 0
+        for started in self._new:
+            runs = self._runs.setdefault(started.session_id, {})
+            runs.update(zip(started.numbers, repeat(started.run)))
+        self._indexed_count += self._new_count
+        self._new.clear()
+        self._new_count = 0
+
+
 class WorkQueue:
     """Tasks in the order in which they run."""
 
@@ -148,7 +187,7 @@ class WorkQueue:
         self._open: deque[Started] = deque()
         self._noted_count = 0  # of starts, without those of the first batch
         # Starts are closed up to `settled_count`, and in these ranges behind it (first: end).
-        self._settled_count = 0
+        self.settled_count = 0
         self._closed: dict[int, int] = {}
         self._closed_count = 0
         self._controller_id = ""
@@ -206,44 +245,32 @@ class WorkQueue:
         end: int | None = start + count
         with self._lock:
             self._closed_count += count
-            if start != self._settled_count:
+            if start != self.settled_count:
                 self._closed[start] = start + count
                 return
             while end is not None:
-                self._settled_count = settled_count = end
+                self.settled_count = end
                 end = self._closed.pop(end, None) if self._closed else None
-            started = self._open
-            while started and started[0].end <= settled_count:
-                started.popleft()
+            while self._open and self._open[0].end <= self.settled_count:
+                self._open.popleft()
 
     @property
     def open_count(self) -> int:
         """How many tasks are open, without those of the first batch."""
         return self._noted_count - self._closed_count
 
-    def open_ids(self) -> list[TaskId]:
-        """Return the ids of the open tasks, in the order of their starts."""
-        with self._lock:
-            self._part_first()
-            return list(self._open_runs())
-
     def _open_runs(self) -> dict[TaskId, int]:
         """Return the last run of each open task."""
         closed = {each for pair in self._closed.items() for each in range(*pair)}
         runs: dict[TaskId, int] = {}
         for started in self._open:
-            for start in range(max(started.start, self._settled_count), started.end):
+            for start in range(max(started.start, self.settled_count), started.end):
                 if start not in closed:
                     number = started.numbers[start - started.start]
                     task_id = task_id_of(started.session_id, number)
                     runs.pop(task_id, None)  # so that it moves to the end
                     runs[task_id] = started.run
         return runs
-
-    @property
-    def settled_count(self) -> int:
-        """How many tasks were started before the first open one."""
-        return self._settled_count
 
     @property
     def waiting_count(self) -> int:

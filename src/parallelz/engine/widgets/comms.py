@@ -7,7 +7,8 @@ Engines import this module after a task has imported that library.
 from __future__ import annotations
 
 import traceback
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from functools import partial
 from typing import Any
 
@@ -18,19 +19,57 @@ from comm.base_comm import BaseComm
 from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.cell_output import CellOutput
 from parallelz.engine.runtime.output import output
-from parallelz.engine.widgets.output_widget import CapturedOutput
 from parallelz.engine.widgets.relay import relay
 from parallelz.ids import SessionId, session_of
 from parallelz.protocol.messages import CommMessage
 
 COMMS_COUNT_MAX = 2000
 """Widgets live until they are closed. An engine is long-lived, so it keeps only the latest."""
+OUTPUTS_COUNT_MAX = 200
+TEXT_LENGTH_MAX = 100_000
+
+Output = dict[str, object]
+"""An output in the format of notebooks."""
 
 
 def connect() -> None:
     """Have `comm` create the comms of this module."""
     comm.create_comm = EngineComm
     relay.handle = _handle
+
+
+class CapturedOutput:
+    """The outputs of an `Output` widget, which later `with` blocks extend or clear."""
+
+    def __init__(self, on_news: Callable[[], object]) -> None:
+        self.shown = CellOutput(on_news)
+        self._outputs: list[Output] = []
+        self._is_to_clear = False
+
+    def take(self) -> list[Output] | None:
+        """Return all outputs if there is anything new."""
+        messages = self.shown.take()
+        for kind, content in messages:
+            if kind == "clear_output":
+                self._is_to_clear = True
+                if content["wait"]:
+                    continue  # until there is something in its place
+            if self._is_to_clear:
+                self._outputs.clear()
+                self._is_to_clear = False
+            if kind != "clear_output":
+                self._append({**content, "output_type": kind})
+        return self._outputs[-OUTPUTS_COUNT_MAX:] if messages else None
+
+    def _append(self, shown: Output) -> None:
+        last = self._outputs[-1] if self._outputs else {}
+        if "text" in shown and last.get("name") == shown["name"]:
+            text = f"{last['text']}{shown['text']}"[-TEXT_LENGTH_MAX:]
+            self._outputs[-1] = {**shown, "text": text}
+        else:
+            shown.pop("transient", None)
+            self._outputs.append(shown)
+            del self._outputs[:-OUTPUTS_COUNT_MAX]
 
 
 class EngineComm(BaseComm):
@@ -48,7 +87,8 @@ class EngineComm(BaseComm):
         task_id = output.task_id
         self.session_id = session_of(task_id) if task_id else relay.sidecar_id
         self.kernel = self
-        self._captured: CapturedOutput | None = None  # of an `Output` widget
+        self._captured = CapturedOutput(partial(relay.ask_later, self._add_captured))
+        self._block = ExitStack()  # of an `Output` widget
         self._sidecar_before = SessionId("")
         super().__init__(*args, **kwargs)
 
@@ -82,20 +122,18 @@ class EngineComm(BaseComm):
 
     def _capture(self, *, is_on: bool) -> None:
         """Begin or end the block of an `Output` widget."""
-        if self._captured is None:
-            self._captured = CapturedOutput(partial(relay.ask_later, self._add_captured))
         if is_on:
             self._sidecar_before = relay.sidecar_id
             relay.sidecar_id = self.session_id
-            self._captured.begin()
+            self._block.enter_context(output.suspended())
+            self._block.enter_context(output.diverted(self._captured.shown))
         else:
             current_shell.shell().print_errors(None)  # those that the block has raised
-            self._captured.end()
+            self._block.close()
             relay.sidecar_id = self._sidecar_before
 
     def _add_captured(self) -> None:
         """Send what the block has shown so far."""
-        assert self._captured is not None
         outputs = self._captured.take()
         if outputs is not None:
             self.send({"method": "update", "state": {"outputs": outputs}})
@@ -127,7 +165,7 @@ def _handle_one(target: EngineComm, message: CommMessage) -> None:
     shown = CellOutput()
     relay.sidecar_id = target.session_id
     try:
-        with output.diverted(shown.write, shown.display, shown.clear):
+        with output.diverted(shown):
             try:
                 target.handle_msg(request)
                 current_shell.shell().end_task()
