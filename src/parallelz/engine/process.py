@@ -17,9 +17,8 @@ from typing import TextIO
 from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.options import EngineOptions, check_engine_count, restart_with_hash_seed
 from parallelz.engine.runtime.hints import note_replacement
+from parallelz.engine.supervisor.batch_job import drain_delay_s, lead_job
 from parallelz.engine.supervisor.children import Plan, run_engine
-from parallelz.engine.supervisor.job_end import drain_delay_s
-from parallelz.engine.supervisor.job_leader import lead_job
 from parallelz.engine.supervisor.supervisor import Supervisor
 from parallelz.errors import ConnectionFileError, ParallelzError
 from parallelz.ids import SessionId
@@ -199,7 +198,6 @@ def _run(
         drain_after_s=args.drain_after_s,
         controller_wait_s=args.controller_wait_s,
         passes_signals=args.pass_signals,
-        leaves_signals=args.leave_signals,
     )
     return supervisor.run(args.n)
 

@@ -138,9 +138,6 @@ class RemoteIO(io.TextIOBase):
             self._written, self._length = [kept], len(kept)
         return len(text)
 
-    def flush(self) -> None:
-        """Do nothing: the next prompt sends everything."""
-
     def close(self) -> None:
         """Do nothing, although ``exit()`` closes the standard input."""
 

@@ -12,6 +12,7 @@ import signal
 import time
 from _signal import getsignal  # type: ignore[import-not-found]
 from collections.abc import Callable, Container, Iterator
+from functools import partial
 from types import FrameType
 
 from parallelz.system.signal_errors import NUMBERS
@@ -22,22 +23,6 @@ Handler = Callable[[int, FrameType | None], object]
 
 # Without the enums of the module `signal`, which make `getsignal` ten times slower.
 SIGALRM = int(getattr(signal, "SIGALRM", 0))  # Windows imports this module, too
-
-
-class _Guarded:
-    """A handler whose errors only reach tasks."""
-
-    def __init__(self, handler: Handler, is_in_task: Callable[[], bool]) -> None:
-        self._handler = handler
-        self._is_in_task = is_in_task
-
-    def __call__(self, number: int, frame: FrameType | None) -> None:
-        try:
-            self._handler(number, frame)
-        except BaseException:
-            if self._is_in_task():
-                raise
-            logger.exception("! a signal handler of an earlier task has raised an error")
 
 
 class SignalHandlers:
@@ -63,9 +48,18 @@ class SignalHandlers:
             return
         for number, handler in zip(NUMBERS, handlers, strict=True):
             is_left = callable(handler) and handler not in self._own
-            if is_left and not isinstance(handler, _Guarded):
-                signal.signal(number, _Guarded(handler, self._is_in_task))
+            if is_left and getattr(handler, "func", None) != self._guarded:
+                signal.signal(number, partial(self._guarded, handler))
         self._seen = tuple(map(getsignal, NUMBERS))
+
+    def _guarded(self, handler: Handler, number: int, frame: FrameType | None) -> None:
+        """Call a handler, whose errors only reach tasks."""
+        try:
+            handler(number, frame)
+        except BaseException:
+            if self._is_in_task():
+                raise
+            logger.exception("! a signal handler of an earlier task has raised an error")
 
 
 def stop_alarm() -> None:

@@ -31,6 +31,7 @@ from parallelz.engine.runtime import descriptors
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.startup import EXIT_STARTUP, StartupFailed
 from parallelz.engine.slots import Slot, Slots
+from parallelz.engine.stack_dump import StackDump
 from parallelz.errors import ClusterError
 from parallelz.ids import SessionId
 from parallelz.options.option import as_arguments, as_flags, as_variables
@@ -66,7 +67,7 @@ class Plan(NamedTuple):
     log_dir: Path | None = None  # for a log per engine; None: they use the supervisor's output
     options: EngineOptions = EngineOptions()
     # Whether each engine leads its own process group. Then `os.killpg` in a task reaches
-    # neither other engines nor the supervisor.
+    # neither other engines nor the supervisor. Otherwise signals reach the engines directly.
     has_groups: bool = True
     log_file: Path | None = None  # receives the events of all engines, too
     engine_count: int = 1  # how many engines share the cores, at least
@@ -97,6 +98,8 @@ class Child:
         The engine's crash log.
     files
         Where its descriptors 1 and 2 lead, if the supervisor knows.
+    dump
+        Its stack, while the supervisor waits for that.
     """
 
     def __init__(
@@ -117,6 +120,7 @@ class Child:
         self.end_reason = ""
         self.backoff = Backoff(PAUSE_MIN_S)  # its successors inherit it
         self.kill_due_s = math.inf
+        self.dump: StackDump | None = None
         self._started_s = processes.clock()
         self._sent: list[int] = []
 

@@ -112,8 +112,6 @@ class Supervisor:
         The engines end if no controller answers for this long.
     passes_signals
         Whether to pass signals such as SIGINT on to the engines. SIGTERM always ends all.
-    leaves_signals
-        Whether such signals reach the engines directly, so that they are not forwarded.
     """
 
     def __init__(
@@ -125,7 +123,6 @@ class Supervisor:
         drain_after_s: float | None = None,
         controller_wait_s: float = math.inf,
         passes_signals: bool = False,
-        leaves_signals: bool = False,
     ) -> None:
         if drain_after_s is not None and plan.options.job_drain_s is not None:
             span_s = drain_after_s + plan.options.job_drain_s
@@ -140,7 +137,7 @@ class Supervisor:
         self._controller_wait_s = controller_wait_s
         self._answered_s = time.monotonic()  # when a controller was last there
         self._passes_signals = passes_signals
-        self._leaves_signals = leaves_signals
+        self._is_in_job = passes_signals or not plan.has_groups
         self._to_pass: deque[int] = deque()
         self._children: dict[SessionId, Child] = {}
         self._gone: set[SessionId] = set()  # ended and not replaced
@@ -148,7 +145,6 @@ class Supervisor:
         self._meter = processes.UsageMeter()
         self._has_failed = False  # the last engine died and is not replaced
         self._successors: list[_Successor] = []
-        self._dumps: dict[SessionId, StackDump] = {}  # that were asked for, by engine
         self._can_start = False  # at least one engine has finished its startup
         self._exit_code = 0
         self._alive_fd, self._kept_fd = os.pipe()
@@ -171,11 +167,9 @@ class Supervisor:
         signal.signal(signal.SIGCHLD, self._on_signal)
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, self._on_stop)
-        if self._passes_signals or self._leaves_signals:
+        if self._is_in_job:
             for number in PASSED_ON:
-                signal.signal(
-                    number, self._on_passed if self._passes_signals else self._on_signal
-                )
+                signal.signal(number, self._on_passed)
         self._depot = depot = DepotProcess.claim(self._plan.info, self._plan.options)
         if depot is not None:
             self._plan = self._plan._replace(depot_dir=depot.files.directory)
@@ -226,10 +220,10 @@ class Supervisor:
             due_s = min(
                 self._end_what_is_due(now_s),
                 link.tick(now_s),
+                self._start_what_is_due(now_s, link),
+                self._answer_with_dumps(now_s, link),
                 now_s + settings.PARENT_CHECK_PERIOD_S,
             )
-            due_s = min(due_s, self._start_what_is_due(now_s, link))
-            due_s = min(due_s, self._answer_with_dumps(now_s, link))
             self._drain_if_due(now_s, link)
             self._pass_signals()
             for child, code in self._reap():
@@ -283,8 +277,10 @@ class Supervisor:
                 if child is not None:
                     child.signal(signal_number(message.signal))
                 link.put(SignalSent(message.request_key, message.session_id))
-            case TakeStacks():
-                self._take_stack(message)
+            case TakeStacks() if child := self._children.get(message.session_id):
+                # If the engine dies, the controller answers instead.
+                child.dump = child.dump or StackDump(child.pid, child.started, time.monotonic())
+                child.dump.request_keys.append(message.request_key)
             case MeasureEngines():
                 link.put(self._measured())
             case StopEngine():
@@ -308,26 +304,15 @@ class Supervisor:
         found, limit = self._meter.measure(keys), self._plan.options.memory_limit
         return EnginesMeasured({keys[pid]: Usage(*each, limit) for pid, each in found.items()})
 
-    def _take_stack(self, order: TakeStacks) -> None:
-        """Request the stack of an engine. If it dies, the controller answers instead."""
-        child = self._children.get(order.session_id)
-        if child is not None:
-            dump = self._dumps.get(child.session_id)
-            if dump is None:
-                dump = StackDump(child.pid, child.started, time.monotonic())
-                self._dumps[child.session_id] = dump
-            dump.request_keys.append(order.request_key)
-
     def _answer_with_dumps(self, now_s: float, link: PeerLink[ToSupervisor]) -> float:
         """Send the stacks that have arrived; return when to poll again."""
-        for session_id, dump in list(self._dumps.items()):
-            stacks = dump.look(now_s)
-            if stacks is not None:
-                del self._dumps[session_id]
-                data = msgspec.msgpack.encode(stacks)
-                for key in dump.request_keys:
-                    link.put(StacksTaken(key, data))
-        return now_s + CHECK_PERIOD_S if self._dumps else math.inf
+        for child in self._children.values():
+            if child.dump is not None and (stacks := child.dump.look(now_s)) is not None:
+                for key in child.dump.request_keys:
+                    link.put(StacksTaken(key, msgspec.msgpack.encode(stacks)))
+                child.dump = None
+        is_waiting = any(child.dump for child in self._children.values())
+        return now_s + CHECK_PERIOD_S if is_waiting else math.inf
 
     # -- ends ------------------------------------------------------------------------------
 
@@ -357,20 +342,12 @@ class Supervisor:
             link.put(DrainChildren())
 
     def _end_what_is_due(self, now_s: float) -> float:
-        """Kill engines whose grace period is over or that use too much memory.
-
-        Returns
-        -------
-        float
-            When to call this again.
-        """
+        """Kill engines that are overdue or use too much memory; return when to look again."""
         limit = self._plan.options.memory_limit
-        due_s = now_s + settings.PARENT_CHECK_PERIOD_S
-        if limit:
-            if now_s >= self._memory_due_s:
-                self._memory_due_s = now_s + MEMORY_CHECK_PERIOD_S
-                self._enforce_memory_limit(limit, now_s)
-            due_s = self._memory_due_s
+        if limit and now_s >= self._memory_due_s:
+            self._memory_due_s = now_s + MEMORY_CHECK_PERIOD_S
+            self._enforce_memory_limit(limit, now_s)
+        due_s = self._memory_due_s if limit else math.inf
         for child in self._children.values():
             child.kill_if_due(now_s)
             due_s = min(due_s, child.kill_due_s)
@@ -378,13 +355,8 @@ class Supervisor:
 
     def _enforce_memory_limit(self, limit: int, now_s: float) -> None:
         tree = ProcessTree()
-        for child in self._children.values():
-            used = (
-                0
-                if child.end_reason
-                else processes.memory_of(child.pid, tree.family(child.pid))
-            )
-            if used > limit:
+        for child in (each for each in self._children.values() if not each.end_reason):
+            if (used := processes.memory_of(child.pid, tree.family(child.pid))) > limit:
                 child.is_over_limit = True
                 reason = (
                     f"used {size_text(used)} of memory, more than its limit of"
@@ -404,7 +376,6 @@ class Supervisor:
                         # Processes that its tasks have left behind.
                         os.killpg(child.pid, signal.SIGTERM)
                 del self._children[child.session_id]
-                self._dumps.pop(child.session_id, None)
         if dead := [child for child, code in ended if code and not self._stop_reason]:
             # Before the controller hears of it, because a retry must not meet these programs.
             tree = ProcessTree()
@@ -442,7 +413,7 @@ class Supervisor:
             self._gone.add(child.session_id)
             if not child.end_reason and child.started.phase is not Phase.LEAVING:
                 # With a batch system, which passes signals on, another job may follow.
-                self._has_failed = not (self._passes_signals or self._leaves_signals)
+                self._has_failed = not self._is_in_job
             if not child.end_reason:
                 self._exit_code = max(self._exit_code, abs(code))
         if child.session_id in self._gone:
@@ -521,9 +492,8 @@ class Supervisor:
                 child = fork(self._plan, slot, self._alive_fd, self._kept_fd)
         except OSError as error:  # such as too many open files, which may pass
             logger.error("! cannot start a replacement yet; trying again: %s", error)
-            self._successors.append(
-                _Successor(time.monotonic() + backoff.after(), backoff, slot)
-            )
+            start_s = time.monotonic() + backoff.after()
+            self._successors.append(_Successor(start_s, backoff, slot))
             return
         child.backoff = backoff
         logger.info("= started a replacement with pid %d", child.pid)
@@ -537,7 +507,8 @@ class Supervisor:
             self._waker.wake()
 
     def _on_passed(self, number: int, frame: FrameType | None) -> None:
-        self._to_pass.append(number)
+        if self._passes_signals:
+            self._to_pass.append(number)
         self._on_signal(number, frame)
 
     def _pass_signals(self) -> None:

@@ -4,7 +4,8 @@ The main thread sends them on `bulk`. While it is busy, the I/O thread sends the
 After the controller was replaced, the I/O thread immediately sends the new one all results that
 the previous one did not acknowledge.
 
-The plain results of a batch travel in one message; see `LoggedResults`.
+Plain results, which have no error, output or buffers, share one message if their tasks were
+started one after another.
 """
 
 from __future__ import annotations
@@ -12,14 +13,16 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import groupby
+from typing import cast
 
 import msgspec
 
 from parallelz import settings
 from parallelz.engine.crash_log.log import CrashLog, Series
 from parallelz.engine.tasks.workqueue import QueuedTask, WorkQueue
-from parallelz.ids import SessionId
+from parallelz.ids import SessionId, number_of, session_of
 from parallelz.protocol.envelope import Buffer, Item
 from parallelz.protocol.messages import (
     BatchFinished,
@@ -81,8 +84,6 @@ class LoggedResults:
             if is_many and (frame := self._pack(items.data)) is not None:
                 items = Pickles(items.bounds, frame, are_small=True)
         items, frames = for_message(items)
-        in_a_row = range(numbers[0], numbers[0] + len(numbers))
-        is_in_a_row = isinstance(numbers, range) or [*numbers] == [*in_a_row]
         batch = BatchFinished(
             self._session_id,
             numbers[0],
@@ -90,11 +91,40 @@ class LoggedResults:
             started_s,
             completed_s,
             items,
-            [] if is_in_a_row else [*numbers],
+            _unless_consecutive(numbers),
             series.head,
             len(frames),
         )
         return _Report(first - 1, len(numbers), batch, frames)
+
+
+def _joined(reports: list[_Report]) -> Iterator[_Report]:
+    """Join the plain results of single tasks; the controller needs less time for them then."""
+    for kind, group in groupby(enumerate(reports), lambda pair: _kind_of(*pair)):
+        alike = [report for _, report in group]
+        if kind is None or len(alike) == 1:
+            yield from alike
+            continue
+        ends = [cast("TaskFinished", report.message) for report in alike]
+        numbers = [number_of(each.task_id) for each in ends]
+        times_s = [each.started_s for each in ends], [each.completed_s for each in ends]
+        items, listed = [each.data for each in ends], _unless_consecutive(numbers)
+        batch = BatchFinished(kind[0], numbers[0], ends[0].run, *times_s, items, listed)
+        yield _Report(alike[0].start, len(alike), batch)
+
+
+def _kind_of(place: int, report: _Report) -> tuple[SessionId, int, int] | None:
+    """Return what neighbours must have in common to be joined; None: this one stays alone."""
+    end = report.message
+    if type(end) is not TaskFinished or end.status != "ok" or end.outputs or report.buffers:
+        return None
+    return session_of(end.task_id), end.run, report.start - place
+
+
+def _unless_consecutive(numbers: Sequence[int]) -> list[int]:
+    """Return the `numbers` of a message."""
+    in_a_row = range(numbers[0], numbers[0] + len(numbers))
+    return [] if isinstance(numbers, range) or [*numbers] == [*in_a_row] else [*numbers]
 
 
 class Results:
@@ -172,6 +202,8 @@ class Results:
         """Put all unsent results on a link of the calling thread, which must flush it."""
         with self._lock:
             reports, self._in_hand = self._in_hand, []
+            if len(reports) > 1:
+                reports = list(_joined(reports))
             self.extra_s = 0.0
             if self._latest:
                 reports.append(self._latest.take())

@@ -1,8 +1,9 @@
-"""The first process of a batch job. It replaces a supervisor that is killed.
+"""Keeps a supervisor running in a batch job, and finds out when that job will end.
 
-Without it the job would end with its supervisor, and a new job might wait in the queue for
-hours. The leader forks the supervisor before there is any socket or thread, and then only
-waits, so it needs little memory and there is little that can go wrong in it.
+The first process of a job, its leader, replaces a supervisor that is killed. Otherwise the job
+would end with its supervisor, and a new job might wait in the queue for hours. The leader forks
+the supervisor before there is any socket or thread, and then only waits, so it needs little
+memory and there is little that can go wrong in it.
 """
 
 from __future__ import annotations
@@ -11,14 +12,21 @@ import contextlib
 import logging
 import os
 import signal
+import subprocess
 import sys
 import time
 from types import FrameType
 
+import psutil
+
 from parallelz.engine.supervisor.children import PASSED_ON, cause_of
+from parallelz.system import processes
 from parallelz.system.backoff import Backoff
+from parallelz.system.cores import job_name
 
 logger = logging.getLogger(__name__)
+
+QUERY_TIMEOUT_S = 10.0
 
 
 def lead_job(*, passes_signals: bool) -> int:
@@ -77,3 +85,45 @@ def _exit_code_of(pid: int) -> int:
         ended_pid, status = os.waitpid(-1, 0)
         if ended_pid == pid:
             return os.waitstatus_to_exitcode(status)
+
+
+def drain_delay_s(drain_after_s: float | None, drain_s: float) -> float | None:
+    """Return in how many seconds the engines of this job must stop taking tasks; None: never.
+
+    Parameters
+    ----------
+    drain_after_s
+        From the start of the job, by the walltime that it has asked for. None: unknown.
+    drain_s
+        How long before the end of the job.
+    """
+    age_s, left_s = _job_age_s(), _slurm_end_s() - time.time()
+    if left_s > 0:  # Slurm also knows the limits of partitions
+        return left_s - drain_s if age_s + left_s > drain_s else None
+    return None if drain_after_s is None else drain_after_s - age_s
+
+
+def _job_age_s() -> float:
+    """Return for how long the job's script has run: as this process, or as an ancestor."""
+    script, name = psutil.Process(), job_name(os.environ)
+    with contextlib.suppress(OSError, psutil.Error):
+        while name and (parent := script.parent()) and job_name(parent.environ()) == name:
+            script = parent
+    found = processes.find(script.pid)
+    return 0.0 if found is None else processes.clock() - found.started_s
+
+
+def _slurm_end_s() -> float:
+    """Return the Unix time at which Slurm will end this job; 0 if that is unknown."""
+    text = os.environ.get("SLURM_JOB_END_TIME", "")  # since Slurm 23.02
+    if not text and (job_id := os.environ.get("SLURM_JOB_ID")):
+        with contextlib.suppress(OSError, subprocess.TimeoutExpired):
+            text = subprocess.run(
+                ["squeue", "--noheader", f"--jobs={job_id}", "--format=%e"],
+                env={**os.environ, "SLURM_TIME_FORMAT": "%s"},
+                capture_output=True,
+                text=True,
+                timeout=QUERY_TIMEOUT_S,
+                check=False,
+            ).stdout.strip()
+    return float(text) if text.isdecimal() else 0.0

@@ -18,7 +18,7 @@ SUPERVISOR = """
 import os, signal, sys, time
 from parallelz.system import backoff
 backoff.PAUSE_MIN_S = 0.01
-from parallelz.engine.supervisor.job_leader import lead_job
+from parallelz.engine.supervisor.batch_job import lead_job
 leader = lead_job(passes_signals=sys.argv[1] == "passes")
 assert leader == os.getppid()
 signal.signal(signal.SIGUSR1, lambda *_: print("SIGUSR1", flush=True))
@@ -78,7 +78,7 @@ def test_the_job_ends_with_a_supervisor_that_ends_by_itself(job: Job) -> None:
 def test_a_job_that_is_to_end_before_there_is_a_supervisor_starts_none() -> None:
     code = """
 import os, signal
-from parallelz.engine.supervisor.job_leader import lead_job
+from parallelz.engine.supervisor.batch_job import lead_job
 fork = os.fork
 def refuse():
     os.fork = fork
@@ -97,7 +97,7 @@ def test_the_job_goes_on_if_the_system_refuses_a_supervisor_at_first() -> None:
 import errno, os
 from parallelz.system import backoff
 backoff.PAUSE_MIN_S = 0.01
-from parallelz.engine.supervisor.job_leader import lead_job
+from parallelz.engine.supervisor.batch_job import lead_job
 fork = os.fork
 def refuse():
     os.fork = fork
