@@ -105,7 +105,7 @@ class SimClient(SimProcess):
             and self.control.welcome is not None
             and len(self.ends) == len(self.plans)
             and all(self.replies.values())
-            and not (self.bulk.kept_count or self.control.kept_count)
+            and not (self.bulk.sender.kept_count or self.control.sender.kept_count)
         )
 
     # -- what it is told to do -------------------------------------------------------------

@@ -138,8 +138,8 @@ class SimEngine(SimProcess):
             self._queue
             or self._current
             or self._results
-            or self.bulk.kept_count
-            or self.control.kept_count
+            or self.bulk.sender.kept_count
+            or self.control.sender.kept_count
         )
 
     # -- the main thread: runs tasks, and reads `bulk` between them ------------------------

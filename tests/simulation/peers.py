@@ -313,7 +313,7 @@ class SimRecorder(SimProcess):
         for reply, buffers in self._handle_batch():
             self.bulk.put(reply, buffers)
         if not self._recorder.is_behind:
-            self.bulk.settle()
+            self.bulk.receiver.settle()
         is_over = any(isinstance(message, Goodbye) for message in messages)
         if is_over:
             self.bulk.put(Goodbye("all is written"))

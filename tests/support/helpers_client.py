@@ -34,9 +34,9 @@ from parallelz.protocol.slices import payload_of, with_frames
 from parallelz.serialize.exceptions import FailedItem, describe
 from parallelz.serialize.functions.definitions import FunctionTable
 from parallelz.serialize.payload import dump, load
-from parallelz.transport.peer import PeerPoller, Waker
+from parallelz.transport.peer import PeerPoller
 from parallelz.transport.security import ClusterSecrets, new_secrets
-from parallelz.transport.sockets import term_context
+from parallelz.transport.sockets import Waker, term_context
 
 TIMEOUT_S = 10.0
 

@@ -10,15 +10,17 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import ClassVar, TypeVar
 
+import msgspec
+
 from parallelz.controller.controller import Controller
 from parallelz.controller.history.recording import Recording
 from parallelz.controller.membership import Verdict, judge
 from parallelz.protocol.messages import Message, PeerInfo, Role
 from parallelz.protocol.roles import ToClient, ToEngine, ToSupervisor
 from parallelz.transport.addresses import NetworkOptions
-from parallelz.transport.peer import PeerLink, PeerPoller, endpoint_for, new_session_id
+from parallelz.transport.peer import PeerLink, PeerPoller
 from parallelz.transport.security import ClusterSecrets, new_secrets
-from parallelz.transport.sockets import term_context
+from parallelz.transport.sockets import new_session_id, term_context
 
 M = TypeVar("M", bound=Message)
 
@@ -63,16 +65,11 @@ class RawPeer:
         is_supervised: bool = False,
     ) -> None:
         info = secrets.infos["engine" if role == "supervisor" else role]
+        info = msgspec.structs.replace(info, token=token or info.token)
         self.session_id = new_session_id()
         self.links = {
             name: PeerLink(
-                endpoint_for(info),
-                name,
-                session_id=self.session_id,
-                role=role,
-                token=token or info.token,
-                incoming=INCOMING[role],
-                is_supervised=is_supervised,
+                info, name, role, INCOMING[role], self.session_id, is_supervised=is_supervised
             )
             for name in ("bulk", "control")
         }

@@ -13,14 +13,9 @@ from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.messages import Goodbye
 from parallelz.protocol.roles import ToEngine
 from parallelz.system.descriptors import allow_open_files
-from parallelz.transport.peer import (
-    PeerLink,
-    PeerPoller,
-    Waker,
-    endpoint_for,
-    new_session_id,
-)
+from parallelz.transport.peer import PeerLink, PeerPoller
 from parallelz.transport.security import read_connection_file
+from parallelz.transport.sockets import Waker, new_session_id
 
 TICK_S = 0.2
 
@@ -29,15 +24,7 @@ def engine_links(info: ConnectionInfo) -> list[PeerLink[ToEngine]]:
     """Return both links of a new engine."""
     session_id = new_session_id()
     return [
-        PeerLink(
-            endpoint_for(info),
-            name,
-            session_id=session_id,
-            role="engine",
-            token=info.token,
-            incoming=ToEngine,
-        )
-        for name in ("bulk", "control")
+        PeerLink(info, name, "engine", ToEngine, session_id) for name in ("bulk", "control")
     ]
 
 

@@ -11,7 +11,7 @@ from parallelz.errors import ConnectionFileError
 from parallelz.protocol.connection import ConnectionInfo, Heartbeat
 from parallelz.settings import connection_file, make_profile_dir
 from parallelz.transport.addresses import NetworkOptions
-from parallelz.transport.peer import endpoint_for
+from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.security import (
     ClusterSecrets,
     new_secrets,

@@ -22,8 +22,8 @@ import zmq
 from parallelz.protocol.buffers import view_of
 from parallelz.protocol.connection import Heartbeat
 from parallelz.transport import security, unix_server
+from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.host_router import HostRouter, open_router
-from parallelz.transport.peer import endpoint_for
 from parallelz.transport.security import ClusterSecrets, new_secrets
 from parallelz.transport.sockets import context, term_context
 from parallelz.transport.stream import Stream, header_of, new_buffer

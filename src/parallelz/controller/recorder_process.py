@@ -33,7 +33,7 @@ from parallelz.store.memory import MemoryStore
 from parallelz.store.recorder import Recorder
 from parallelz.store.sqlite.store import SqliteStore
 from parallelz.system.log_tee import LOG_FORMAT, copy_log
-from parallelz.transport.peer import PeerLink, PeerPoller, endpoint_for, new_session_id
+from parallelz.transport.peer import PeerLink, PeerPoller
 from parallelz.transport.shared_memory import Leases, directory_for
 from parallelz.transport.sockets import term_context
 
@@ -76,15 +76,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         options,
         is_wanted=lambda: os.getppid() == args.parent_pid,
     )
-    link: PeerLink[Message] = PeerLink(
-        endpoint_for(info),
-        "bulk",
-        session_id=new_session_id(),
-        role="recorder",
-        token=info.token,
-        incoming=ToRecorder,
-        settle=False,
-    )
+    link: PeerLink[Message] = PeerLink(info, "bulk", "recorder", ToRecorder, settle=False)
     if (directory := directory_for(info)) is not None:
         # Without a copy, because the items of slices go straight into the database.
         link.take_shared = partial(Leases(directory).hold, wait=True)
@@ -124,7 +116,7 @@ def record(link: PeerLink[Message], recorder: Recorder, parent_pid: int) -> bool
         is_ending |= any(isinstance(message, Goodbye) for message in messages)
         # Otherwise the database may recover before this process is killed.
         if not recorder.is_behind:
-            link.settle()
+            link.receiver.settle()
             if is_ending:
                 recorder.finish()
                 link.put(Goodbye("all is written"))

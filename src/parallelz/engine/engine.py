@@ -92,8 +92,9 @@ from parallelz.serialize.modules import uploaded_files
 from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.reducers.arrays import is_left_alone
 from parallelz.system.lending import lenders
-from parallelz.transport.peer import PeerLink, PeerPoller, WatchedFd, endpoint_for
-from parallelz.transport.pool import Sharing
+from parallelz.transport.endpoint import endpoint_for
+from parallelz.transport.peer import PeerLink, PeerPoller
+from parallelz.transport.pool import Pool
 from parallelz.transport.sockets import Waker, peer_info, term_context
 from parallelz.transport.value_files import ValueFiles
 
@@ -169,9 +170,9 @@ class Engine:
         self._started = started
         self._runner = Runner(self._main)
         self._freed = FreedMemory()
-        self._sharing = Sharing(info, session_id)
+        self._sharing = Pool.of(info, session_id)
         self._kept = None if files is None else KeptResults(files, self._report)
-        self._parent = None if parent_fd is None else WatchedFd(parent_fd)
+        self._parent = parent_fd
         if parent_fd is not None:
             serve_dumps(started)
         # Before a controller can hear of it; see `Supervises.starting`.
@@ -215,12 +216,11 @@ class Engine:
         end_s, span_s = self._options.job_times_s
         count_max = self._options.engine_count_max
         return PeerLink(
-            endpoint_for(self._info),
+            self._info,
             name,
-            session_id=self._session_id,
-            role="engine",
-            token=self._info.token,
-            incoming=ToEngine,
+            "engine",
+            ToEngine,
+            self._session_id,
             labels=self._options.labels,
             resources=self._options.offered_resources,
             is_supervised=self._parent is not None,
@@ -663,7 +663,7 @@ class Engine:
         self._control.flush()
         if not is_out or self._must_crash:
             give_up_s = time.monotonic() + TASK_GRACE_S
-            while self._control.kept_count and time.monotonic() < give_up_s:
+            while self._control.sender.kept_count and time.monotonic() < give_up_s:
                 poller.poll(give_up_s - time.monotonic())
                 self._control.receive()
             self._runner.monitor.kill_programs()

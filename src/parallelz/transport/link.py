@@ -11,7 +11,7 @@ import logging
 import math
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Generic, TypeVar
 
 import msgspec
@@ -53,13 +53,15 @@ class LinkEnd(ABC, Generic[M]):
     incoming
         The union of messages that the controller may send to this role.
     settle
-        Whether received envelopes are acknowledged at once. Otherwise the owner calls `settle`
-        when it has dealt with them.
+        Whether received envelopes are acknowledged at once. Otherwise the owner calls
+        `receiver.settle` when it has dealt with them.
     clock
         Returns seconds since any fixed origin.
 
     Attributes
     ----------
+    sender, receiver
+        Number the envelopes in each direction; `sender` keeps those that are unacknowledged.
     controller_id
         The last controller that answered our hello.
     introduction
@@ -94,8 +96,8 @@ class LinkEnd(ABC, Generic[M]):
         self._engine_id = EngineId(-1)
         self.take_shared: Callable[[SharedRef], Buffer] = _not_taken
         self.open_values: Callable[[Sequence[Buffer]], Sequence[Buffer]] | None = None
-        self._sender = Sender(shares_memory=True)  # envelopes to the controller
-        self._receiver = Receiver(settles=settle)
+        self.sender = Sender(shares_memory=True)  # envelopes to the controller
+        self.receiver = Receiver(settles=settle)
         self._decode: Callable[[Frame], Envelope[M]] = msgspec.msgpack.Decoder(
             Envelope[incoming]  # type: ignore[valid-type]
         ).decode
@@ -114,26 +116,12 @@ class LinkEnd(ABC, Generic[M]):
 
     def put(self, message: Message, buffers: Sequence[Buffer] = ()) -> None:
         """Add a message to the next envelope. Does no I/O."""
-        self._sender.put(message, buffers)
+        self.sender.put(message, buffers)
 
     def flush(self) -> None:
         """Send all added messages as one envelope, unless the controller has yet to answer."""
-        if self.welcome is not None and self._sender.waiting:
-            self._send(self._sender.take(self._receiver.take_ack()))
-
-    @property
-    def kept_bytes(self) -> int:
-        """Size of the envelopes that were sent and not acknowledged."""
-        return self._sender.kept_bytes
-
-    @property
-    def kept_count(self) -> int:
-        """Number of envelopes that were sent and not acknowledged."""
-        return self._sender.kept_count
-
-    def kept_messages(self) -> Iterator[msgspec.Raw]:
-        """Yield the messages of each of these envelopes, still encoded."""
-        return self._sender.kept_messages()
+        if self.welcome is not None and self.sender.waiting:
+            self._send(self.sender.take(self.receiver.take_ack()))
 
     @property
     def has_room(self) -> bool:
@@ -141,17 +129,17 @@ class LinkEnd(ABC, Generic[M]):
 
         Check this before you add tasks or results; hello and goodbye need no room.
         """
-        return self._sender.kept_bytes < self._bytes_max
+        return self.sender.kept_bytes < self._bytes_max
 
     @property
     def put_count(self) -> int:
         """Number of the envelope that contains the message added last."""
-        return self._sender.taken_count + bool(self._sender.waiting)
+        return self.sender.taken_count + bool(self.sender.waiting)
 
     @property
     def acknowledged_count(self) -> int:
         """Number of the last envelope that the controller has acknowledged."""
-        return self._sender.acknowledged_count
+        return self.sender.acknowledged_count
 
     def greet(self) -> None:
         """Say hello, and hold back other messages until the controller has answered."""
@@ -160,7 +148,7 @@ class LinkEnd(ABC, Generic[M]):
         self._greeted_s = self._clock()
         hello = msgspec.structs.replace(
             self._hello,
-            received=self._receiver.received,
+            received=self.receiver.received,
             controller_id=self.controller_id,
             engine_id=self._engine_id,
         )
@@ -182,12 +170,12 @@ class LinkEnd(ABC, Generic[M]):
             logger.warning("dropped a message from the controller: %s", error)
             return
         number = envelope.number
-        if number and (self._is_greeting or not self._receiver.accept(number)):
+        if number and (self._is_greeting or not self.receiver.accept(number)):
             # Before the answer to a hello, it may be from another controller, and comes again.
-            if not self._is_greeting and number > self._receiver.received:
+            if not self._is_greeting and number > self.receiver.received:
                 self.greet()  # an earlier one is missing
             return
-        self._sender.acknowledge(envelope.acknowledged)
+        self.sender.acknowledge(envelope.acknowledged)
         if shared:
             self._ack_by_s = -math.inf  # the owner of that memory waits to use it again
         if not buffers:
@@ -225,30 +213,26 @@ class LinkEnd(ABC, Generic[M]):
         self._engine_id = welcome.engine_id
         self._bytes_max = welcome.bytes_max
         if welcome.controller_id == self.controller_id:
-            self._receiver.repeat_ack()
-            again = self._sender.resend(welcome.received)
+            self.receiver.repeat_ack()
+            again = self.sender.resend(welcome.received)
         else:
             is_first = not self.controller_id
             self.controller_id = welcome.controller_id
-            self._receiver.restart()
+            self.receiver.restart()
             if not self.is_repeated:
-                self._sender.forget()
+                self.sender.forget()
             # Even for the first: the other link may have known an earlier controller.
             is_needed = self.is_repeated or not is_first
-            first = self.introduction(self._sender.kept_count) if is_needed else ()
-            again = self._sender.restart(first, welcome.received)
+            first = self.introduction(self.sender.kept_count) if is_needed else ()
+            again = self.sender.restart(first, welcome.received)
         for frames in again:
             self._send(frames)
 
     def _ack_if_many(self) -> None:
         """Acknowledge at once if many envelopes are unacknowledged."""
-        receiver = self._receiver
+        receiver = self.receiver
         if receiver.settled - receiver.acked >= UNSENT_ACKS_MAX:  # without a property's call
             self.send_ack()
-
-    def settle(self, number: int | None = None) -> None:
-        """Acknowledge received envelopes, up to a number or all of them."""
-        self._receiver.settle(number)
 
     # -- time and the connection -----------------------------------------------------------
 
@@ -258,7 +242,7 @@ class LinkEnd(ABC, Generic[M]):
             if now_s - self._greeted_s >= GREETING_PERIOD_S:
                 self.greet()
             return self._greeted_s + GREETING_PERIOD_S
-        if not self._receiver.unsent_ack_count:
+        if not self.receiver.unsent_ack_count:
             self._ack_by_s = 0.0
             return now_s + 3600.0
         if not self._ack_by_s:
@@ -271,8 +255,8 @@ class LinkEnd(ABC, Generic[M]):
     def send_ack(self) -> None:
         """Send the acknowledgement now, instead of with the next message or a little later."""
         self._ack_by_s = 0.0
-        if self.welcome is not None and self._receiver.unsent_ack_count:
-            self._send([pack(0, self._receiver.take_ack(), [])])
+        if self.welcome is not None and self.receiver.unsent_ack_count:
+            self._send([pack(0, self.receiver.take_ack(), [])])
 
     def line_connected(self) -> None:
         """Handle a new connection. For the first one, hello was queued before it existed."""

@@ -10,12 +10,13 @@ from __future__ import annotations
 import math
 import select
 import time
-from collections.abc import Collection, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar, cast
+from collections.abc import Collection, Sequence
+from typing import Any, TypeVar, cast
 
 import zmq
 
 from parallelz.ids import SessionId
+from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.envelope import Buffer, WireFrame
 from parallelz.protocol.messages import (
     PROTOCOL_VERSION,
@@ -25,32 +26,12 @@ from parallelz.protocol.messages import (
     PeerInfo,
     Role,
 )
-from parallelz.transport.endpoint import Endpoint, endpoint_for
+from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.link import LinkEnd
 from parallelz.transport.shared_memory import Leases
-from parallelz.transport.sockets import (
-    Waker,
-    host_id,
-    new_client_id,
-    new_session_id,
-    peer_info,
-    process_secret,
-)
+from parallelz.transport.sockets import Waker, new_session_id, peer_info, process_secret
 from parallelz.transport.unix_client import UnixClient
 from parallelz.transport.zmq_client import ZmqClient
-
-__all__ = [
-    "Endpoint",
-    "PeerLink",
-    "PeerPoller",
-    "Waker",
-    "WatchedFd",
-    "endpoint_for",
-    "host_id",
-    "new_client_id",
-    "new_session_id",
-    "peer_info",
-]
 
 M = TypeVar("M", bound=Message)
 
@@ -63,25 +44,20 @@ class PeerLink(LinkEnd[M]):
 
     Parameters
     ----------
-    endpoint
-        From `endpoint_for`.
+    info
+        The content of the connection file.
     link
         ``"bulk"`` for tasks and results, ``"control"`` for messages that must overtake them.
-    session_id, role, token
-        The id and role of this process. The token comes from the connection file.
+    role, session_id
+        The role and id of this process. Without an id, the link gets a new one.
     incoming
         The union of messages that the controller may send to this role.
     settle
-        Whether received envelopes are acknowledged at once. Otherwise the owner calls `settle`
-        when it has dealt with them.
-    labels, resources
-        The labels and resources of an engine.
-    is_supervised
-        Whether a supervisor monitors this engine and tells the controller how it ended.
+        Whether received envelopes are acknowledged at once; see `LinkEnd`.
     leases
         For reading shared memory; None: this process shares none.
-    depot
-        The id of an engine's depot; "": it has none.
+    peer, of_engine
+        How `Hello` describes this process, and its fields that only engines have.
 
     Attributes
     ----------
@@ -93,36 +69,30 @@ class PeerLink(LinkEnd[M]):
 
     def __init__(
         self,
-        endpoint: Endpoint,
+        info: ConnectionInfo,
         link: LinkName,
-        *,
-        session_id: SessionId,
         role: Role,
-        token: str,
         incoming: object,
+        session_id: SessionId | None = None,
+        *,
         settle: bool = True,
-        labels: Sequence[str] = (),
-        resources: Mapping[str, float] | None = None,
-        is_supervised: bool = False,
         leases: Leases | None = None,
-        depot: str = "",
         peer: PeerInfo | None = None,
+        **of_engine: Any,  # noqa: ANN401 - as in `Hello`
     ) -> None:
+        endpoint = endpoint_for(info)
         hello = Hello(
             PROTOCOL_VERSION,
-            session_id,
+            session_id or new_session_id(),
             role,
             link,
-            token,
+            info.token,
             received=0,
             controller_id="",
             peer=peer or peer_info(),
-            labels=list(labels),
-            resources=dict(resources or {}),
             shares_memory=leases is not None,
-            is_supervised=is_supervised,
             secret=process_secret(),
-            depot=depot,
+            **of_engine,
         )
         super().__init__(hello, incoming, settle=settle)
         if leases is not None:
@@ -167,30 +137,20 @@ class PeerLink(LinkEnd[M]):
         self.line.close(linger_s)
 
 
-class WatchedFd(NamedTuple):
-    """A file descriptor to poll, such as a pipe whose other end a process holds."""
-
-    fd: int
-
-    def fileno(self) -> int:
-        """Return the file descriptor to poll."""
-        return self.fd
-
-
 class PeerPoller:
     """Waits until any of several links, wakers and descriptors is ready."""
 
-    def __init__(self, *sources: PeerLink[Any] | Waker | WatchedFd) -> None:
+    def __init__(self, *sources: PeerLink[Any] | Waker | int) -> None:
         links = [source for source in sources if isinstance(source, PeerLink)]
         self._dealers = [link.line for link in links if isinstance(link.line, ZmqClient)]
         self._poller: Any = zmq.Poller() if self._dealers else select.poll()  # which is faster
         self._pollables: dict[PeerLink[Any], Sequence[object]] = dict.fromkeys(links, ())
-        self._sources: dict[object, PeerLink[Any] | Waker | WatchedFd] = {}
+        self._sources: dict[object, PeerLink[Any] | Waker | int] = {}
         for source in sources:
             if not isinstance(source, PeerLink):
-                self._add(source.fileno(), source)
+                self._add(source if isinstance(source, int) else source.fileno(), source)
 
-    def _add(self, pollable: object, source: PeerLink[Any] | Waker | WatchedFd) -> None:
+    def _add(self, pollable: object, source: PeerLink[Any] | Waker | int) -> None:
         self._poller.register(pollable, POLLIN)
         self._sources[pollable] = source
 

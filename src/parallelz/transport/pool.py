@@ -143,18 +143,25 @@ class Pool:
     Parameters
     ----------
     directory
-        The cluster's directory in shared memory.
+        The cluster's directory in shared memory. None: this process shares nothing, so the
+        pool never has room.
     session_id
         The session that owns the pool.
     bytes_max
         The most memory that it may use. None: until half of the file system is full.
+
+    Attributes
+    ----------
+    leases
+        What this process reads from the pools of others; None if it shares nothing.
     """
 
     def __init__(
-        self, directory: Path, session_id: SessionId, bytes_max: int | None = None
+        self, directory: Path | None, session_id: SessionId, bytes_max: int | None = None
     ) -> None:
-        self._path = directory / session_id
-        self._directory = directory
+        self.leases = None if directory is None else Leases(directory)
+        self._directory = directory or Path(os.devnull)
+        self._path = self._directory / session_id
         self._session_id = session_id
         self._bytes_max = bytes_max
         self._lock = threading.RLock()  # guards the attributes below
@@ -170,8 +177,14 @@ class Pool:
         self._packed_s = 0.0  # since when these are the same
         self._numbers = itertools.count()
         self._generations = itertools.count(1)
-        self._is_closed = False
+        self._is_closed = directory is None
         self._has_warned = False
+
+    @classmethod
+    def of(cls, info: ConnectionInfo, session_id: SessionId) -> Pool:
+        """Return the pool of a peer of this cluster, within the user's limit."""
+        bytes_max = settings.shared_memory_bytes_max()
+        return cls(None if bytes_max == 0 else directory_for(info), session_id, bytes_max)
 
     def place(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
         """Copy buffers into shared memory if they are large enough and there is room.
@@ -182,7 +195,7 @@ class Pool:
             The copies, so that the originals may change; or `buffers` themselves.
         """
         total = sum(map(size_of, buffers))
-        if total <= settings.PAYLOAD_BYTES_MAX:
+        if total <= settings.PAYLOAD_BYTES_MAX or self._is_closed:
             return buffers
         if any(isinstance(buffer, SharedBuffer) for buffer in buffers):
             return buffers
@@ -366,6 +379,8 @@ class Pool:
 
     def close(self) -> None:
         """Remove all segments that nobody reads; the controller removes the others later."""
+        if self.leases is not None:
+            self.leases.close()
         with self._lock:
             if self._is_closed:
                 return
@@ -391,55 +406,3 @@ class Pool:
         self._fds.clear()
         self._segments.clear()
         self._idle.clear()
-
-
-class Sharing:
-    """A peer's shared memory: its own pool, and its leases on the pools of other peers.
-
-    Parameters
-    ----------
-    info
-        The connection info of its cluster.
-    session_id
-        The session of this peer.
-
-    Attributes
-    ----------
-    leases
-        What it reads. None: it shares nothing, because there is no shared memory or the
-        controller is on another host.
-    """
-
-    def __init__(self, info: ConnectionInfo, session_id: SessionId) -> None:
-        bytes_max = settings.shared_memory_bytes_max()
-        directory = None if bytes_max == 0 else directory_for(info)
-        self.leases = None if directory is None else Leases(directory)
-        self._pool = None if directory is None else Pool(directory, session_id, bytes_max)
-
-    def place(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
-        """Copy buffers into shared memory if possible; see `Pool.place`."""
-        return buffers if self._pool is None else self._pool.place(buffers)
-
-    def pack(self, parts: Sequence[Frame]) -> SharedBuffer | None:
-        """Copy the items of a slice into shared memory if possible; see `Pool.pack`."""
-        return None if self._pool is None else self._pool.pack(parts)
-
-    def room_for(self, nbytes: int) -> Placed | None:
-        """See `Pool.room_for`."""
-        return None if self._pool is None else self._pool.room_for(nbytes)
-
-    def tick(self, now_s: float) -> float:
-        """Do what is due at `now_s`; return when to call this again."""
-        return now_s + 3600.0 if self._pool is None else self._pool.tick(now_s)
-
-    def close(self) -> None:
-        """Remove the segments that are no longer needed."""
-        if self._pool is not None:
-            self._pool.close()
-        if self.leases is not None:
-            self.leases.close()
-
-    def disown(self) -> None:
-        """Close the files in a forked child."""
-        if self._pool is not None:
-            self._pool.disown()

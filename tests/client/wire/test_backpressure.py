@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
+from types import SimpleNamespace
 
 from parallelz.client.wire.backpressure import NOTICE_S, Backpressure
 from parallelz.ids import Digest, EngineId, TaskId
@@ -15,7 +16,7 @@ F = Digest(b"f")
 
 class Link:
     has_room = False
-    kept_bytes = 5 * 2**30
+    sender = SimpleNamespace(kept_bytes=5 * 2**30)
     acknowledged_count = 7
 
 

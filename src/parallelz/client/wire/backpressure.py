@@ -93,8 +93,8 @@ class Backpressure:
 
     def _cause(self) -> str:
         return (
-            f"the controller already holds {self._link.kept_bytes / 2**20:,.0f} MiB of this"
-            " client's arguments, its limit (Limits.peer_bytes_max)"
+            f"the controller already holds {self._link.sender.kept_bytes / 2**20:,.0f} MiB of"
+            " this client's arguments, its limit (Limits.peer_bytes_max)"
         )
 
 

@@ -21,7 +21,7 @@ from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.pump import Pump
 from parallelz.system.forks import disowned_by_forks
 from parallelz.system.signal_delay import signal_delay
-from parallelz.transport.pool import Sharing
+from parallelz.transport.pool import Pool
 from parallelz.transport.tunnel import Tunnel
 
 SIGNALS = tuple(
@@ -31,7 +31,7 @@ DELIVERY_TIMEOUT_S = 20.0  # total; batch systems kill a program after 30 s
 
 
 def close_all(
-    pump: Pump, callbacks: CallbackThread, sharing: Sharing, tunnel: Tunnel | None
+    pump: Pump, callbacks: CallbackThread, sharing: Pool, tunnel: Tunnel | None
 ) -> None:
     """Deliver what was submitted, then release everything."""
     with contextlib.ExitStack() as rest:  # even if Ctrl-C ends the wait below

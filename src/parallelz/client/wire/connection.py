@@ -77,9 +77,10 @@ from parallelz.system.calls import fill_standard_streams
 from parallelz.system.forks import disowned_by_forks
 from parallelz.system.gc_pause import collection_paused
 from parallelz.system.lending import lenders
-from parallelz.transport.endpoint import Endpoint
-from parallelz.transport.peer import PeerLink, endpoint_for, new_client_id
-from parallelz.transport.pool import Sharing
+from parallelz.transport.endpoint import endpoint_for
+from parallelz.transport.peer import PeerLink
+from parallelz.transport.pool import Pool
+from parallelz.transport.sockets import new_client_id
 from parallelz.transport.tunnel import Tunnel
 
 WAITING_COUNT_MAX = 200_000  # unsent submissions; beyond this, submitting waits
@@ -174,15 +175,14 @@ class Connection:
         self.why_stuck = ""
         self.end = ""  # why the connection is closed; "": it is open
         self._next_request = 0  # changed in the context of `_registration`
-        self._sharing = Sharing(info, self.session_id)
+        self._sharing = Pool.of(info, self.session_id)
         self._copies = Copies()
         self.definitions = Definitions(self._sharing.place, self.session_id)
         self.initializers = self.definitions.initializers
         self.engine_names = NameConflicts(self.ledger)
         self._seen = Seen(self.ledger)
         self.generators = SentGenerators()
-        endpoint = endpoint_for(info)
-        self._start_pump(self._link(endpoint, "bulk"), self._link(endpoint, "control"))
+        self._start_pump(self._link("bulk"), self._link("control"))
         # Nothing here refers to this object, so a client that is dropped gets closed.
         self._finalizer = weakref.finalize(
             self, close_all, self.pump, self.callbacks, self._sharing, tunnel
@@ -191,21 +191,14 @@ class Connection:
         disowned_by_forks(self)
         exit_handler.wait_for(self.pump)
         try:
-            self._join(timeout_s, endpoint.urls)
+            self._join(timeout_s, endpoint_for(info).urls)
         except BaseException:
             self.close()
             raise
 
-    def _link(self, endpoint: Endpoint, name: LinkName) -> PeerLink[ToClient]:
-        return PeerLink(
-            endpoint,
-            name,
-            session_id=self.session_id,
-            role="client",
-            token=self.info.token,
-            incoming=ToClient,
-            leases=self._sharing.leases,
-        )
+    def _link(self, name: LinkName) -> PeerLink[ToClient]:
+        leases = self._sharing.leases
+        return PeerLink(self.info, name, "client", ToClient, self.session_id, leases=leases)
 
     def _start_pump(self, bulk: PeerLink[ToClient], control: PeerLink[ToClient]) -> None:
         """Connect the parts that send and receive messages, which all refer to each other."""
@@ -230,7 +223,7 @@ class Connection:
         self.pump.is_handed_over = self.receipts.covers_all
         inbox.pump, inbox.receipts = self.pump, self.receipts
         inbox.engine_names = self.engine_names
-        inbox.kept_messages = bulk.kept_messages
+        inbox.kept_messages = bulk.sender.kept_messages
         self.debuggers = inbox.debuggers = Debuggers(self.pump.put_control, registration)
         self.pump.start()
 

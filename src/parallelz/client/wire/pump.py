@@ -45,7 +45,8 @@ from parallelz.protocol.slices import inline_bytes
 from parallelz.system.lending import Lender
 from parallelz.system.signal_delay import signal_delay
 from parallelz.system.warn_user import warn_user
-from parallelz.transport.peer import PeerLink, PeerPoller, Waker
+from parallelz.transport.peer import PeerLink, PeerPoller
+from parallelz.transport.sockets import Waker
 
 logger = logging.getLogger(__name__)
 

@@ -34,8 +34,8 @@ from parallelz.protocol.transfers import (
     piece_bytes,
 )
 from parallelz.transport.depot_sockets import Listener, Port
-from parallelz.transport.peer import PeerLink, PeerPoller, WatchedFd, endpoint_for
-from parallelz.transport.sockets import Waker, new_session_id
+from parallelz.transport.peer import PeerLink, PeerPoller
+from parallelz.transport.sockets import Waker
 from parallelz.transport.value_files import ValueFiles
 
 logger = logging.getLogger(__name__)
@@ -72,16 +72,9 @@ class Depot:
         self, info: ConnectionInfo, files: ValueFiles, alive_fd: int, port: Port | None
     ) -> None:
         self._files = files
-        self._parent: WatchedFd | None = WatchedFd(alive_fd)
+        self._parent: int | None = alive_fd
         self._waker = Waker()
-        self._link: PeerLink[ToDepot] = PeerLink(
-            endpoint_for(info),
-            "control",
-            session_id=new_session_id(),
-            role="depot",
-            token=info.token,
-            incoming=ToDepot,
-        )
+        self._link: PeerLink[ToDepot] = PeerLink(info, "control", "depot", ToDepot)
         self._link.is_repeated = False  # a new controller gives new orders
         self._info, self._port = info, port
         self._listener: Listener | None = None
@@ -143,7 +136,7 @@ class Depot:
             timeout_s = self._listener.router.limit_strangers(timeout_s)
             fds += self._listener.router.fds()
             has_news = has_news or self._listener.router.has_news()
-        watched = [*map(WatchedFd, fds), *filter(None, [self._parent])]
+        watched = fds if self._parent is None else [*fds, self._parent]
         if self._poller is None or self._poller[0] != watched:
             self._poller = [*watched], PeerPoller(self._link, self._waker, *watched)
         ready = self._poller[1].poll(0.0 if has_news else max(timeout_s, 0.0))

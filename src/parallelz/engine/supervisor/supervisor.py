@@ -70,9 +70,9 @@ from parallelz.protocol.roles import ToSupervisor
 from parallelz.system import processes
 from parallelz.system.backoff import Backoff
 from parallelz.system.processes import ProcessTree
-from parallelz.transport.peer import PeerLink, PeerPoller, WatchedFd, endpoint_for
+from parallelz.transport.peer import PeerLink, PeerPoller
 from parallelz.transport.shared_memory import Leases, directory_for
-from parallelz.transport.sockets import Waker, new_session_id, term_context
+from parallelz.transport.sockets import Waker, term_context
 
 logger = logging.getLogger(__name__)
 
@@ -184,12 +184,7 @@ class Supervisor:
             depot.fork(self._alive_fd, self._kept_fd)
         self._waker = Waker()
         link: PeerLink[ToSupervisor] = PeerLink(
-            endpoint_for(self._plan.info),
-            "control",
-            session_id=new_session_id(),
-            role="supervisor",
-            token=self._plan.info.token,
-            incoming=ToSupervisor,
+            self._plan.info, "control", "supervisor", ToSupervisor
         )
         try:
             self._watch(link, self._waker)
@@ -213,7 +208,7 @@ class Supervisor:
 
     def _watch(self, link: PeerLink[ToSupervisor], waker: Waker) -> None:
         """Obey orders and report deaths, until no engine is left or the supervisor must end."""
-        heard = None if self._orders_fd is None else WatchedFd(self._orders_fd)
+        heard = self._orders_fd
         poller = PeerPoller(link, waker, *(() if heard is None else (heard,)))
         while True:
             now_s = time.monotonic()
@@ -235,7 +230,7 @@ class Supervisor:
             if waker in ready:
                 waker.drain()
             if heard is not None and heard in ready:
-                self._take_orders(heard.fd)
+                self._take_orders(heard)
             for message, _ in link.receive():
                 self._handle_order(message, link)
             if self._parent_pid is not None and os.getppid() != self._parent_pid:

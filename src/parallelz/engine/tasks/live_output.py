@@ -49,7 +49,7 @@ class LiveSender:
             self.due_s = min(self.due_s, now_s + LIVE_PERIOD_S)
         if now_s < self.due_s:
             return
-        if self._control.kept_count > LIVE_KEPT_MAX:
+        if self._control.sender.kept_count > LIVE_KEPT_MAX:
             self.due_s = now_s + LIVE_PERIOD_S
             return
         self.due_s = math.inf
