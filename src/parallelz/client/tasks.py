@@ -162,14 +162,11 @@ def _wait_for_others(
         except KeyError:
             if begin_s > known_by_s:
                 raise
-        if not task_ids:
+        if not task_ids or (left_s := time_left(until_s)) == 0:
             break
-        if until_s is not None and time.monotonic() >= until_s:
-            return False
         pause_s = max(POLL_PERIOD_S, PAUSE_FACTOR * (time.monotonic() - begin_s))
-        left_s = time_left(until_s)
         connection.wait(lambda: False, pause_s if left_s is None else min(pause_s, left_s))
-    return True
+    return not task_ids
 
 
 def wait_with_bar(

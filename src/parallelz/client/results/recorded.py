@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 
 import msgspec
 
@@ -233,18 +233,16 @@ class AsyncHubResult(AsyncResult):
                 self._connection.ledger.borrow(task)
         return super()._input_form()
 
-    async def _streamed(self) -> AsyncIterator[ResultValue]:
-        import asyncio  # slow to import; a coroutine has it already
-
-        # A thread polls the database, because nothing notifies this client.
-        values = iter(self)
-        while (value := await asyncio.to_thread(next, values, _END)) is not _END:
-            yield value
-
     def __aiter__(self) -> AsyncIterator[ResultValue]:
         """Yield the same as iterating does, without blocking the event loop."""
-        iter(self)  # raises if it cannot be iterated
-        return self._streamed()
+        import asyncio  # slow to import; a coroutine has it already
+
+        async def stream(values: Iterator[ResultValue]) -> AsyncIterator[ResultValue]:
+            # A thread polls the database, because nothing notifies this client.
+            while (value := await asyncio.to_thread(next, values, _END)) is not _END:
+                yield value
+
+        return stream(iter(self))
 
 
 class AsyncHubMapResult(AsyncHubResult, AsyncMapResult):

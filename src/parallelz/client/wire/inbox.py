@@ -66,7 +66,6 @@ class Inbox:
         # Yields what was sent on `bulk`, and will be sent again to a new controller.
         self.kept_messages: Callable[[], Iterator[msgspec.Raw]]
         self._loss = ""
-        self._has_warned_of_directory = False
         self._warnings: set[str] = set()
         self._ledger = ledger
         self.held = HeldResults(ledger)
@@ -154,9 +153,9 @@ class Inbox:
         message = ProvideValue(task_id, data=data, frame_count=len(buffers))
         self.pump.put_urgent((message, buffers))
 
-    def _warn_once(self, text: str) -> None:
-        if text not in self._warnings:
-            self._warnings.add(text)
+    def _warn_once(self, text: str, topic: str = "") -> None:
+        if (topic or text) not in self._warnings:
+            self._warnings.add(topic or text)
             self.pump.notices.append(text)
 
     def _is_new(self, ended: TaskEnded) -> bool:
@@ -166,12 +165,12 @@ class Inbox:
     def _warn_of_directory(self, ended: TaskEnded, directory: str) -> None:
         """Warn once that a balanced task has left its engine in another directory."""
         found = self._ledger.find(ended.task_id)
-        if found and found[0].engine_ids is None and not self._has_warned_of_directory:
-            self._has_warned_of_directory = True
-            self.pump.notices.append(
+        if found and found[0].engine_ids is None:
+            self._warn_once(
                 f"{found[0].name} has changed the working directory of engine {ended.engine_id}"
                 f" to {directory}, so later tasks start there. Instead, use"
-                " `with contextlib.chdir(path):` or `subprocess.run(command, cwd=path)`"
+                " `with contextlib.chdir(path):` or `subprocess.run(command, cwd=path)`",
+                topic="directory",
             )
 
     def _take_welcome(self, welcome: Welcome, *, is_control: bool) -> None:
