@@ -38,7 +38,6 @@ from parallelz.engine.isolation.memory import FreedMemory
 from parallelz.engine.isolation.randomness import draw_other_numbers
 from parallelz.engine.isolation.signal_handlers import SignalHandlers, stop_alarm, without_alarm
 from parallelz.engine.options import EngineOptions
-from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.startup import run_startup
@@ -158,7 +157,6 @@ class Engine:
         self._options = options
         self._session_id = session_id
         self._main = Main()
-        current_shell.serve(self._main)
         watch_imports()
         importable.started_s = time.time()
         self.runtime_dir = endpoint_for(info).runtime_dir

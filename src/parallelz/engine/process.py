@@ -16,7 +16,7 @@ from typing import TextIO
 
 from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.options import EngineOptions, check_engine_count, restart_with_hash_seed
-from parallelz.engine.runtime.hints import note_replacement
+from parallelz.engine.runtime import hints
 from parallelz.engine.supervisor.batch_job import drain_delay_s, lead_job
 from parallelz.engine.supervisor.children import Plan, run_engine
 from parallelz.engine.supervisor.supervisor import Supervisor
@@ -175,8 +175,7 @@ def _run(
     check_engine_count(args.n)
     if not args.session_id:  # otherwise its supervisor has done so, which knows the file
         note_cluster(info, args.file)
-    if args.replacement:
-        note_replacement()
+    hints.is_replacement = args.replacement
     if args.session_id:
         started = CrashLog(args.started_fd)
         session_id = SessionId(args.session_id)

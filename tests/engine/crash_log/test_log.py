@@ -11,8 +11,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from parallelz.engine.crash_log.chunks import CHUNK_BYTES, CHUNKS_COUNT
 from parallelz.engine.crash_log.log import (
+    CHUNK_BYTES,
+    CHUNKS_COUNT,
     KEPT_COUNT,
     RESULT_BYTES_MAX,
     SLOTS_COUNT,

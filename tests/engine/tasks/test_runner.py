@@ -10,7 +10,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.tasks.runner import Runner
 from parallelz.engine.tasks.workqueue import QueuedTask
@@ -37,7 +36,6 @@ class Stage:
 
     def __init__(self) -> None:
         self.main = Main()
-        current_shell.serve(self.main)
         self.table = FunctionTable(self.main.names)
         self.runner = Runner(self.main)
         self.cache = DefinitionCache()

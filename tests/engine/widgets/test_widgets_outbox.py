@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from parallelz.engine.widgets.outbox import CUSTOM_BYTES_MAX, CommOutbox
+from parallelz.engine.widgets.relay import CUSTOM_BYTES_MAX, CommOutbox
 
 
 def content(data: dict[str, Any]) -> dict[str, Any]:

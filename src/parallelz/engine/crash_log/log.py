@@ -21,7 +21,6 @@ from typing import Any
 
 import msgspec
 
-from parallelz.engine.crash_log.chunks import CHUNK_BYTES, CHUNKS_COUNT, ChunkAllocator
 from parallelz.errors import SerializationError
 from parallelz.ids import SessionId, TaskId, task_id_of
 from parallelz.protocol.buffers import Frame, SharedBuffer, SharedRef, copies_of, view_of
@@ -41,6 +40,8 @@ from parallelz.protocol.slices import (
 from parallelz.system.calls import new_memory_file, write_parts
 from parallelz.transport.pool import Placed
 
+CHUNK_BYTES = 1024 * 1024  # the memory for results is divided into chunks
+CHUNKS_COUNT = 256
 SLOTS_COUNT = 131_072
 """How many of the latest starts are remembered."""
 OPEN_COUNT_MAX = SLOTS_COUNT - 16_384
@@ -169,7 +170,9 @@ class CrashLog:
         self._begin_to_write()
 
     def _begin_to_write(self) -> None:
-        self._room = ChunkAllocator()
+        self._chunks = range(1)  # that are being filled
+        self._latest = [0] * CHUNKS_COUNT  # the number of the last result in each chunk
+        self._used_count = 1  # of chunks
         self._position = _RESULTS_START
         self._end = self._mapped_end = _RESULTS_START + CHUNK_BYTES
         self._is_in_series = False  # then the position is that of `_memory`
@@ -321,9 +324,25 @@ class CrashLog:
                 self._places[slot_of(number)] = place
 
     def _advance(self, size: int) -> None:
-        for number in self._room.advance(size, self.count, self._first_open() - 1):
-            self._places[slot_of(number)] = 0
-        chunks = self._room.chunks
+        """Begin to fill other chunks, with room for `size` bytes.
+
+        A chunk is free when the controller has all results in it. The lowest free ones are
+        taken, so that small results touch little memory. If there are none, the oldest results
+        are overwritten, because these have most likely left the engine already.
+        """
+        latest, settled = self._latest, self._first_open() - 1
+        for chunk in self._chunks:
+            latest[chunk] = self.count
+        count = -(-size // CHUNK_BYTES)
+        starts = range(CHUNKS_COUNT - count + 1)
+        free = (at for at in starts if max(latest[at : at + count]) <= settled)
+        if (start := next(free, None)) is None:
+            start = min(starts, key=lambda at: max(latest[at : at + count]))
+        chunks = range(start, start + count)
+        for chunk in chunks:
+            if latest[chunk] > settled:
+                self._places[slot_of(latest[chunk])] = 0
+        self._chunks, self._used_count = chunks, max(self._used_count, chunks.stop)
         self._position = _RESULTS_START + chunks.start * CHUNK_BYTES
         self._end = _RESULTS_START + chunks.stop * CHUNK_BYTES
         self._mapped_end = self._end if chunks.stop <= MAPPED_COUNT else 0
@@ -331,7 +350,7 @@ class CrashLog:
     def settle(self, count: int) -> None:
         """Record that the controller has the results of the first `count` tasks."""
         self.counters[_SETTLED] = count
-        if count == self.count and self._room.used_count > KEPT_COUNT:
+        if count == self.count and self._used_count > KEPT_COUNT:
             self._begin_to_write()
             size = os.fstat(self.fd).st_size
             os.ftruncate(self.fd, _RESULTS_START + KEPT_COUNT * CHUNK_BYTES)  # frees the rest

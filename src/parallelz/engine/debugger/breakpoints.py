@@ -17,7 +17,7 @@ from typing import Any
 from parallelz.engine.debugger.post_mortem import KeptErrors
 from parallelz.engine.debugger.remote_io import RemoteIO, Say
 from parallelz.engine.options import EngineOptions
-from parallelz.engine.runtime.current_shell import main_module
+from parallelz.engine.runtime.namespace import main_module
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.user_frames import users_part
 from parallelz.ids import SessionId, TaskId, number_of, session_of

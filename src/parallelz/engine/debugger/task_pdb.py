@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
+import traceback
 from collections.abc import Callable
 from types import FrameType, TracebackType
 from typing import Any
@@ -12,7 +13,7 @@ from IPython.core.completer import IPCompleter
 from IPython.core.debugger import Pdb
 
 from parallelz.engine.debugger.remote_io import RemoteIO
-from parallelz.engine.runtime import current_shell
+from parallelz.engine.runtime.namespace import current_shell
 from parallelz.engine.runtime.user_frames import is_below_task, is_ours
 
 Stack = list[tuple[FrameType, int]]
@@ -40,7 +41,7 @@ class TaskDebugger(Pdb):
         **options: Any,  # noqa: ANN401 - those of IPython
     ) -> None:
         assert stdout is not None
-        current_shell.shell()  # otherwise IPython creates one for a terminal
+        current_shell()  # otherwise IPython creates one for a terminal
         # SIGINT has a handler of the engine.
         super().__init__(completekey, stdin, stdout, nosigint=True, **options)
         self.use_rawinput = False
@@ -140,10 +141,9 @@ class TaskDebugger(Pdb):
 
 def _place_of(frame: FrameType | None, error: BaseException | None) -> str:
     """Return where a task has stopped, in readable form."""
-    trace = None if error is None else error.__traceback__
     line, reason = 0 if frame is None else frame.f_lineno, ""
-    while trace is not None:
-        frame, line, trace = trace.tb_frame, trace.tb_lineno, trace.tb_next
+    if error is not None and error.__traceback__ is not None:
+        *_, (frame, line) = traceback.walk_tb(error.__traceback__)
         reason = f"{type(error).__name__} in "
     if frame is None:
         return ""

@@ -236,8 +236,7 @@ def _spare_bit_generator() -> Library:
 
 @functools.lru_cache(maxsize=1)
 def _unseeded(_pid: int) -> Generator:
-    made: Generator = _numpy().random.default_rng()
-    return made
+    return _numpy().random.default_rng()
 
 
 @functools.cache

@@ -11,9 +11,9 @@ from typing import Any
 from IPython.core.completer import provisionalcompleter, rectify_completions
 from IPython.utils.tokenutil import token_at_cursor
 
-from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.cell_output import CellOutput
 from parallelz.engine.runtime.hints import add_hint
+from parallelz.engine.runtime.namespace import current_shell
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.user_frames import files_to_skip
 from parallelz.serialize.exceptions import describe
@@ -41,7 +41,7 @@ def run_cell(
     ask
         Replaces `input` and `getpass`. None: the frontend cannot ask its user.
     """
-    shell = current_shell.shell()
+    shell = current_shell()
     reply: Reply = {"status": "ok", "execution_count": shell.execution_count, "payload": []}
     with output.diverted(shown), _asking(ask):
         try:
@@ -80,7 +80,7 @@ def _asking(ask: Callable[..., str] | None) -> Iterator[None]:
 def complete(code: str, cursor_pos: int) -> Reply:
     """Return how the name at the cursor may continue."""
     with provisionalcompleter():
-        found = list(current_shell.shell().Completer.completions(code, cursor_pos))
+        found = list(current_shell().Completer.completions(code, cursor_pos))
         found = list(rectify_completions(code, found))
     return {
         "status": "ok",
@@ -95,7 +95,7 @@ def inspect(code: str, cursor_pos: int, detail: int, omitted: Collection[str]) -
     """Return the documentation of the name at the cursor."""
     name = token_at_cursor(code, cursor_pos)
     try:
-        data = current_shell.shell().object_inspect_mime(
+        data = current_shell().object_inspect_mime(
             name, detail_level=detail, omit_sections=omitted
         )
     except KeyError:

@@ -26,8 +26,8 @@ from jupyter_client.session import Session
 from parallelz.engine.engine import Engine
 from parallelz.engine.kernel import cells
 from parallelz.engine.kernel.cells import Reply
-from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.cell_output import CellOutput
+from parallelz.engine.runtime.namespace import current_shell
 from parallelz.engine.tasks.runner import MainThreadCall
 from parallelz.transport.kernel_sockets import KernelSockets
 from parallelz.transport.security import write_private
@@ -196,7 +196,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
 
     async def do_is_complete(self, code: str) -> dict[str, Any]:
         """Return whether a console should run the code or ask for another line."""
-        manager = current_shell.shell().input_transformer_manager
+        manager = current_shell().input_transformer_manager
         status, indent = manager.check_complete(code)
         return {"status": status, "indent": " " * (indent or 0)}
 

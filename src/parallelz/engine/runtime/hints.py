@@ -12,13 +12,8 @@ from parallelz.engine.runtime.output import output
 from parallelz.errors import RemoteError
 from parallelz.serialize.namespace.injected import current_injected_globals
 
-_replaces_another = False
-
-
-def note_replacement() -> None:
-    """Record that this engine was started to replace another."""
-    global _replaces_another
-    _replaces_another = True
+is_replacement = False
+"""Whether this engine was started to replace another."""
 
 
 def add_hint(error: BaseException) -> None:
@@ -43,7 +38,7 @@ def add_hint(error: BaseException) -> None:
     elif isinstance(error, subprocess.CalledProcessError | subprocess.TimeoutExpired):
         if lines := quote([_text(error.stdout), _text(error.stderr)]) or output.last_lines():
             error.add_note(lines)
-    elif _replaces_another and isinstance(error, NameError):
+    elif is_replacement and isinstance(error, NameError):
         _add_variable_hint(error)
 
 

@@ -124,7 +124,7 @@ class Main:
     after_task
         Functions to call when a task has returned or raised, while its output is captured.
     shell
-        The `EngineShell` that works here; None until `current_shell.shell` has created it.
+        The `EngineShell` that works here; None until `current_shell` has created it.
     """
 
     def __init__(self) -> None:
@@ -143,6 +143,7 @@ class Main:
         close_files_in(self.after_task)
         self._initial = dict(self.names)
         sys.modules["__main__"] = self.module
+        _current[:] = [self]
 
     def run(self, code: str, filename: str) -> None:
         """Run the text of a file here, and keep its lines for tracebacks."""
@@ -161,3 +162,24 @@ class Main:
         forget_steps()
         self.names.clear()
         self.names.update(self._initial)
+
+
+_current: list[Main] = []
+
+
+def main_module() -> Main:
+    """Return the module that tasks and cells work in."""
+    return _current[0]
+
+
+def current_shell() -> Any:  # noqa: ANN401 - an EngineShell, whose module is imported late
+    """Return the IPython shell; the first call creates it, because importing it is slow."""
+    import IPython  # noqa: F401 - first, because `import_hooks` calls this function after it
+
+    from parallelz.engine.runtime.shell import make_shell
+
+    if (main := main_module()).shell is None:
+        main.shell = make_shell(main.module, main.names)
+        main.before_clear.append(main.shell.forget)
+        main.after_task.append(main.shell.end_task)
+    return main.shell

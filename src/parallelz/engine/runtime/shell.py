@@ -7,6 +7,7 @@ import sys
 import traceback
 import warnings
 from tempfile import TemporaryDirectory
+from types import ModuleType
 from typing import Any, NoReturn
 
 from IPython.core.compilerop import CachingCompiler
@@ -17,7 +18,6 @@ from IPython.core.interactiveshell import InteractiveShell
 from IPython.core.profiledir import ProfileDir
 from traitlets.config import Config
 
-from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.runtime.output import close_returned, output
 
 CELLS_COUNT_MAX = 1000  # for tracebacks and `In`
@@ -193,20 +193,16 @@ class EngineShell(InteractiveShell):
         """Print nothing."""
 
 
-def make_shell(main: Main) -> EngineShell:
+def make_shell(module: ModuleType, names: dict[str, object]) -> EngineShell:
     """Create a shell that works in the engine's namespace and writes no files."""
     config = Config()
     config.HistoryManager.enabled = False
     config.InteractiveShell.colors = "nocolor"
     config.IPCompleter.use_jedi = False  # slow to import, and `complete` ignores it
-    shell: EngineShell = EngineShell.instance(
-        config=config, user_module=main.module, user_ns=main.names
-    )
+    shell: EngineShell = EngineShell.instance(config=config, user_module=module, user_ns=names)
     if shell.history_manager is not None:
         shell.history_manager.outputs = NullDict()
         shell.history_manager.exceptions = NullDict()
-    main.before_clear.append(shell.forget)
-    main.after_task.append(shell.end_task)
     # IPython's advice about SystemExit is meant for people at a prompt.
     warnings.filterwarnings("ignore", "To exit: use 'exit', 'quit', or Ctrl-D", UserWarning)
     return shell

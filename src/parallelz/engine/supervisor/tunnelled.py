@@ -39,20 +39,10 @@ def run_through(server: SSHServer, info: ConnectionInfo, arguments: Sequence[str
         file.write_bytes(tunnel.info.encode())
         command = [sys.executable, "-m", "parallelz.engine.process", "--file", str(file)]
         command += [*arguments, "--parent-pid", str(os.getpid())]
-        return _run(command)
-    finally:
-        tunnel.close()
-
-
-def _run(command: Sequence[str]) -> int:
-    engines = subprocess.Popen(command)  # after an earlier signal, they end with their parent
-    before = {
-        number: signal.signal(number, lambda number, _: engines.send_signal(number))
-        for number in STOP_SIGNALS
-    }
-    try:
+        engines = subprocess.Popen(command)  # if a signal comes now, they end with this process
+        for number in STOP_SIGNALS:
+            signal.signal(number, lambda number, _: engines.send_signal(number))
         code = engines.wait()
     finally:
-        for number, handler in before.items():
-            signal.signal(number, handler)
+        tunnel.close()
     return code if code >= 0 else 128 - code

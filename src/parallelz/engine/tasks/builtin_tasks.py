@@ -7,8 +7,7 @@ from typing import Any
 
 from parallelz.engine.debugger.breakpoints import debugging
 from parallelz.engine.isolation.inheriting import finish_worker
-from parallelz.engine.runtime.current_shell import main_module, shell
-from parallelz.engine.runtime.namespace import Namespace
+from parallelz.engine.runtime.namespace import Namespace, current_shell, main_module
 from parallelz.protocol.states import RETIRED
 from parallelz.serialize.execute_reply import ExecuteReply
 from parallelz.serialize.namespace.injected import current_injected_globals
@@ -89,8 +88,8 @@ def execute(
         if filename:
             main_module().run(code, filename)
         else:
-            number = shell().execution_count - silent  # a silent cell gets no number of its own
-            shell().run(code, silent=silent)
+            number = current_shell().execution_count - silent  # a silent cell gets no new one
+            current_shell().run(code, silent=silent)
     finally:
         current_injected_globals().forget_replaced()
     return ExecuteReply(execution_count=number)
@@ -108,7 +107,7 @@ def names(namespace: Namespace) -> list[str]:
 
 def complete(namespace: Namespace, line: str, column: int) -> tuple[str, list[str]]:
     """Return what completions replace before a column of a line, and the completions."""
-    fragment, texts = shell().complete(None, line, column)
+    fragment, texts = current_shell().complete(None, line, column)
     return str(fragment), list(map(str, texts))
 
 

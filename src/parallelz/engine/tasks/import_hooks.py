@@ -12,7 +12,7 @@ from typing import Any
 
 from parallelz.engine.isolation import inheriting
 from parallelz.engine.isolation.randomness import prevent_seeding_on_import
-from parallelz.engine.runtime import current_shell
+from parallelz.engine.runtime.namespace import current_shell
 from parallelz.engine.runtime.output import track_figures
 from parallelz.system.after_import import call_after_import
 
@@ -31,7 +31,7 @@ def watch_imports() -> None:
             if "multiprocessing.shared_memory" in sys.modules:
                 untrack_attached_blocks()
         return
-    call_after_import("IPython", current_shell.shell)
+    call_after_import("IPython", current_shell)
     call_after_import("matplotlib", _draw_inline)
     call_after_import("matplotlib.figure", track_figures)
     call_after_import("comm", _connect_widgets)

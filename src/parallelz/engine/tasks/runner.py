@@ -416,17 +416,14 @@ def _failure(
 
 def load_call(task: QueuedTask, function: DefinedFunction) -> Call:
     """Unpickle the arguments of a task."""
-    call: Any  # any object that the client has pickled
     try:
         if not (task.buffers or task.inputs or function.has_parts):
-            call = payload.load(task.data)
-        else:
-            with inputs.providing(task.inputs):
-                call = function.load_call(task.data, task.buffers)
+            return cast("Call", payload.load(task.data))
+        with inputs.providing(task.inputs):
+            return cast("Call", function.load_call(task.data, task.buffers))
     except Exception as error:
         error.add_note("The engine raised this while it unpickled the arguments of the task.")
         raise
-    return cast("Call", call)
 
 
 def _is_unmet(error: BaseException) -> bool:

@@ -46,7 +46,8 @@ def call_with_threads(count: int, function: Callable[..., object], *args: object
     finally:
         for name, text in variables.items():
             _set_variable(name, text)
-        usual_count = _count_in(THREAD_VARIABLES[0])
+        usual = os.environ.get(THREAD_VARIABLES[0], "").partition(",")[0]
+        usual_count = max(int(usual), 1) if usual.isdecimal() else 1
         _resize(usual_count, before, torch_count or usual_count)
 
 
@@ -59,11 +60,6 @@ def _set_variable(name: str, text: str | None) -> None:
         os.putenv(name, text)
     else:
         os.environ[name] = text
-
-
-def _count_in(variable: str) -> int:
-    text = os.environ.get(variable, "").partition(",")[0]
-    return max(int(text), 1) if text.isdecimal() else 1
 
 
 def _resize(count: int, by_library: dict[str, int], torch_count: int) -> None:

@@ -16,8 +16,8 @@ import comm
 import msgspec
 from comm.base_comm import BaseComm
 
-from parallelz.engine.runtime import current_shell
 from parallelz.engine.runtime.cell_output import CellOutput
+from parallelz.engine.runtime.namespace import current_shell
 from parallelz.engine.runtime.output import output
 from parallelz.engine.widgets.relay import relay
 from parallelz.ids import SessionId, session_of
@@ -128,7 +128,7 @@ class EngineComm(BaseComm):
             self._block.enter_context(output.suspended())
             self._block.enter_context(output.diverted(self._captured.shown))
         else:
-            current_shell.shell().print_errors(None)  # those that the block has raised
+            current_shell().print_errors(None)  # those that the block has raised
             self._block.close()
             relay.sidecar_id = self._sidecar_before
 
@@ -168,7 +168,7 @@ def _handle_one(target: EngineComm, message: CommMessage) -> None:
         with output.diverted(shown):
             try:
                 target.handle_msg(request)
-                current_shell.shell().end_task()
+                current_shell().end_task()
             except BaseException:  # noqa: BLE001 - the user's handler may raise SystemExit
                 traceback.print_exc()
     finally:
