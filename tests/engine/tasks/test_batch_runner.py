@@ -85,6 +85,19 @@ def test_a_further_turn_is_prepared_again_only_if_something_came_between(stage, 
     assert stage.plain() == [0, 1, 2] * 4
 
 
+def test_a_seeded_map_sees_no_shuffled_list_after_a_map_with_the_same_function(stage):
+    names = {"__name__": "__main__", "random": random, "DECK": [*range(9)]}
+    exec("def draw(x):\n if x: random.shuffle(DECK)\n return DECK[0]", names)
+    call = payload.dump((payload.PLAIN | payload.SEEDED, (1, 0, 7), {})).data
+    first = stage.begin(names["draw"], 1)
+    assert stage.batch_runner.run(first) is None
+    stage.queue.extend([batch_of(ME, 1, 1, first.function, [call] * 4)])
+    while batch := stage.queue.first():
+        if last := stage.batch_runner.run(batch):
+            stage.started.finish(last.number, *last.outcome)
+    assert len(set(stage.plain()[1:])) == 1  # all have the same stream
+
+
 @pytest.fixture
 def stage() -> Iterator[Stage]:
     before = sys.modules["__main__"]

@@ -334,7 +334,8 @@ class BatchRunner:
                     return function(*args, **kwargs)
                 if len(kwargs) == 1:
                     return function(*writable_arguments(args))
-            if kind == PLAIN | SEEDED and not kwargs:
+            # The first seeded call of a turn is for `Runner`, which looks at its data.
+            if kind == PLAIN | SEEDED and borrowed and not kwargs:
                 start_stream(args[-2], args[-1])
                 return function(*args[:-2])
         task.data, task.buffers = payload_of(batch.items[place])
