@@ -43,6 +43,13 @@ def test_what_a_generator_repeats_unchanged_is_not_copied() -> None:
     assert list(as_yielded(each for each in ())) == []
 
 
+def test_the_item_before_an_error_of_a_generator_is_not_lost() -> None:
+    items = iter(as_yielded(1 / each for each in (2, 0)))
+    assert next(items) == 0.5
+    with pytest.raises(ZeroDivisionError):
+        next(items)
+
+
 def test_round_robin_deals_out() -> None:
     assert partition([0, 1, 2, 3, 4], 2, "r") == [[0, 2, 4], [1, 3]]
 

@@ -16,6 +16,7 @@ import numpy as np
 import pytest
 
 from parallelz.serialize.functions.cache import DefinitionCache
+from parallelz.serialize.lint.module_constants import constants_in
 
 SOURCE = """
 steps: int = 100
@@ -60,6 +61,10 @@ def test_each_new_value_that_engines_do_not_see_is_warned_of(
             "own_config.steps" in text and "there, own_config.steps is 100" in text
             for text in texts
         ] == ([True] if steps > 100 else [])
+
+
+def test_a_constant_may_have_more_digits_than_python_prints() -> None:
+    assert constants_in(f"MASK = {2**20_000:#x}")["MASK"].fits(2**20_000)
 
 
 @pytest.mark.parametrize(

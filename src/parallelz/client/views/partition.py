@@ -88,7 +88,11 @@ def as_yielded(sequence: Iterable[object]) -> Iterable[object]:
 def _stretches(generator: Iterable[object]) -> Iterator[Iterable[object]]:
     first = tuple(islice(generator, 1))
     before = _copied(first, WATCHED_BYTES_MAX)
-    rest = chain(tuple(islice(generator, 1)), generator)
+    try:
+        rest = chain(tuple(islice(generator, 1)), generator)
+    except Exception:
+        yield before  # an imap gives the results of the items before an error
+        raise
     if _is_equal(first, before):
         del before
         yield from (first, rest)

@@ -38,9 +38,13 @@ class Literal(NamedTuple):
         The functions of the module that change it if the program calls them, and their callers.
     """
 
-    text: str
     value: object
     setters: frozenset[str] = frozenset()
+
+    @property
+    def text(self) -> str:
+        """The value in a warning. Not made earlier, because `repr` refuses very long ints."""
+        return repr(self.value)
 
     def fits(self, value: object) -> bool:
         """Return whether a value is equal to it."""
@@ -147,7 +151,7 @@ def _constant(node: ast.expr) -> Constant | None:
     except _ERRORS:
         return None
     is_small = isinstance(value, _ATOMS) or len(value) <= CONTAINER_LENGTH_MAX
-    return Literal(repr(value), value) if is_small else None
+    return Literal(value) if is_small else None
 
 
 @functools.lru_cache(maxsize=1024)
