@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from pathlib import Path
+from queue import SimpleQueue
 
 import pytest
 
@@ -29,10 +31,12 @@ def test_the_end_of_pods_is_noted_even_if_their_words_cannot_be_stored(
 def test_a_port_is_not_forwarded_again_and_again_while_that_fails(tmp_path: Path) -> None:
     log = tmp_path / "log"
     forwarding = KeptCommand("sh", lambda: ["sh", "-c", "echo no route to host >&2"], log)
-    forwarding.keep_alive(Backoff(0.005))
-    time.sleep(0.5)
-    forwarding.close()
-    assert 2 <= len(log.read_text().splitlines()) <= 8
+    ends: SimpleQueue[float] = SimpleQueue()
+    with contextlib.closing(forwarding):
+        forwarding.keep_alive(Backoff(0.02), lambda: ends.put(time.monotonic()))
+        first_s, *_, fifth_s = (ends.get(timeout=60) for _ in range(5))
+    assert fifth_s - first_s >= 0.02 + 0.04 + 0.08 + 0.16
+    assert log.read_text().count("no route to host") >= 5
 
 
 @pytest.mark.parametrize("namespace", ["", "mine"])
