@@ -114,10 +114,8 @@ def _summary(name: str, text: str, total: float, count: int) -> str:
 
 def _metric(name: str, text: str, samples: Samples, kind: str = "") -> str:
     """Return the lines of a metric. By convention, only counters end in ``_total``."""
-    name, kind = (
-        f"parallelz_{name}",
-        kind or ("counter" if name.endswith("_total") else "gauge"),
-    )
+    name = f"parallelz_{name}"
+    kind = kind or ("counter" if name.endswith("_total") else "gauge")
     lines = (f"{name}{suffix} {value}\n" for suffix, value in samples.items())
     return f"# HELP {name} {text}\n# TYPE {name} {kind}\n{''.join(lines)}"
 

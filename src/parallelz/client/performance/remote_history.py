@@ -1,7 +1,7 @@
 """Reads a history through its recorder, where no file can be read instead.
 
-It has the methods of `store.interface.Store`. While the recorder answers, it writes
-nothing, so ask for no more than necessary.
+It has some methods of `store.interface.Store`. While the recorder answers, it writes nothing,
+so ask for no more than necessary.
 """
 
 from __future__ import annotations

@@ -147,7 +147,7 @@ def request_stacks(
 
 
 def _stacks_in(request: Request) -> Stacks:
-    """Name the cells of a notebook as tracebacks do, and not by their temporary files."""
+    """Return the answer, or a remark why there is none. Cells are named as in tracebacks."""
     if not request.is_answered():
         return Stacks([], [], remark=SILENT)
     try:

@@ -82,12 +82,10 @@ class Backpressure:
             if span := numbers_in(unsent):
                 # Each task of a map is a separate call.
                 is_map = isinstance(unsent, tuple) and isinstance(unsent[0], SubmitMap)
-                for number in wanted[
-                    bisect_left(wanted, span.start) : bisect_left(wanted, span.stop)
-                ]:
-                    told[number] = (
-                        f"{cause}; {_order(count + (number - span.start if is_map else 0))}"
-                    )
+                start, end = bisect_left(wanted, span.start), bisect_left(wanted, span.stop)
+                for number in wanted[start:end]:
+                    before = count + (number - span.start if is_map else 0)
+                    told[number] = f"{cause}; {_order(before)}"
                 count += len(span) if is_map else 1
         return told
 
