@@ -290,10 +290,16 @@ tell(lv.map_sync(total, kept.imap(make, range(3))))
 tell(lv.apply_sync(total, kept.reduce(np.add, kept.imap(make, range(14)), block=False)))
 parts = lambda: kept.map_async(after_its_predecessor, range(4), return_exceptions=True)
 tell(lv.map_sync(consume, parts(), range(4)))
+one_fails = kept.imap(lambda n: np.full(N, 1 / n), [1, 0, 2])
+outcomes = lv.imap(total, one_fails, return_exceptions=True)
+tell(["failed" if isinstance(each, ZeroDivisionError) else each for each in outcomes])
+begun = kept.imap(lambda n: np.full(N * n, 1.0), range(3), max_outstanding=1)
+tell([len(next(begun)), *lv.map_sync(total, begun)])
 tell(0); input()
 with warnings.catch_warnings(record=True) as warned:
     warnings.simplefilter("always")
     tell(list(lv.imap(total, kept.imap(make, range(2), chunksize=2))))
+    tell(list(lv.imap(total, lv.imap(make, [3]))))
 tell([str(each.message) for each in warned])
 """)
     script.hear()
@@ -302,12 +308,15 @@ tell([str(each.message) for each in warned])
     assert script.hear() == [0.0, -1.0, -2.0, -3.0, -4.0]
     assert (script.hear(), script.hear()) == ([0.0, 1.0, 2.0], 91.0)
     assert script.hear() == [-0.5, -1.0, "failed", 1.0]
+    assert (script.hear(), script.hear()) == ([1.0, "failed", 0.5], [0, 1.0, 2.0])
     script.hear()
     assert moved(cluster.head) - head < MB
     nothing_is_held(cluster.workers)
     script.go_on()
-    assert script.hear() == [0.0, 1.0]
-    assert "use one task per item" in script.hear()[0]
+    assert (script.hear(), script.hear()) == ([0.0, 1.0], [3.0])
+    of_chunks, of_imap = script.hear()
+    assert "use one task per item" in of_chunks
+    assert "give its view keep=True" in of_imap
 
 
 def test_stopping_the_cluster_first_copies_the_results_that_are_held(cluster: Cluster) -> None:

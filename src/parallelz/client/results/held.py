@@ -99,6 +99,19 @@ def warn_of_download(tasks: Numbered, why: str) -> None:
         warn_user(f"results with keep=True are copied to this process and back, because {why}")
 
 
+def warn_unless_here(connection: Connection, place: Place) -> None:
+    """Warn if a lazy map has fetched a large result from another host only to pass it on."""
+    answer = place[0].answers[place[1]]
+    if answer is None or buffer_bytes(place) <= PAYLOAD_BYTES_MAX:
+        return
+    engine = engine_of(connection.ledger, answer.engine_id, answer.engine_uuid)
+    if engine is not None and engine.peer.host_id != connection.info.host_id:
+        warn_user(
+            "large results of an imap are copied to this process and back for the next map;"
+            " give its view keep=True to leave them on their hosts"
+        )
+
+
 def whereabouts(connection: Connection, tasks: Numbered) -> str:
     """Return a phrase such as ``", 40 MB on n1"``; "" if all values are here."""
     found = held_among(tasks) if connection.held else []

@@ -18,11 +18,17 @@ from typing import Literal, Self, SupportsIndex, TypeVar
 
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.failure_table import failed_items, note_on
-from parallelz.client.results.held import IN_CHUNKS, held_among, warn_of_download
+from parallelz.client.results.held import (
+    IN_CHUNKS,
+    held_among,
+    warn_of_download,
+    warn_unless_here,
+)
 from parallelz.client.results.map_results import ResultIterator, as_arguments
 from parallelz.client.results.outcomes import Failed, is_parallelz_error, outcome_of
 from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.results.slice_values import SliceValues
+from parallelz.client.results.task_group import has_failed
 from parallelz.client.tasks import abort
 from parallelz.client.views.partition import (
     as_yielded,
@@ -205,6 +211,8 @@ class LazyMapIterator(ResultIterator):
         self._returns_exceptions, self._may_group = feed.return_exceptions, feed.may_group
         self._at_result, self._at_end = at_result, at_end
         self._quick_count = 0  # tasks in a row
+        self._is_kept = False  # has ``keep=True``
+        self._is_passed_on = False  # is the input of another map, without being kept
         # The tasks whose results have not been taken. A watcher has only their keys, because a
         # result to which it referred would live until the next garbage collection.
         self._pending: OrderedDict[int, tuple[Group, int]] = OrderedDict()
@@ -231,8 +239,8 @@ class LazyMapIterator(ResultIterator):
         raise StopIteration
 
     def _as_arguments(self) -> Iterable[object]:
-        options = (group.submission.options for group, _ in self._pending.values())
-        if not any(each and each.keep for each in options):
+        if not self._is_kept:
+            self._is_passed_on = self._at_result is None  # a cache needs the results here
             return self
         return Arriving(map(operator.call, repeat(partial(self.__next__, is_argument=True))))
 
@@ -286,6 +294,8 @@ class LazyMapIterator(ResultIterator):
         if not isinstance(group, Group):
             self._feed, self._error = None, None if group is None else group.error
             return
+        options = group.submission.options
+        self._is_kept = options is not None and options.keep
         first, places = group.first_item, range(len(group.lengths))
         if time.monotonic() - began_s > QUICK_S * len(places):  # large arguments
             self._slow_down()
@@ -317,7 +327,7 @@ class LazyMapIterator(ResultIterator):
         """Wait for the next result and unpack its items, or raise its error.
 
         If Ctrl-C interrupts the unpickling, the result stays for the next call. As an argument,
-        a result stays on its host.
+        a result stays on its host, and an error fails only the task that gets it.
         """
         if not self._has_next():
             self._connection.wait(self._has_next)
@@ -329,12 +339,16 @@ class LazyMapIterator(ResultIterator):
             self._note_pace(group.submission, place)
         task = (group.submission, place)
         items: list[ResultValue] | Failed
-        if is_argument and group.lengths[place] == 1 and held_among([(0, task)]):
+        is_single = is_argument and group.lengths[place] == 1
+        would_raise = is_single and has_failed(task) and not self._returns_exceptions
+        if would_raise or (is_single and held_among([(0, task)])):
             self._echo.add(*task)
             items = [AsyncResult(self._connection, [task], is_single=True)]
         else:
             if is_argument or self._detour:
                 warn_of_download([(0, task)], self._detour or IN_CHUNKS)
+            elif self._is_passed_on:
+                warn_unless_here(self._connection, task)
             items = group.items(place, self._echo.add)
         del self._pending[number]
         if not isinstance(items, Failed):
