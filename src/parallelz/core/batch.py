@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from parallelz.core.task import WAITING, Hold, Stop, TaskState
+from parallelz.core.task import WAITING, Stop, TaskState, WhyHeld
 from parallelz.ids import Digest, EngineId, SessionId, TaskId, task_id_of
 from parallelz.protocol.messages import FinishStatus, TaskOptions
 
@@ -53,7 +53,7 @@ class Batch(msgspec.Struct, eq=False):
     placed_count: int = 0  # includes placements that an engine returned unstarted
     run_count: int = 0
     stop: Stop = Stop.NO
-    hold: Hold | None = None  # while it waits for the recovery after a restart
+    hold: WhyHeld | None = None  # while it waits for the recovery after a restart
     unresolved: int = 0  # how many dependencies, values and delays it still waits for
     # Its place among others: in the queue while READY, on the engine while PLACED.
     chain: Chain | None = None

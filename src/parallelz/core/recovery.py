@@ -41,7 +41,7 @@ from parallelz.core.events import (
 )
 from parallelz.core.needs import needs_of
 from parallelz.core.roster import Engine, loss_message
-from parallelz.core.task import PLACED, WAITING, Hold, Stop
+from parallelz.core.task import PLACED, WAITING, Stop, WhyHeld
 from parallelz.ids import NOWHERE, EngineId, SessionId, TaskId, session_of
 from parallelz.protocol.messages import (
     EngineDied,
@@ -191,7 +191,7 @@ class Recovery:
 
     def _hold(self, task: Batch, *, is_old: bool) -> bool:
         self._held.append((task.session_id, task.number, task.end))
-        task.hold = Hold.OLD if is_old else Hold.NEW
+        task.hold = WhyHeld.OLD if is_old else WhyHeld.NEW
         task.unresolved += 1
         return True
 
@@ -291,7 +291,7 @@ class Recovery:
         }
         for client, _, _ in held:
             for batch in self._held_in(*next(in_order[client])):
-                is_old, batch.hold = batch.hold is Hold.OLD, None
+                is_old, batch.hold = batch.hold is WhyHeld.OLD, None
                 batch.unresolved -= 1
                 if not (is_old and self._is_over_for(batch)):
                     self._admit(batch)

@@ -54,7 +54,7 @@ class Stop(enum.Enum):
     OVERRUN = "ran for too long"
 
 
-class Hold(enum.Enum):
+class WhyHeld(enum.Enum):
     """Why a task waits until the recovery after a restart is complete."""
 
     OLD = "it may have started before the restart"

@@ -34,7 +34,7 @@ from parallelz.controller.history.unclaimed import (
     is_wanted_later,
     must_stay_on_engine,
 )
-from parallelz.controller.links.pending_acks import Hold, PendingAcks
+from parallelz.controller.links.pending_acks import PendingAck, PendingAcks
 from parallelz.controller.links.sessions import Link, Session
 from parallelz.controller.options import USUAL_LIMITS, ControllerLimits
 from parallelz.ids import Digest, SessionId, TaskId, TaskIds, session_of
@@ -331,7 +331,9 @@ class Recording:
         if self._start is not None:
             self._add(record.encode(record.EngineRecord(engine, cause, self._wall_clock())))
 
-    def engine_lost(self, engine: Session | None, cause: str, report: Hold | None) -> None:
+    def engine_lost(
+        self, engine: Session | None, cause: str, report: PendingAck | None
+    ) -> None:
         """Record the loss of an engine, if any, after all ends; then release its report."""
 
         def add() -> None:

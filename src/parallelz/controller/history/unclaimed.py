@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from parallelz.controller.links.pending_acks import Hold, PendingAcks
+from parallelz.controller.links.pending_acks import PendingAck, PendingAcks
 from parallelz.controller.links.sessions import Session
 from parallelz.ids import TaskId
 from parallelz.options.values import size_text
@@ -57,7 +57,7 @@ class Unclaimed:
         self._has_room = has_room
         self._waiting: deque[Callable[[], object]] = deque()
 
-    def put(self, item: RecordItem, hold: Hold, task_ids: Sequence[TaskId]) -> None:
+    def put(self, item: RecordItem, hold: PendingAck, task_ids: Sequence[TaskId]) -> None:
         """Record the end of a task with its result, now or when there is room.
 
         Parameters
@@ -82,7 +82,7 @@ class Unclaimed:
         while self._waiting and (is_last or self._has_room()):
             self._waiting.popleft()()
 
-    def _record(self, item: RecordItem, hold: Hold, task_ids: Sequence[TaskId]) -> None:
+    def _record(self, item: RecordItem, hold: PendingAck, task_ids: Sequence[TaskId]) -> None:
         target = self._add(item)
         self._pending_acks.until_written(hold, target)
         self._pending_acks.ended(task_ids, target)

@@ -30,7 +30,7 @@ from parallelz.store.record import RecordItem
 
 
 @dataclass(slots=True, eq=False)
-class Hold:
+class PendingAck:
     """An envelope that is held until all reasons are gone, and perhaps some before it."""
 
     link: Link
@@ -44,7 +44,7 @@ class _Undelivered(NamedTuple):
 
     after_count: int  # number of the envelope that brings the result to the client
     record: RecordItem | None  # None: there is no history
-    hold: Hold
+    hold: PendingAck
     task_ids: Sequence[TaskId]  # which have ended; other envelopes may be held until then
 
 
@@ -55,7 +55,7 @@ class _Slice:
     first: int
     end: int
     left_count: int
-    hold: Hold
+    hold: PendingAck
 
 
 _first_of = attrgetter("first")
@@ -65,15 +65,15 @@ class PendingAcks:
     """All envelopes that are held, in order, for each link."""
 
     def __init__(self) -> None:
-        self._links: dict[Link, deque[Hold]] = {}
+        self._links: dict[Link, deque[PendingAck]] = {}
         # What to do when the recorder has acknowledged its envelope with this number.
         self._calls: deque[tuple[int, Callable[[], None]]] = deque()
-        self._until_ended: dict[TaskId, list[Hold]] = {}
+        self._until_ended: dict[TaskId, list[PendingAck]] = {}
         self._slices: dict[SessionId, list[_Slice]] = {}  # the same, sorted, for whole slices
         self._undelivered: dict[Link, deque[_Undelivered]] = {}
         # Of the envelope that is being handled, by session. It may bring a task whose result
         # had been kept; then that engine has a hold, too.
-        self._next: dict[Session, Hold] = {}
+        self._next: dict[Session, PendingAck] = {}
 
     @property
     def count(self) -> int:
@@ -142,14 +142,14 @@ class PendingAcks:
         waiting = self._undelivered.setdefault(client, deque())
         waiting.append(_Undelivered(after_count, record, hold, task_ids))
 
-    def hold_for_write(self, link: Link) -> Hold:
+    def hold_for_write(self, link: Link) -> PendingAck:
         """Hold the envelope that is being handled until `until_written` is called."""
         hold = self._current(link)
         hold.reasons_count += 1
         return hold
 
-    def _current(self, link: Link) -> Hold:
-        return self._next.setdefault(link.session, Hold(link))
+    def _current(self, link: Link) -> PendingAck:
+        return self._next.setdefault(link.session, PendingAck(link))
 
     def until_recorded(self, link: Link, number: int, target: int | None) -> None:
         """Finish handling an envelope: acknowledge it, or hold it.
@@ -168,7 +168,7 @@ class PendingAcks:
             if held is not None and held[-1].reasons_count and held[-1].target == target:
                 held[-1].number = number  # they are safe at the same time
                 return
-            hold = Hold(link, target=-1 if target is None else target)
+            hold = PendingAck(link, target=-1 if target is None else target)
         hold.link, hold.number = link, number  # an engine may send results on either link
         if target is not None:
             hold.reasons_count += 1
@@ -194,7 +194,7 @@ class PendingAcks:
         They still wait until the recorder has acknowledged its envelope number `target`. None:
         there is no history.
         """
-        holds: list[Hold] = []
+        holds: list[PendingAck] = []
         for task_id in task_ids if self._until_ended else ():
             holds += self._until_ended.pop(task_id, ())
         for client, first, end in _spans(task_ids) if self._slices else ():
@@ -205,7 +205,7 @@ class PendingAcks:
             else:
                 self.until_written(hold, target)
 
-    def _end_in_slices(self, client: SessionId, first: int, end: int) -> list[Hold]:
+    def _end_in_slices(self, client: SessionId, first: int, end: int) -> list[PendingAck]:
         """Count the ends of consecutive tasks; return the holds of slices that are complete."""
         slices, holds = self._slices.get(client, []), []
         place = bisect_left(slices, end, key=_first_of) - 1
@@ -220,7 +220,7 @@ class PendingAcks:
 
     def delivered(
         self, client: Link, *, all_of_them: bool = False
-    ) -> list[tuple[RecordItem | None, Hold, Sequence[TaskId]]]:
+    ) -> list[tuple[RecordItem | None, PendingAck, Sequence[TaskId]]]:
         """Return the records that can be written now, because the client has the results.
 
         The caller writes each, and then calls `until_written` with its hold and `ended` with
@@ -228,7 +228,7 @@ class PendingAcks:
         """
         waiting = self._undelivered.get(client, deque())
         has_count = client.sender.acknowledged_count
-        done: list[tuple[RecordItem | None, Hold, Sequence[TaskId]]] = []
+        done: list[tuple[RecordItem | None, PendingAck, Sequence[TaskId]]] = []
         while waiting and (all_of_them or waiting[0].after_count <= has_count):
             done.append(waiting.popleft()[1:])
         if not waiting:
@@ -248,11 +248,11 @@ class PendingAcks:
             if hold not in staying:
                 self.release_one(hold)
 
-    def until_written(self, hold: Hold, target: int) -> None:
+    def until_written(self, hold: PendingAck, target: int) -> None:
         """Hold an envelope until its last record is stored."""
         self._calls.append((target, partial(self.release_one, hold)))
 
-    def release_one(self, hold: Hold) -> None:
+    def release_one(self, hold: PendingAck) -> None:
         """Remove one reason to hold an envelope."""
         hold.reasons_count -= 1
         if not hold.reasons_count:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from parallelz.controller.history.recording import Recording
-from parallelz.controller.links.pending_acks import Hold
+from parallelz.controller.links.pending_acks import PendingAck
 from parallelz.controller.links.sessions import Link, Session, Sessions
 from parallelz.core.recovery import Recovery
 from parallelz.ids import SessionId, session_of
@@ -26,7 +26,7 @@ class _Loss:
     clients: set[SessionId]  # which may send tasks again that the engine had started
     engine: Session | None = None  # None: the history does not list it as present
     is_in_doubt: bool = False  # it may have started any task from before the restart
-    report: Hold | None = None
+    report: PendingAck | None = None
 
 
 class Losses:
