@@ -60,16 +60,6 @@ def test_task_waits_for_its_data_as_long_as_a_transfer_would_take() -> None:
     assert hosts.handle(Tick(), 1.1) == [0]
 
 
-def test_inputs_of_the_next_task_of_a_home_are_announced_once() -> None:
-    hosts = TwoHosts()
-    upcoming = hosts.scheduler.board.locality.upcoming
-    hosts.submit()
-    assert not [*upcoming()]
-    hosts.submit()
-    assert [*upcoming()] == [(hosts.locations.sites["b"], [hosts.locations.values["key"]])]
-    assert not [*upcoming()]
-
-
 @pytest.mark.parametrize(("duration_s", "waiting_count"), [(5.0, 0), (0.3, 3)])
 def test_task_moves_at_once_if_the_backlog_is_known_to_take_longer(
     duration_s: float, waiting_count: int

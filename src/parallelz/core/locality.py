@@ -20,7 +20,7 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from parallelz.core.batch import Batch
-from parallelz.core.locations import Locations, Site, Value, missing_bytes
+from parallelz.core.locations import Locations, Value, missing_bytes
 from parallelz.core.roster import Engine, Lane, Roster
 from parallelz.core.task import READY
 from parallelz.ids import Digest
@@ -47,7 +47,6 @@ class Locality:
         self._locations = locations
         self.due_s: float | None = None
         self.result_bytes: dict[Digest, int] = {}
-        self._next: dict[Lane, Batch | None] = {}  # by lane, as `upcoming` last saw them
 
     def note_result(self, digest: Digest, nbytes: int) -> None:
         """Remember how large the results of a function are."""
@@ -91,10 +90,9 @@ class Locality:
             return
         lane = self._roster.lane_of(task)
 
-        def cost(engine: Engine) -> tuple[float, float]:
+        def cost(engine: Engine) -> tuple[int, float]:
             # While the engine waits for a transfer, so do the other tasks of its site.
-            own = self._roster.lanes.get(lane.needs._replace(site=engine.site))
-            weight = 3 - 2 / (1 + (own.queue.count if own and engine.site else 0))
+            weight = 1 if self._first_at(lane, engine.site) is None else 2
             return weight * missing_bytes(values, engine.site), self._left_s(engine, now_s)
 
         best = min(
@@ -125,22 +123,11 @@ class Locality:
             yield number, end, site
             number, self.due_s = end, now_s + PERIOD_S
 
-    def _homes(self) -> list[Lane]:
-        """Return the lanes in which tasks wait for their homes."""
-        return [
-            each for each in self._roster.lanes.values() if each.needs.site and each.queue.count
-        ]
-
-    def upcoming(self) -> Iterator[tuple[Site, list[Value]]]:
-        """Yield each depot that has a new task next in line, with the inputs of that task."""
-        before, self._next = self._next, {lane: lane.queue.head() for lane in self._homes()}
-        for lane, task in self._next.items():
-            if task and task is not before.get(lane) and task.home in self._locations.sites:
-                yield self._locations.sites[task.home], self._inputs_of(task)
-
     def thefts(self, now_s: float) -> Iterator[tuple[Batch, Engine]]:
         """Yield tasks and the idle engines that should run them; the caller places each."""
-        lanes = self._homes()
+        lanes = [
+            lane for lane in self._roster.lanes.values() if lane.needs.site and lane.queue.count
+        ]
         self.due_s = now_s + PERIOD_S if lanes else None
         for lane in lanes:
             while (task := lane.queue.head()) is not None and lane.room.choose(0) is None:

@@ -113,9 +113,6 @@ class HostData:
             changed = self.transfers.perform()
             self._log_held()
         self.staging.advance(changed)
-        if not self.staging.is_due:  # what placed tasks need is ordered first
-            for site, values in self._scheduler.board.locality.upcoming():
-                self._room.prefetch(site, values)
         if self.hand_over.is_active and not self.locations.has_transfers:
             self.hand_over.advance()
 

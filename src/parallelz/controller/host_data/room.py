@@ -11,7 +11,7 @@ import math
 from parallelz.controller.host_data.staging import Staging
 from parallelz.controller.host_data.transfers import Transfers
 from parallelz.controller.links.sessions import Session
-from parallelz.core.locations import Site, Value, missing_bytes
+from parallelz.core.locations import Site
 from parallelz.protocol.transfers import FetchEnded, KeepResults, RoomWanted
 
 PERIOD_S = 1.0
@@ -64,21 +64,6 @@ class Room:
             self._locations.evict(value, site)
             self._locations.want(value, site)  # with a new number, so the report is ignored
 
-    def prefetch(self, site: Site, values: list[Value]) -> None:
-        """Fetch the inputs of a task while earlier tasks run, if the host has room to spare."""
-        if (nbytes := missing_bytes(values, site.id)) and not self._is_crowded(site, nbytes):
-            for value in values:
-                if site.id not in value.refused:
-                    self._locations.want(value, site)
-
-    def _is_crowded(self, site: Site, more_bytes: int = 0) -> bool:
-        """Return whether a host may soon have to spill."""
-        measured = self._transfers.measured.get(site.id)
-        if measured is None or measured.spilled_bytes:
-            return True
-        limit_bytes = min(CROWDED_SHARE * measured.memory_bytes_max, site.full_bytes)
-        return site.load_bytes + more_bytes > limit_bytes
-
     def check_timers(self, now_s: float) -> None:
         """Drop the spare copies that no task needs from hosts that may soon have to spill."""
         self._now_s = now_s
@@ -86,7 +71,9 @@ class Room:
             return
         self._due_s = now_s + PERIOD_S
         self._dropped_s = {k: s for k, s in self._dropped_s.items() if now_s < s + DROP_S}
-        for site in map(self._locations.sites.__getitem__, self._transfers.measured):
-            if self._is_crowded(site):
+        for site_id, measured in self._transfers.measured.items():
+            site = self._locations.sites[site_id]
+            limit_bytes = CROWDED_SHARE * measured.memory_bytes_max
+            if measured.spilled_bytes or site.load_bytes > limit_bytes:
                 inputs = {value.key for value in self._locations.results.values()}
                 self._drop_spares(site, inputs | self._staging.needed_keys(site))

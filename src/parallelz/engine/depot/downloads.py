@@ -22,7 +22,7 @@ from parallelz.protocol.transfers import (
 from parallelz.transport.depot_sockets import Source
 from parallelz.transport.value_files import PartialFile, ValueFiles
 
-ACTIVE_COUNT_MAX = 8  # so that small values come from several hosts at once
+ACTIVE_COUNT_MAX = 4
 IDLE_S = 30.0  # after which a connection without downloads is closed
 
 
