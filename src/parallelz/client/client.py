@@ -812,9 +812,15 @@ class Client:
         Parameters
         ----------
         jobs
-            As in `abort`, with the same errors.
+            The tasks; see `wait`. None: all unfinished tasks of this client. An empty list:
+            none. Unknown ids are ignored, because these tasks may have ended long ago.
         grace
             Seconds between the interrupt and the end of the engine.
+
+        Raises
+        ------
+        KeyError
+            If a string is not a task id.
         """
         tasks.cancel(self.connection, jobs, grace)
 
@@ -1272,14 +1278,47 @@ class Client:
         history.purge(self.connection, jobs, targets)
 
     def purge_hub_results(self, jobs: Jobs = None, targets: Targets = None) -> None:
-        """Delete finished tasks from the history only; see `purge_results`."""
+        """Delete finished tasks from the history; see `purge_results`.
+
+        Parameters
+        ----------
+        jobs
+            The tasks, which may belong to any client. ``"all"``: all finished tasks.
+        targets
+            Only delete tasks that ended on these engines, which may have left.
+
+        Raises
+        ------
+        ValueError
+            If neither `jobs` nor `targets` is given.
+        KeyError
+            If a string is not a task id.
+        RuntimeError
+            If a task has not ended. Then nothing is deleted.
+        """
         history.purge_recorded(self.connection, jobs, targets)
 
     def purge_local_results(self, jobs: Jobs = None, targets: Targets = None) -> None:
-        """Delete finished tasks from `results` and `metadata` only; see `purge_results`.
+        """Delete finished tasks from `results` and `metadata` of this client.
 
         AsyncResults that you keep are not affected. A map or a call on several engines is
         deleted when all of its tasks are.
+
+        Parameters
+        ----------
+        jobs
+            The tasks. ``"all"``: all finished tasks. Unknown ids are ignored.
+        targets
+            Only delete tasks that ended on these engines.
+
+        Raises
+        ------
+        ValueError
+            If neither `jobs` nor `targets` is given.
+        KeyError
+            If a string is not a task id.
+        RuntimeError
+            If a task has not ended. Then nothing is deleted.
         """
         history.purge_held(self.connection, jobs, targets)
 

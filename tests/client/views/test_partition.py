@@ -37,6 +37,16 @@ def test_a_generator_may_refill_one_buffer(buffer) -> None:
     assert [each[0] for _, each in list(as_yielded(filled()))] == [0, 1, 2, 3]
 
 
+def test_a_generator_that_changes_its_buffer_only_later_causes_a_warning() -> None:
+    def filled(row):
+        for number in (0, 0, 1):
+            row[0] = number
+            yield row
+
+    with pytest.warns(UserWarning, match="Yield a copy"):
+        list(as_yielded(filled([0])))
+
+
 def test_what_a_generator_repeats_unchanged_is_not_copied() -> None:
     table = np.full(3, np.nan)
     assert all(each is table for each in as_yielded(table for _ in range(3)))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import sys
 import time
@@ -242,6 +243,8 @@ def test_messages_and_the_crash_log_have_the_same_results(tmp_path, monkeypatch,
         monkeypatch.setattr("parallelz.engine.tasks.results.MANY_BYTES_MIN", 20)
     if memory == "full":
         monkeypatch.setattr("parallelz.transport.pool.write_parts", lambda *args: 1)
+        full = SimpleNamespace(**vars(os) | {"pwrite": lambda *args: 1})
+        monkeypatch.setattr("parallelz.transport.pool.os", full)
     draw, before = random.Random(seed), sys.modules["__main__"]
     values = [each for _ in range(15) for each in [draw.choice(KINDS)] * draw.choice([1, 1, 5])]
     pool, leases, sent = Pool(tmp_path, ME), Leases(tmp_path), []

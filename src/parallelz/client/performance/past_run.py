@@ -119,7 +119,19 @@ class PastRun(NamedTuple):
 
 
 def read_run(connection: Connection, chosen: Chosen) -> PastRun:
-    """Return what the history knows about the tasks that `Client.timeline` would choose."""
+    """Return what the history knows about tasks.
+
+    Parameters
+    ----------
+    chosen
+        None: the tasks of this client. ``"all"``: those of all clients and runs. A query as for
+        `Client.db_query`. Or particular tasks.
+
+    Raises
+    ------
+    KeyError
+        If a task is not known.
+    """
     if chosen is None:
         chosen = {"client_uuid": connection.session_id}
     if isinstance(chosen, str) and chosen == ALL:

@@ -48,7 +48,13 @@ class RemoteHistory:
         limit: int | None = None,
         run: int | None = None,
     ) -> list[Record]:
-        """Return the records of the tasks that match; see `Store.query`."""
+        """Return the records of the tasks that match; see `Store.query`.
+
+        Parameters
+        ----------
+        run
+            Only tasks of this run. None: of all runs, also of clusters that share the database.
+        """
         asked = {"query": query, "keys": keys, "order": order, "limit": limit, "run": run}
         return cast("list[Record]", ask_recorder(self._connection, "query", asked))
 

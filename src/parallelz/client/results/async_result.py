@@ -647,7 +647,13 @@ class AsyncResult(Future[Any]):
         self._connection.answer_to(lambda number: AbortTasks(number, ids))
 
     def cancel(self, grace: float = CANCEL_GRACE_S) -> bool:
-        """Cancel the tasks, including those that run; see `Client.cancel` for `grace`.
+        """Cancel the tasks, including those that run; see `Client.cancel`.
+
+        Parameters
+        ----------
+        grace
+            Seconds that a running task has to end after the interrupt, before its engine is
+            ended.
 
         Returns
         -------
@@ -861,9 +867,14 @@ class AsyncResult(Future[Any]):
         return have_arrived(self._connection, self._submissions())
 
     def wait_for_send(self, timeout: float | None = None) -> bool:
-        """Wait until `sent` is True; return whether it is. `timeout` is as in `wait`.
+        """Wait until `sent` is True; return whether it is.
 
         Results that are here are in the history then, where other clients find them.
+
+        Parameters
+        ----------
+        timeout
+            Seconds. None or a negative number: no limit.
         """
         return self._wait_until(lambda: self._has_arrived() and self.sent, limit_of(timeout))
 

@@ -35,7 +35,13 @@ class Alarm:
     take_end = ring  # nothing can arrive any more
 
     async def wait_until(self, is_so: Callable[[], bool]) -> None:
-        """Wait as `Connection.wait` does. `is_so` is called after each `ring`."""
+        """Wait until `is_so` returns True. It is called after each `ring`.
+
+        Raises
+        ------
+        ClientClosed, ClusterError
+            If nothing can arrive any more.
+        """
         while not is_so():
             self._event.clear()
             if not is_so():

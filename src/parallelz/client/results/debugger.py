@@ -187,7 +187,15 @@ def _output_of(connection: Connection, debugged: Debugged) -> Callable[[], None]
 
 
 def debug_first(connection: Connection, places: Sequence[Place]) -> None:
-    """Debug the first of these tasks that stops or fails; see `AsyncResult.debug`."""
+    """Open the debugger of the first of these tasks that has stopped or failed.
+
+    Wait for that if none has.
+
+    Raises
+    ------
+    NothingToDebug
+        All tasks have succeeded, or the engine no longer has the frames.
+    """
     ids = {submission.task_id(index) for submission, index in places}
     stopped = connection.debuggers.stopped
     notice_s = time.monotonic() + BUSY_NOTICE_S
@@ -220,12 +228,17 @@ def _debug_place(connection: Connection, place: Place) -> None:
 
 
 def debug_failed(connection: Connection, task_id: str, engine_id: EngineId) -> None:
-    """Open the debugger where a task has failed on an engine; see `Client.debug`.
+    """Open the debugger where a task has failed on an engine.
 
     Parameters
     ----------
     task_id
         May belong to another client. "": the task that failed last on this engine.
+
+    Raises
+    ------
+    NothingToDebug
+        The engine no longer has the frames of the task.
     """
     if engine_id not in connection.ledger.engines:
         cause = connection.ledger.causes.get(engine_id, "no engine has this id")

@@ -150,7 +150,13 @@ def _failed_argument(ledger: Ledger, submission: Submission, index: int) -> Fail
 
 
 def value_of(ledger: Ledger, submission: Submission, index: int, method: str = "") -> object:
-    """Return the same as `outcome_of`, but raise the error instead of returning `Failed`."""
+    """Return the value of a task that succeeded; see `outcome_of`.
+
+    Raises
+    ------
+    Exception
+        What the task raised, or why it has no value.
+    """
     answer = submission.answers[index]
     assert answer is not None
     method = method or submission.name

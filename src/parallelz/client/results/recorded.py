@@ -105,7 +105,13 @@ def options_from(record: Record) -> TaskOptions | None:
 
 
 def recorded_tasks(connection: Connection, task_ids: Sequence[TaskId]) -> list[RecordedTask]:
-    """Return an object for each of these tasks, without its answer; see `records_of`."""
+    """Return an object for each of these tasks, without the answers of those that have ended.
+
+    Raises
+    ------
+    KeyError
+        If a task is not known.
+    """
     records = records_of(connection, task_ids, TASK_KEYS)
     made = {task_id: RecordedTask.of(record) for task_id, record in records.items()}
     return [made[task_id] for task_id in task_ids]

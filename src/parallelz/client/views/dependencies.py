@@ -143,7 +143,13 @@ class Dependency(set[str]):
 
 
 def task_ids_of(tasks: object) -> list[TaskId]:
-    """Return the ids of tasks; see the ``dependencies`` of `Dependency`."""
+    """Return the ids of tasks, given as ids, AsyncResults or collections of these.
+
+    Raises
+    ------
+    InvalidDependency
+        If something is not a task.
+    """
     named = None if type(tasks) is list else named_tasks(tasks)
     if named is not None:
         if not all(named):

@@ -41,7 +41,13 @@ def predecessors_of(graph: Graph[N]) -> dict[N, list[N]]:
 
 
 def order_of(predecessors: Mapping[N, Sequence[N]]) -> list[N]:
-    """Return the nodes so that each follows its predecessors, or raise CycleError."""
+    """Return the nodes so that each follows its predecessors.
+
+    Raises
+    ------
+    graphlib.CycleError
+        If there is a cycle. The error names its nodes.
+    """
     try:
         return list(TopologicalSorter(predecessors).static_order())
     except CycleError as error:

@@ -377,7 +377,13 @@ class LazyMapIterator(ResultIterator):
 
 
 def limit_of(value: MaxOutstanding, count_engines: Callable[[], int]) -> Callable[[int], float]:
-    """Return the ``limit`` of `LazyMapIterator` for the ``max_outstanding`` of `View.imap`."""
+    """Return a function that returns the limit of unfinished tasks; see `LazyMapIterator`.
+
+    Raises
+    ------
+    ValueError
+        If `max_outstanding` is neither ``"auto"`` nor a number.
+    """
     if value == "auto":
         return lambda step: max(OUTSTANDING_PER_ENGINE, step) * max(1, count_engines())
     limit = integer_of(value)

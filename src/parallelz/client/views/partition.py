@@ -22,6 +22,7 @@ from parallelz.options.values import integer_of
 from parallelz.protocol.safe_strings import brief_repr
 from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, Call, describe_unpicklable
 from parallelz.serialize.reducers.arrays import array_type
+from parallelz.system.warn_user import warn_user
 
 WATCHED_BYTES_MAX = 64 * 1024 * 1024  # of an array that is copied to see whether it changes
 
@@ -72,7 +73,8 @@ def as_yielded(sequence: Iterable[object]) -> Iterable[object]:
     """Return a sequence whose items stay as they are when later ones are read.
 
     A map reads many items before it pickles them. So if a generator's second step changes its
-    first item, as by refilling one array, all its items are copied.
+    first item, as by refilling one array, all its items are copied. A later change causes a
+    warning.
 
     >>> def rows(row):
     ...     for number in range(3):
@@ -93,11 +95,15 @@ def _stretches(generator: Iterable[object]) -> Iterator[Iterable[object]]:
     except Exception:
         yield before  # an imap gives the results of the items before an error
         raise
-    if _is_equal(first, before):
-        del before
-        yield from (first, rest)
-    else:
+    if not _is_equal(first, before):
         yield from (before, map(_copied, rest))
+        return
+    yield from (first, rest)
+    if not _is_equal(first, before):
+        warn_user(
+            "the generator of this map has changed an item after yielding it, so tasks may get"
+            " later contents. Yield a copy of it"
+        )
 
 
 def _copied(item: Any, bytes_max: int = sys.maxsize) -> Any:  # noqa: ANN401 - any object

@@ -187,16 +187,20 @@ def parallel(
 
     Parameters
     ----------
+    view
+        A view, or a client, which means all of its engines.
     dist
         How to divide the arguments: ``"b"`` into blocks, ``"r"`` round-robin.
+    block
+        Whether to wait for the result. None: as in the view at the time of the call.
     ordered
         Whether iterating over the result of ``f.map`` keeps the order of the input.
     chunksize
         Items per part. None: one part per engine; in ``f.map``, the same as in `View.map`.
     return_exceptions
         Return exceptions in place of results instead of raising them.
-    view, block, flags
-        As in `remote`.
+    **flags
+        Options of the view for these calls.
     """
     return lambda f: ParallelFunction(
         _view_of(view),

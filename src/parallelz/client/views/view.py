@@ -645,13 +645,20 @@ class View(ABC):
         ----------
         *sequences
             These may be endless, because they are read while you take results, in this thread.
+        bound
+            None: as in the view.
         chunksize
             Items per task. None: 1. A DirectView gives tasks to its engines in turn.
+        ordered
+            Whether results keep the order of the input. Otherwise they come when they are
+            ready.
+        return_exceptions
+            Return exceptions in place of results instead of raising them.
         max_outstanding
             How many tasks may be unfinished or have unread results. ``"auto"``: a few per
             engine, and up to 64 while the items of a list, tuple, range or array take less than
             a millisecond and have small results. 0: submit all tasks at once.
-        bound, ordered, return_exceptions, label, tags, seed, cache
+        label, tags, seed, cache
             See `map`.
         """
         refuse("imap", others)

@@ -31,7 +31,16 @@ def connect(
     sshserver: str | None,
     sshkey: str | os.PathLike[str] | None,
 ) -> Connection:
-    """Connect to a cluster, and return when its controller has answered; see `Client`."""
+    """Connect to a cluster, and return when its controller has answered.
+
+    Raises
+    ------
+    ConnectionFileError
+        If there is no such file after `timeout_s`, or it cannot be used here.
+    ClusterError
+        If the controller does not answer or refuses this client, or the tunnel cannot be
+        opened.
+    """
     if not isinstance(connection_info, ConnectionInfo | str | os.PathLike | None):
         raise TypeError(
             f"Client needs the path of a connection file, not {connection_info!r:.80}."

@@ -118,7 +118,7 @@ class Request(NamedTuple):
 
 
 class Connection:
-    """The part of a client behind its public methods. It raises the errors of `Client`.
+    """The part of a client behind its public methods.
 
     Parameters
     ----------
@@ -133,6 +133,8 @@ class Connection:
 
     Attributes
     ----------
+    info, origin
+        As above.
     definitions, generators
         The functions and the random generators that it has sent.
     initializers
@@ -141,8 +143,10 @@ class Connection:
         The names that this client has set on engines.
     held
         The large results that have stayed on other hosts.
-    max_outstanding, when_full
-        See `Client`.
+    max_outstanding
+        No more tasks are submitted while this many are unfinished.
+    when_full
+        What a call does at that limit: wait, or raise `QueueFull`.
     history_start
         Number of the first task that the user has not purged.
     why_no_engines
@@ -153,6 +157,11 @@ class Connection:
     why_stuck
         Why no unfinished task can run on the engines of the cluster, as far as `LastTasks` has
         found out; otherwise "".
+
+    Raises
+    ------
+    ClusterError
+        If the controller does not answer in time, or refuses.
     """
 
     def __init__(

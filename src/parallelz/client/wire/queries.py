@@ -83,7 +83,13 @@ def known_statuses(connection: Connection, task_ids: Sequence[TaskId]) -> dict[T
 
 
 def statuses_of(connection: Connection, task_ids: Sequence[TaskId]) -> dict[TaskId, str]:
-    """Return the same; raise KeyError if a task is not known."""
+    """Return the status of tasks by id; ``"pending"`` if a task has not ended.
+
+    Raises
+    ------
+    KeyError
+        If a task is not known.
+    """
     return _all_known(task_ids, known_statuses(connection, task_ids))
 
 
