@@ -7,6 +7,7 @@ import random
 import socket
 import struct
 import sys
+import time
 from collections.abc import Iterator
 from typing import Any
 from urllib.parse import urlsplit
@@ -277,6 +278,10 @@ def test_an_unknown_key_is_refused_at_once_with_what_to_do(secrets: ClusterSecre
         secrets, "client", public_key=public.decode(), secret_key=secret.decode()
     )
     assert "Copy the file again" in stranger.wait_for(Refused).reason
+    for link in stranger.links.values():
+        while socket_of(link).poll(0, zmq.POLLOUT):  # until libzmq has given up the line
+            time.sleep(0.01)
+        link.greet()  # must not wait for another
     stranger.close()
 
 

@@ -120,7 +120,8 @@ class Source:
 
     def send(self, question: ReadPiece) -> None:
         """Send a question as soon as there is a connection."""
-        self._socket.send(encode(question))
+        with contextlib.suppress(zmq.Again):  # it has refused our keys, so no answer comes
+            self._socket.send(encode(question), NO_WAIT)
 
     def receive(self) -> list[Piece]:
         """Return the answers that have arrived."""

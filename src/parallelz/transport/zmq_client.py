@@ -146,6 +146,7 @@ class ZmqClient:
         self._monitor = dealer.get_monitor_socket(events | HANDSHAKE_FAILED)
         self.pollables = (dealer, self._monitor)
         self.left = ()
+        dealer.sndtimeo = 1  # ms; after a refused handshake, a send would wait for ever
         dealer.reconnect_ivl = RECONNECT_PERIOD_MS
         dealer.reconnect_ivl_max = RECONNECT_PERIOD_MAX_MS
         if endpoint.server_key:
@@ -176,7 +177,8 @@ class ZmqClient:
 
     def send(self, frames: Sequence[WireFrame]) -> None:
         """Send a message; libzmq keeps it while there is no connection."""
-        send_frames(self.socket, frames)
+        with contextlib.suppress(zmq.Again):  # the keys were refused, which the monitor tells
+            send_frames(self.socket, frames)
 
     def _watch_connection(self, owner: LinkEnd[Any]) -> None:
         attempts = self._attempts
