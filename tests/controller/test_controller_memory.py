@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
 from parallelz.controller.memory import (
     RECEIVED_BYTES_MIN,
     WAVE_COUNT_MIN,
@@ -46,6 +49,32 @@ def test_little_data_is_not_worth_a_look() -> None:
     memory = MemoryReturn()
     memory.update(1, RECEIVED_BYTES_MIN - 1, 0.0)
     assert memory.next_deadline_s() is None
+
+
+WITHOUT_FILES = """
+import resource, sys
+from parallelz.controller.memory import give_back_memory
+from parallelz.engine.isolation.memory import FreedMemory
+
+sys.modules.pop("ctypes", None)
+limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))
+give_back_memory()
+freed = FreedMemory()
+freed.note_task()
+freed.tick(0.0)
+assert "ctypes" not in sys.modules
+resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+give_back_memory()
+assert "ctypes" in sys.modules
+"""
+
+
+def test_giving_back_waits_until_a_file_can_be_opened() -> None:
+    ended = subprocess.run(
+        [sys.executable, "-c", WITHOUT_FILES], capture_output=True, text=True, check=False
+    )
+    assert ended.returncode == 0, ended.stderr
 
 
 def test_giving_back_works_on_this_system() -> None:

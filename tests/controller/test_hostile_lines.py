@@ -35,8 +35,10 @@ from parallelz.protocol.messages import (
     TaskFinished,
     Welcome,
 )
+from parallelz.protocol.transfers import ReadPiece
 from parallelz.transport import peer, strangers, zmq_client, zmq_server
 from parallelz.transport.addresses import NetworkOptions
+from parallelz.transport.depot_sockets import Listener, Source
 from parallelz.transport.frames import MESSAGE_BYTES_MAX, PIECE_BYTES_MAX
 from parallelz.transport.peer import PeerLink
 from parallelz.transport.security import ClusterSecrets, new_secrets
@@ -283,6 +285,25 @@ def test_an_unknown_key_is_refused_at_once_with_what_to_do(secrets: ClusterSecre
             time.sleep(0.01)
         link.greet()  # must not wait for another
     stranger.close()
+
+
+def test_a_depot_does_not_wait_to_ask_where_its_key_was_refused(tmp_path) -> None:
+    network = NetworkOptions(ip="127.0.0.1")
+    engines = new_secrets("", runtime_dir=tmp_path, network=network).infos["engine"]
+    public, secret = (key.decode() for key in zmq.curve_keypair())
+    info = msgspec.structs.replace(engines, secret_key=secret)
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    listener = Listener(info, "127.0.0.1", port)  # it admits only the engines' public key
+    source = Source(msgspec.structs.replace(info, public_key=public), listener.url)
+    try:
+        while source._socket.poll(0, zmq.POLLOUT):  # until libzmq has given up the line
+            time.sleep(0.01)
+        source.send(ReadPiece("key", 0, 1))
+        assert source.receive() == []
+    finally:
+        source.close()
+        listener.router.close(0)
 
 
 @pytest.mark.slow

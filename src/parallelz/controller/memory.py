@@ -7,7 +7,6 @@ million tasks, this amounts to more than 100 MB, possibly on a login node that o
 
 from __future__ import annotations
 
-import contextlib
 import gc
 from collections.abc import Callable
 
@@ -22,8 +21,7 @@ DELAYS_S = (1.0, 10.0)  # twice, because the recorder may still need some of it
 def give_back_memory() -> None:
     """Return free memory to the system. Takes milliseconds if few objects are alive."""
     gc.collect()
-    with contextlib.suppress(OSError):  # its first call imports, and no file may be left
-        find_malloc_trim()(0)
+    find_malloc_trim()(0)
 
 
 class MemoryReturn:

@@ -4,8 +4,8 @@ Each item is a payload of its own. So the controller can cut a slice anywhere wi
 it, an item that cannot be unpickled fails alone, and no two tasks share an object.
 
 * Small calls are a list of pickles in the message, and so are the results of single tasks.
-* `Pickles` lie one after another, with a table. Large ones are the only frame of the message,
-  which their writer has put into shared memory.
+* `Pickles` lie one after another, with a table. Large ones, or many small results, are the only
+  frame of the message, which their writer has put into shared memory.
 * `Numbers`, and those of a ``range`` (`RangeCalls`), are not pickled at all.
 
 Each of these is a sequence of pickles, and a part of it costs no work for each item.

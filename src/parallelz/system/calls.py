@@ -85,15 +85,22 @@ def _checked(descriptor: int) -> int:
     return descriptor
 
 
-@functools.cache
 def find_malloc_trim() -> Callable[[int], object]:
-    """Return glibc's `malloc_trim`, or a no-op: other C libraries free memory by themselves."""
+    """Return glibc's `malloc_trim`, or a no-op: other C libraries free memory by themselves.
+
+    It is also a no-op while no file can be opened to load it.
+    """
+    try:
+        return _malloc_trim()
+    except (AttributeError, ImportError, OSError, TypeError):
+        return lambda _: None
+
+
+@functools.cache
+def _malloc_trim() -> Callable[[int], object]:
     import ctypes  # slow to import
 
-    try:
-        return ctypes.CDLL(None).malloc_trim
-    except (AttributeError, OSError, TypeError):
-        return lambda _: None
+    return ctypes.CDLL(None).malloc_trim
 
 
 def write_parts(fd: int, parts: Sequence[bytes | bytearray | memoryview], position: int) -> int:

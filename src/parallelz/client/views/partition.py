@@ -1,6 +1,6 @@
-"""Divides sequences into parts, and names the item of a part that cannot be pickled.
+"""Checks and reads the sequences of a map, and divides them into parts.
 
-`results.joining` joins the parts again. Nothing here does I/O.
+`results.joining` joins the parts again. Errors name the item of a part that cannot be pickled.
 """
 
 from __future__ import annotations
