@@ -152,11 +152,7 @@ class Client:
 
     def close(self) -> None:
         """Deliver submitted tasks and close. Tasks continue. Closing again does nothing."""
-        try:
-            self.connection.close()
-        finally:
-            if self._dashboard is not None:
-                self._dashboard.close()
+        self.connection.close()
 
     def __enter__(self) -> Self:
         return self
@@ -960,6 +956,7 @@ class Client:
         self.connection.check_open()
         if self._dashboard is None or self._dashboard.is_closed:
             self._dashboard = open_dashboard(self.connection, port, opens_browser=browser)
+            self.connection.at_close.insert(0, self._dashboard.close)  # last: it can be slow
         return self._dashboard
 
     def dump(self, path: str | os.PathLike[str] | None = None) -> dict[str, object]:

@@ -42,6 +42,7 @@ CALM_COUNT = 100  # tasks
 DOWN_S = 5.0  # a controller that is silent for longer counts as down in metrics
 
 SPAN_S = 300.0
+ENDED = "the cluster has ended"
 
 
 class WatchedCluster(msgspec.Struct, frozen=True):
@@ -205,7 +206,8 @@ class LiveState:
             assert directory is not None
             path = settings.connection_file(directory, self._cluster.cluster_id, "client")
             if not path.exists():  # so that nobody waits for it
-                self._trouble = "no cluster is running"
+                if not self._trouble.startswith(ENDED):  # which also says why
+                    self._trouble = "no cluster is running"
                 return
             info = str(path)
         try:
@@ -230,7 +232,7 @@ class LiveState:
         try:
             now = self._sampler.sample(ANSWER_TIMEOUT_S)
         except ParallelzError as error:
-            self._disconnect(f"the cluster has ended: {error}")
+            self._disconnect(f"{ENDED}: {error}")
             return
         if now is None:
             return

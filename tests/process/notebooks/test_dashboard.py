@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import math
 import os
@@ -9,6 +10,7 @@ import re
 import signal
 import subprocess
 import sys
+import time
 import urllib.request
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -18,20 +20,34 @@ import numpy as np
 import psutil
 import pytest
 from helpers_postgres import PostgresServer, needs_psycopg, new_database
+from helpers_processes import words_of
 from helpers_warnings import wait_until_warned
 
 from parallelz import Client, Cluster
 from parallelz.client.wire.queries import OverviewPoller
+from parallelz.dashboard import live_state
+from parallelz.dashboard.live_state import LiveState, WatchedCluster
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import Usage
 
 pytestmark = pytest.mark.process
 
+TIMEOUT_S = 60
+
 Ask = Callable[..., Any]
 
 
+def answer_when(is_ready: Callable[[Any], object], ask: Ask, question: str, **more: str) -> Any:
+    """Ask repeatedly, as pages do, because an answer may describe an earlier moment."""
+    give_up_s = time.monotonic() + TIMEOUT_S
+    while not is_ready(answer := ask(question, **more)):
+        assert time.monotonic() < give_up_s, answer
+        time.sleep(0.05)
+    return answer
+
+
 def asking(url: str) -> Ask:
-    """Return a function that asks a dashboard."""
+    """Return a function that asks a dashboard, once that has heard from its cluster."""
     address, _, token = url.partition("#token=")
 
     def ask(question: str, **parameters: str) -> Any:
@@ -44,6 +60,7 @@ def asking(url: str) -> Ask:
             data = data[4 : 4 + int.from_bytes(data[:4], "little")]
         return json.loads(data)
 
+    answer_when(lambda seen: "engines" in seen, ask, "overview")
     return ask
 
 
@@ -56,7 +73,7 @@ def test_a_client_opens_it_and_ends_it(cluster: Client, cluster_profile_dir: Pat
         rc.wait(failed)
         assert failed.exception() is not None
 
-        seen = ask("overview")
+        seen = answer_when(lambda seen: seen["counts"]["failed"], ask, "overview")
         assert [engine["state"] for engine in seen["engines"]] == ["idle", "idle"]
         assert seen["engines"][0]["memory_bytes"] > 1_000_000
         task = ask("task", id=failed.msg_ids[0])
@@ -65,8 +82,8 @@ def test_a_client_opens_it_and_ends_it(cluster: Client, cluster_profile_dir: Pat
         assert task["story"][-1]["finish"] == "ended"
         assert ask("failures")[-1]["count"] >= 1
 
-        (process,) = psutil.Process().children()[-1:]
-        assert "parallelz.dashboard.server" in process.cmdline()
+        children = psutil.Process().children()
+        (process,) = (c for c in children if "parallelz.dashboard.server" in words_of(c))
         assert dashboard.url.partition("=")[2] not in " ".join(process.cmdline())
     assert not process.is_running()
     assert repr(dashboard) == "<Dashboard: closed>"
@@ -76,7 +93,9 @@ def test_prometheus_reads_the_cluster_from_the_dashboard(
     cluster: Client, cluster_profile_dir: Path
 ) -> None:
     with Client(profile_dir=cluster_profile_dir) as rc:
-        address, _, token = rc.dashboard(0, browser=False).url.partition("#token=")
+        url = rc.dashboard(0, browser=False).url
+        asking(url)
+        address, _, token = url.partition("#token=")
         request = urllib.request.Request(f"{address}metrics")
         request.add_header("authorization", f"Bearer {token}")
         with urllib.request.urlopen(request) as answer:
@@ -103,7 +122,7 @@ def test_what_waits_is_explained(cluster: Client, cluster_profile_dir: Path) -> 
         wait_until_warned(wanting, "label 'gpu'")
         later = lv.with_flags(after=[wanting]).apply_async(abs, 1)
         rc.why(later)  # both have arrived
-        seen = ask("overview")
+        seen = answer_when(lambda seen: seen["waiting_count"], ask, "overview")
         rc.cancel([wanting, later])
         (queue,) = seen["queues"]
         assert queue["why"] == "no engine has the label 'gpu'"
@@ -169,13 +188,15 @@ def test_pages_without_a_history_say_so(tmp_path: Path) -> None:
     with Cluster(n=1, profile_dir=tmp_path, store="none") as rc:
         done = rc.load_balanced_view().apply_async(abs, 1)
         assert done.get() == 1
-        ask = asking(rc.dashboard(0, browser=False).url)
+        dashboard = rc.dashboard(0, browser=False)
+        ask = asking(dashboard.url)
         assert ask("task", id=done.msg_ids[0])["status"] == "ended"
         with pytest.raises(urllib.error.HTTPError) as refused:
             ask("search")
         with refused.value as answer:
             reason = json.loads(answer.read())["error"]
         assert reason.startswith("this cluster keeps no hist")
+    assert dashboard.is_closed  # with the client of the block
 
 
 @pytest.mark.service
@@ -203,12 +224,26 @@ def test_the_command_goes_on_when_its_cluster_ends(tmp_path: Path) -> None:
             ask = asking(url)
             assert len(ask("overview")["engines"]) == 1
             rc.shutdown(hub=True, block=True)
-            while "engines" in (seen := ask("overview")):
-                pass
+            seen = answer_when(lambda seen: "engines" not in seen, ask, "overview")
             assert "the cluster has ended" in seen["absence"]
-            assert [task["name"] for task in ask("search", text="abs")] == ["abs"]
+            found = answer_when(bool, ask, "search", text="abs")
+            assert [task["name"] for task in found] == ["abs"]
             process.send_signal(signal.SIGINT)
             assert process.wait() == 0
+
+
+def test_the_reason_for_the_end_of_a_cluster_stays(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("PERIOD_S", "RETRY_PERIOD_S"):
+        monkeypatch.setattr(live_state, name, 0.0)
+    with contextlib.closing(LiveState(WatchedCluster(str(tmp_path)))) as watch:
+        assert watch.state()["absence"] == "no cluster is running"
+        with Cluster(n=1, profile_dir=tmp_path, store="none"):
+            assert watch.connection() is not None
+        reason = answer_when(bool, lambda name: watch.state()[name], "absence")
+        assert reason.startswith("the cluster has ended: ")
+        assert watch.state()["absence"] == reason
 
 
 def test_without_its_packages_it_says_what_to_install(cluster_profile_dir: Path) -> None:
