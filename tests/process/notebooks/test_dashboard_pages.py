@@ -61,16 +61,24 @@ def live() -> Iterator[tuple[Client, str]]:
         yield rc, rc.dashboard(0, browser=False).url
 
 
+def zoom_in(page: Page) -> int:
+    """Show less time in the task stream; return how many tasks are visible then."""
+    page.run("document.querySelector('canvas.plot').focus()")
+    for _ in range(20):
+        page.press("ArrowUp")
+    # The page counts whenever the keys pause, so the present text may be from halfway.
+    page.run("document.querySelector('output').textContent = ''")
+    text = page.wait_for("document.querySelector('output').textContent")
+    return int(text.split()[0].replace(",", ""))
+
+
 def test_a_hundred_thousand_tasks_of_two_hundred_engines(page: Page, past: str) -> None:
     page.go(f"{past}&page=stream")
     page.wait_for("document.querySelectorAll('tbody tr').length === 3")
     assert "100,000 tasks" in page.text()
     assert "<script>alert(1)</script>" in page.text()  # the name of a function
     page.keep_picture("stream")
-    page.run("document.querySelector('canvas.plot').focus()")
-    for _ in range(20):
-        page.press("ArrowUp")  # shows less time
-    page.wait_for("!document.querySelector('output').textContent.startsWith('100,000')")
+    assert 0 < zoom_in(page) < 100_000
     page.press("n")
     page.wait_for("document.querySelector('.pointed').textContent.includes('ran')")
     page.keep_picture("stream-zoomed")
@@ -102,13 +110,8 @@ def test_a_run_and_what_is_visible_of_it_can_be_saved(
     page.go(f"{past}&page=stream")
     page.wait_for_text("100,000 tasks")
     assert count(saved("run.json", "b => /whole.*trace/.test(b.textContent)")) == 100_000
-    page.run("document.querySelector('canvas.plot').focus()")
-    for _ in range(20):
-        page.press("ArrowUp")
-    page.wait_for("!document.querySelector('output').textContent.startsWith('100,000')")
-    visible = page.run(
-        "parseInt(document.querySelector('output').textContent.replace(',', ''))"
-    )
+    visible = zoom_in(page)
+    assert visible < 100_000
     assert count(saved("run.json", "b => /visible.*trace/.test(b.textContent)")) == visible
     report = saved("run.html", "b => /visible.*report/.test(b.textContent)")
     assert f"<b>{visible:,}</b><span>tasks ran" in report
@@ -158,7 +161,8 @@ def test_the_first_page_shows_how_far_a_run_is(page: Page, tmp_path: Path) -> No
             0, 0, canvas.width, canvas.height).data.buffer).includes(0xff3c45e0)
         )(document.querySelector('{selector}'))"""
 
-    with Cluster(n=2, profile_dir=tmp_path / "profile") as rc:
+    # With hwm=1, items start in their order, and none is placed behind one that never ends.
+    with Cluster(n=2, profile_dir=tmp_path / "profile", hwm=1) as rc:
         url = rc.dashboard(0, browser=False).url
         lv = rc.load_balanced_view()
         lv.map_sync(abs, range(50))
@@ -169,7 +173,8 @@ def test_the_first_page_shows_how_far_a_run_is(page: Page, tmp_path: Path) -> No
         page.wait_for_text("21 of 45 done · 9 failed · 2 running")  # of the function
         for text in ("0 of 5 done", "50 of 50 done", "fit 'dawn'", "parallelz · profile"):
             assert text in page.text()
-        page.wait_for("document.querySelectorAll('.counted.failures li').length === 2")
+        counts = "[...document.querySelectorAll('.counted.failures li > span')]"
+        page.wait_for(f"{counts}.map(count => count.textContent).join() === '8,1'")
         page.wait_for(has_red(".recent .plot"))
         page.wait_for("[...document.querySelectorAll('.strip output')].every(o => o.value)")
         bottom = page.run("document.querySelector('.engines').getBoundingClientRect().bottom")
@@ -286,6 +291,7 @@ def test_logs_can_be_read(page: Page, live: tuple[Client, str]) -> None:
 def test_a_wrong_token_is_told(page: Page, past: str) -> None:
     page.go(past[:-3])
     page.wait_for_text("the token in the address is wrong")
-    assert {"403" in problem for problem in page.problems()} == {True}
     page.go(past.partition("#")[0])
     page.wait_for_text("no valid token")
+    # Only now, because the first page kept asking.
+    assert {"403" in problem for problem in page.problems()} == {True}

@@ -34,6 +34,7 @@ def test_the_debugger_opens_at_the_prompt(
 ) -> None:
     connect = (
         f"import parallelz; rc = parallelz.Client(profile_dir={str(cluster_profile_dir)!r})"
+        "; parallelz.client.results.debugger.COMPLETION_TIMEOUT_S = 30"
     )
     options = ["--no-banner", "--colors=nocolor", "--HistoryManager.enabled=False"]
     pipe = tmp_path / "pipe"

@@ -69,6 +69,9 @@ def console(rc: Client) -> Iterator[Console]:
 
 def test_cells_and_tasks_share_the_names_of_the_engine(rc: Client, console: Console) -> None:
     rc[0]["x"] = 20
+    # An engine that is slow to begin counts as busy, and then completes no names.
+    patience = f"kernel.BUSY_TIMEOUT_S = kernel.ANSWER_TIMEOUT_S = {TIMEOUT_S}"
+    rc[0].apply_sync(exec, f"from parallelz.engine.kernel import kernel; {patience}", {})
     code = "print('now'); display('seen'); y = x + 1; y"
     reply, shown = console.run(code)
     assert reply["status"] == "ok"

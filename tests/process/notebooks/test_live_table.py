@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from helpers_gate import wait_at
 
 from parallelz import Client, Cluster, RemoteError
 
@@ -31,7 +32,8 @@ def wait_for(widget: Any, is_wanted: Callable[[dict[str, Any]], bool]) -> None:
     widget.unobserve(look, "shown")
 
 
-def forever() -> None:
+def forever(begun: Path) -> None:
+    begun.touch()
     while True:
         pass
 
@@ -44,7 +46,8 @@ def press(widget: Any, action: str, engine: str) -> None:
 def test_the_table_follows_the_engines_and_its_buttons_work(tmp_path: Path) -> None:
     with Cluster(n=1, profile_dir=tmp_path, store="none") as rc:
         widget = rc.widget()
-        running = rc[0].apply_async(forever)
+        running = rc[0].apply_async(forever, tmp_path / "begun")
+        wait_at(tmp_path / "begun")  # the engine counts as busy before that
         wait_for(
             widget, lambda shown: [e[2:4] for e in shown["engines"]] == [["busy", "forever"]]
         )

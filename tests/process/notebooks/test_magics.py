@@ -34,8 +34,12 @@ def shell(cluster: Client) -> Iterator[InteractiveShell]:
 
 
 @pytest.fixture
-def run(shell: InteractiveShell, rc: Client) -> Run:
+def run(shell: InteractiveShell, rc: Client, monkeypatch: pytest.MonkeyPatch) -> Run:
     """Return a function that runs a cell and returns its value, or raises its error."""
+    # On a busy machine, one engine may be far behind the other.
+    monkeypatch.setattr("parallelz.client.magics.cell_output.HOLD_S", TIMEOUT_S)
+    monkeypatch.setattr("parallelz.client.magics.cell_watch.HOLD_S", TIMEOUT_S)
+    monkeypatch.setattr("parallelz.client.views.direct.ANSWER_TIMEOUT_S", TIMEOUT_S)
     rc.activate()
 
     def run(cell: str) -> Any:
@@ -191,12 +195,13 @@ def test_ctrl_c_interrupts_the_engines_and_gives_the_prompt_back(
 
 STUBBORN = """%%px --targets 0
 import os, time
-print("begun")
-while not os.path.exists(go):
-    try:
-        time.sleep(0.01)
-    except KeyboardInterrupt:
-        print("not begun again")"""
+try:
+    print("begun")
+    time.sleep(60)
+except KeyboardInterrupt:
+    print("not begun again")
+    while not os.path.exists(go):
+        time.sleep(0.01)"""
 
 
 def test_a_second_ctrl_c_ends_the_waiting_for_an_engine_that_goes_on(

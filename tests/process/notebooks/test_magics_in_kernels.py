@@ -20,7 +20,7 @@ pytestmark = pytest.mark.process
 
 TIMEOUT_S = 60
 
-WAITING = """%%px
+WAITING = """%%px --progress-after -1
 import time
 print("begun")
 time.sleep(60)"""
@@ -112,6 +112,8 @@ def notebook(cluster: Client, cluster_profile_dir: Path) -> Iterator[Notebook]:
     cell = f"import parallelz\nrc = parallelz.Client(profile_dir={str(cluster_profile_dir)!r})"
     _, reply = notebook.run(cell)
     assert reply["status"] == "ok", reply
+    # Completions give up soon, which is too soon for a busy machine.
+    notebook.run(f"parallelz.client.views.direct.ANSWER_TIMEOUT_S = {TIMEOUT_S}")
     yield notebook
     notebook.close()
 
@@ -326,7 +328,6 @@ def test_tab_completes_the_names_of_engines_after_an_index(
             "matches"
         ]
 
-    notebook.run("parallelz.client.views.direct.ANSWER_TIMEOUT_S = 60")
     rc[:]["long_name"] = 1
     rc[1]["long_other"] = 1
     assert matches('rc[:]["long_') == matches("x = rc[::2]['long_n") == ["long_name"]

@@ -69,11 +69,12 @@ def test_engine_that_holds_the_gil_is_seen_from_outside(
     ar = lv.apply_async(_hold_gil, tmp_path)
     _wait_until_begun(tmp_path)
     give_up_s = time.monotonic() + TIMEOUT_S
-    while "holds the GIL" not in (shown := str(rc.stacks())):  # a busy machine may be late
+    line = 'in _hold_gil\n    os.close(library.open(bytes(directory / "pipe"),'
+    # An engine that is only slow, and not at that line yet, is also seen from outside.
+    while "holds the GIL" not in (shown := str(rc.stacks())) or line not in shown:
         assert time.monotonic() < give_up_s, shown
     (tmp_path / "pipe").write_text("")
     ar.get(TIMEOUT_S)
-    assert 'in _hold_gil\n    os.close(library.open(bytes(directory / "pipe"),' in shown
 
 
 def test_profile_of_idle_engines_says_so(rc: Client) -> None:
