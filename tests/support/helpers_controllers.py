@@ -41,8 +41,15 @@ def controller_process(profile_dir: Path) -> psutil.Process:
         words = words_of(process)
         if programs & {*words} and str(profile_dir) in words and "-c" not in words:
             found.append(process)
-    # What a controller is just starting has its words until it has those of its own.
-    pids = {each.pid for each in found}
+    return only_controller(found)
+
+
+def only_controller(found: list[psutil.Process]) -> psutil.Process:
+    """Return the controller among the processes that have its command line.
+
+    A program that it is just starting has that, too.
+    """
+    pids = {None, *(each.pid for each in found)}  # None: that program has ended
     (controller,) = (each for each in found if _parent_of(each) not in pids)
     return controller
 

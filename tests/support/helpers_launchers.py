@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import time
 from collections.abc import Callable
@@ -25,6 +26,25 @@ def wait_until(rc: Client, is_so: Callable[[], bool]) -> None:
     while not is_so():
         assert time.monotonic() < give_up_s
         rc.connection.wait(is_so, 0.2)
+
+
+def wait_until_timeouts_say(cluster: Cluster, why: str) -> None:
+    """Start a cluster whose engines never come, and stop it when a timeout gives this reason.
+
+    A busy batch system may need any time to know the reason.
+    """
+    try:
+        with cluster.start_cluster_sync().connect_client_sync() as rc:
+            cluster.engine_timeout = 1.0  # only now: the controller may need longer
+            give_up_s = time.monotonic() + TIMEOUT_S
+            while True:
+                with pytest.raises(TimeoutError) as caught:
+                    cluster.wait_for_engines_sync(rc, 1)
+                if re.search(why, str(caught.value)):
+                    return
+                assert time.monotonic() < give_up_s, caught.value
+    finally:
+        cluster.stop_cluster_sync()
 
 
 def pids_of(rc: Client) -> dict[int, int]:

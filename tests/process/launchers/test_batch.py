@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 
 import pytest
 from helpers_controllers import ControllerSuite, wait_for
-from helpers_launchers import TIMEOUT_S, LauncherSuite, N, wait_until
+from helpers_launchers import TIMEOUT_S, LauncherSuite, N, wait_until, wait_until_timeouts_say
 from helpers_variants import extended
 
 from parallelz import Cluster, ClusterError, EngineError, settings
@@ -205,15 +205,7 @@ def test_a_job_has_the_variables_it_needs_and_nobody_sees_the_others(
 
 def test_a_job_that_never_starts_says_why(cluster: Cluster, fake: Path) -> None:
     (fake / "hold").write_text("nobody has so much memory here")
-    why = r"job 1.* waits: .*so much memory"
-    cluster.start_cluster_sync()
-    wait_for(lambda: "so much memory" in cluster.engine_sets["1"].why_waiting())
-    cluster.engine_timeout = 0.1  # only now: the controller may need longer
-    try:
-        with cluster.connect_client_sync() as rc, pytest.raises(TimeoutError, match=why):
-            cluster.wait_for_engines_sync(rc, 1)
-    finally:
-        cluster.stop_cluster_sync()
+    wait_until_timeouts_say(cluster, r"job 1.* waits: .*so much memory")
 
 
 def test_all_that_can_be_stopped_is_if_jobs_are_not_cancelled(

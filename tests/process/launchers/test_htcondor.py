@@ -11,7 +11,7 @@ from typing import Any, ClassVar
 
 import pytest
 from helpers_htcondor import HTCondor, running_htcondor
-from helpers_launchers import TIMEOUT_S, LauncherSuite, wait_until
+from helpers_launchers import TIMEOUT_S, LauncherSuite, wait_until, wait_until_timeouts_say
 
 from parallelz import Cluster, ClusterError, EngineError
 from parallelz.launch.batch.htcondor import HTCondorEngines
@@ -70,13 +70,11 @@ def test_jobs_have_what_was_asked_for(tmp_path: Path, monkeypatch: pytest.Monkey
 
 def test_a_job_that_never_starts_says_why(tmp_path: Path) -> None:
     cluster = htcondor_cluster(tmp_path, 1, memory="9TB")
-    cluster.engine_timeout = 5.0
     why = (
         r"htcondor job \d+ waits: no machine meets TARGET.Memory >= 9000000 \(mb\);"
         " of 8 machines, 8 are rejected by your job's requirements"
     )
-    with pytest.raises(TimeoutError, match=why), cluster:
-        pass
+    wait_until_timeouts_say(cluster, why)
 
 
 def test_what_condor_submit_says_is_in_the_error(tmp_path: Path) -> None:

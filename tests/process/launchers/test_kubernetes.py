@@ -13,10 +13,17 @@ from typing import Any, ClassVar
 
 import psutil
 import pytest
-from helpers_controllers import ControllerSuite, wait_for
+from helpers_controllers import ControllerSuite, only_controller, wait_for
 from helpers_daemons import find
+from helpers_gate import wait_at
 from helpers_kubernetes import NODE, USER, Kubernetes, running_kubernetes
-from helpers_launchers import TIMEOUT_S, GraceSuite, LauncherSuite, wait_until
+from helpers_launchers import (
+    TIMEOUT_S,
+    GraceSuite,
+    LauncherSuite,
+    wait_until,
+    wait_until_timeouts_say,
+)
 from helpers_processes import words_of
 from msgspec.structs import replace
 
@@ -98,8 +105,9 @@ def test_pods_come_with_the_tasks_and_go_after_them(
         launcher_options={"image": IMAGE},
     )
     with cluster as rc:
-        result = rc.load_balanced_view().map_async(time.sleep, [1.0] * 30)
+        result = rc.load_balanced_view().map_async(wait_at, [tmp_path / "gate"] * 3)
         rc.wait_for_engines(3, timeout=TIMEOUT_S)
+        (tmp_path / "gate").touch()
         result.get(TIMEOUT_S)
         wait_for(
             lambda: len(kubernetes.get("pods", "--field-selector=status.phase=Running")) == 1
@@ -109,34 +117,26 @@ def test_pods_come_with_the_tasks_and_go_after_them(
 
 def test_pods_that_never_start_say_why(tmp_path: Path) -> None:
     cluster = kubernetes_cluster(tmp_path, 2, memory="9TB")
-    cluster.engine_timeout = 5.0
     why = r"kubernetes job \S+ waits: 2 pods: Unschedulable: 0/1 nodes are .* Insufficient mem"
-    with pytest.raises(TimeoutError, match=why), cluster:
-        pass
+    wait_until_timeouts_say(cluster, why)
 
 
 def test_an_image_that_cannot_be_pulled_is_named(tmp_path: Path) -> None:
     cluster = kubernetes_cluster(tmp_path, 1, image="missing/engines")
-    cluster.engine_timeout = 8.0
-    with pytest.raises(TimeoutError, match=r'ImagePullBackOff: .*"missing/engines"'), cluster:
-        pass
+    wait_until_timeouts_say(cluster, r'ImagePullBackOff: .*"missing/engines"')
 
 
 def test_a_quota_that_allows_no_pods_is_told(kubernetes: Kubernetes, tmp_path: Path) -> None:
     kubernetes.run("kubectl", "create", "namespace", "poor")
     kubernetes.run("kubectl", "create", "quota", "none", "--hard=pods=0", "--namespace=poor")
     cluster = kubernetes_cluster(tmp_path, 1, namespace="poor")
-    cluster.engine_timeout = 8.0
-    with pytest.raises(TimeoutError, match="exceeded quota: none"), cluster:
-        pass
+    wait_until_timeouts_say(cluster, "exceeded quota: none")
 
 
 def test_pods_that_run_without_engines_are_shown(tmp_path: Path) -> None:
     cluster = kubernetes_cluster(tmp_path, 1, setup="echo no answer; sleep 600")
-    cluster.engine_timeout = 8.0
     why = r'(?s)cannot reach the controller.* controller="kubernetes".*no answer'
-    with pytest.raises(TimeoutError, match=why), cluster:
-        pass
+    wait_until_timeouts_say(cluster, why)
 
 
 def test_engines_end_if_nobody_is_left(kubernetes: Kubernetes, tmp_path: Path) -> None:
@@ -194,9 +194,7 @@ seq 100; touch {tmp_path}/$JOB_COMPLETION_INDEX
 
 def test_a_pod_that_is_killed_whenever_it_starts_is_told(tmp_path: Path) -> None:
     cluster = kubernetes_cluster(tmp_path, 1, setup="kill -9 $$")  # as for lack of memory
-    cluster.engine_timeout = 8.0
-    with pytest.raises(TimeoutError, match="was killed by signal 9"), cluster:
-        pass
+    wait_until_timeouts_say(cluster, "was killed by signal 9")
 
 
 def test_a_pod_that_was_killed_is_told_while_the_next_one_runs(tmp_path: Path) -> None:
@@ -291,8 +289,7 @@ def controller_in_pod(_: Path) -> psutil.Process:
     """Return the only one, whose profile is in its pod."""
     program = "parallelz.controller.process"
     children = psutil.Process().children(recursive=True)
-    (found,) = (each for each in children if program in words_of(each))
-    return found
+    return only_controller([each for each in children if program in words_of(each)])
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 import pytest
-from helpers_launchers import TIMEOUT_S, LauncherSuite
+from helpers_launchers import TIMEOUT_S, LauncherSuite, wait_until_timeouts_say
 from helpers_sge import SGE, running_sge
 
 from parallelz import Cluster, ClusterError, EngineError
@@ -82,10 +82,8 @@ def test_a_parallel_environment_can_be_chosen(tmp_path: Path) -> None:
 
 def test_a_job_that_never_starts_says_why(tmp_path: Path) -> None:
     cluster = sge_cluster(tmp_path, 1, queue="closed.q")
-    cluster.engine_timeout = 5.0
     why = r'sge job \d+ waits: in the state qw; .*"closed.q@localhost" .* disabled'
-    with pytest.raises(TimeoutError, match=why), cluster:
-        pass
+    wait_until_timeouts_say(cluster, why)
 
 
 def test_what_qsub_says_is_in_the_error(tmp_path: Path) -> None:

@@ -5,6 +5,7 @@ import subprocess
 import sys
 
 import pytest
+from helpers_launchers import wait_until
 
 from parallelz import Cluster, ClusterError, EngineError
 from parallelz.system.cores import THREAD_VARIABLES, usable_core_count
@@ -33,7 +34,7 @@ def test_gpus_stay_distinct_across_sets_and_replacements(tmp_path, monkeypatch):
         assert set(whole.map_sync(os.getenv, ["CUDA_VISIBLE_DEVICES"] * 8)) == {"3"}
         with pytest.raises(EngineError):
             rc[2].apply_sync(os._exit, 1)
-        cluster.wait_for_engines_sync(rc, 3)
+        wait_until(rc, lambda: rc.ids == [0, 1, 3])
         assert seats(rc) == expected
 
 

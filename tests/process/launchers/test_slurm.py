@@ -16,8 +16,9 @@ from typing import Any, ClassVar
 import pytest
 from helpers_controllers import ControllerSuite, controller_process, wait_for_end
 from helpers_gate import wait_at
-from helpers_launchers import TIMEOUT_S, LauncherSuite, wait_until
+from helpers_launchers import TIMEOUT_S, LauncherSuite, wait_until, wait_until_timeouts_say
 from helpers_slurm import CPU_COUNT, Slurm, running_slurm
+from helpers_warnings import wait_until_warned
 
 from parallelz import Cluster, ClusterError, EngineError, Pool
 from parallelz.cli.common import DONE, FAILED
@@ -101,11 +102,9 @@ def test_a_cluster_of_jobs_can_be_looked_at(
 
 
 def test_a_job_comes_with_the_tasks_and_goes_after_them(tmp_path: Path) -> None:
-    def job_id(seconds: float) -> str:
-        import os
-        import time
-
-        time.sleep(seconds)
+    def job_id(gate: Path) -> str:
+        while not gate.exists():
+            time.sleep(0.01)
         return os.environ["SLURM_JOB_ID"]
 
     def running() -> list[str]:
@@ -117,8 +116,9 @@ def test_a_job_comes_with_the_tasks_and_goes_after_them(tmp_path: Path) -> None:
     cluster = Cluster(n=1, n_max=3, idle_timeout=1, profile_dir=tmp_path, engines="slurm")
     with cluster as rc:
         lv = rc.load_balanced_view()
-        ar = lv.map_async(job_id, [1.0] * 30)
+        ar = lv.map_async(job_id, [tmp_path / "gate"] * 3)
         rc.wait_for_engines(3, timeout=TIMEOUT_S)
+        (tmp_path / "gate").touch()
         first, _ = sorted(set(ar.get(TIMEOUT_S)), key=int)
         wait_until(rc, lambda: running() == [first])
         assert rc.ids == [0]
@@ -126,9 +126,7 @@ def test_a_job_comes_with_the_tasks_and_goes_after_them(tmp_path: Path) -> None:
 
 def test_a_job_that_never_starts_says_why(tmp_path: Path) -> None:
     cluster = slurm_cluster(tmp_path, 1, queue="closed")
-    cluster.engine_timeout = 5.0
-    with pytest.raises(TimeoutError, match=r"slurm job \d+ waits: PartitionDown"), cluster:
-        pass
+    wait_until_timeouts_say(cluster, r"slurm job \d+ waits: PartitionDown")
 
 
 def test_what_sbatch_says_is_in_the_error(tmp_path: Path) -> None:
@@ -182,8 +180,9 @@ def test_a_task_does_not_start_in_a_job_that_ends_before_its_limit(tmp_path: Pat
         view = rc.load_balanced_view()
         view.with_flags(max_runtime=600).apply_sync(time.sleep, 21)  # no job has that time
         late = view.with_flags(max_runtime=40).apply_async(int)
-        with pytest.warns(UserWarning, match="waits for the next job"):
-            view.with_flags(max_runtime=10).apply_sync(time.sleep, 3)
+        short = view.with_flags(max_runtime=10).apply_async(int)
+        wait_until_warned(late, "waits for the next job")
+        assert short.get(TIMEOUT_S) == 0
         assert "waits for the next job" in rc.why(late)
         late.abort()
 

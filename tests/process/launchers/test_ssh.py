@@ -112,14 +112,17 @@ def test_a_keeper_that_is_killed_is_replaced(tmp_path: Path) -> None:
 
 
 def test_nothing_is_left_there_when_all_is_killed_here(tmp_path: Path) -> None:
+    earlier = {*Path("/tmp").glob("parallelz-*.sock")}  # of other tests and programs
     cluster = Cluster(profile_dir=tmp_path, restart=False, **options({"there": 2}))
     with cluster as rc:
+        sockets = {*Path("/tmp").glob("parallelz-*.sock")} - earlier
+        assert sockets
         ends = [open_pidfd(pid) for pid in rc[:].apply_sync(os.getpid)]
         cluster.engine_sets["1"].signal(signal.SIGKILL)  # the keeper
         for end in ends:
             assert select.select([end], [], [], TIMEOUT_S)[0]
             os.close(end)
-        wait_until(rc, lambda: not list(Path("/tmp").glob("parallelz-*.sock")))
+        wait_until(rc, lambda: not any(map(Path.exists, sockets)))
 
 
 def test_a_key_and_a_user_are_given_to_ssh(sshd: SSHD, tmp_path: Path) -> None:

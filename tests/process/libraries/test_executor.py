@@ -275,7 +275,7 @@ def test_terminate_workers_ends_the_tasks_and_keeps_the_engines(rc, tmp_path):
 
 
 def test_cancel_keeps_from_running_what_has_not_started(
-    executor: ViewExecutor, tmp_path: Path
+    executor: ViewExecutor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     running = [executor.submit(hold, str(tmp_path), n) for n in range(2)]
     for number in range(2):
@@ -284,7 +284,9 @@ def test_cancel_keeps_from_running_what_has_not_started(
     assert [future.running() for future in (*running, waiting)] == [True, True, False]
     called: list[object] = []
     waiting.add_done_callback(called.append)
-    assert waiting.cancel()
+    with monkeypatch.context() as patch:  # it may be queued at an engine that answers late
+        patch.setattr("parallelz.client.views.executor.CANCEL_WAIT_S", TIMEOUT_S)
+        assert waiting.cancel()
     assert (waiting.cancelled(), waiting.done()) == (True, True)
     with pytest.raises(CancelledError):
         waiting.result()
@@ -303,9 +305,8 @@ def test_a_task_that_was_aborted_is_a_cancelled_future(
 ) -> None:
     for number in range(2):
         executor.submit(hold, str(tmp_path), number)
+        wait_for_file(tmp_path / f"started-{number}")  # or a later task might get its engine
     waiting = executor.submit(hold, str(tmp_path), 2)
-    for number in range(2):
-        wait_for_file(tmp_path / f"started-{number}")
     rc.abort(waiting.msg_id)
     with pytest.raises(CancelledError):
         waiting.result(TIMEOUT_S)

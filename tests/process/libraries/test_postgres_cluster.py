@@ -11,6 +11,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from helpers_controllers import wait_for
 from helpers_postgres import PostgresServer, new_database
 from helpers_processes import words_of
 
@@ -144,6 +145,7 @@ def test_a_server_that_crashes_in_the_middle_loses_nothing(
         try:
             jobs += [lv.apply_async(pow, number, 2) for number in range(TASKS // 2, TASKS)]
             results = [job.get(TIMEOUT_S) for job in jobs]  # computing goes on
+            wait_for(lambda: "PostgreSQL" in told())
         finally:
             postgres_server.start()
         assert results == [number**2 for number in range(TASKS)]
@@ -151,7 +153,6 @@ def test_a_server_that_crashes_in_the_middle_loses_nothing(
         records = recorded(rc, task_ids)
         assert sorted(str(record["msg_id"]) for record in records) == sorted(task_ids)
         assert {record["status"] for record in records} == {"ok"}
-    assert "PostgreSQL" in told()
 
 
 def test_a_cluster_starts_before_its_server(

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 import time
+import warnings
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -186,12 +187,15 @@ def test_a_stranger_who_speaks_slowly_cannot_keep_sidecars(rc: Client, idle: Sid
 def busy_engine(rc: Client, go: Path) -> Iterator[None]:
     """Keep one engine busy until the end of the block."""
 
+    begun = go.with_name("begun")
+
     def wait() -> None:
+        begun.touch()
         while not os.path.exists(go):
             time.sleep(0.01)
 
     busy = rc[1].apply_async(wait)
-    assert rc.wait(busy, timeout=0.2) is False
+    wait_at(begun)
     yield
     go.touch()
     busy.get(10)
@@ -214,10 +218,16 @@ def test_busy_engines_get_their_sidecars_later(
 def test_a_start_that_waits_for_a_busy_engine_says_so(
     rc: Client, idle: Sidecars, tmp_path: Path
 ) -> None:
-    with busy_engine(rc, tmp_path / "go"):
-        threading.Timer(1.0, (tmp_path / "go").touch).start()
-        with pytest.warns(UserWarning, match="idle starts when an engine has ended its"):
-            idle.lead(SIDECAR, "", chosen_engines(rc.connection, 1))
+    said = []
+
+    def free_engine(warning: Warning, *_: object) -> None:
+        said.append(str(warning))
+        (tmp_path / "go").touch()
+
+    with busy_engine(rc, tmp_path / "go"), warnings.catch_warnings(action="always"):
+        warnings.showwarning = free_engine
+        idle.lead(SIDECAR, "", chosen_engines(rc.connection, 1))
+    assert said[0].startswith("idle starts when an engine has ended its")
 
 
 def test_sidecars_that_are_not_needed_any_more_do_not_start(

@@ -57,7 +57,10 @@ def test_tasks_are_spans_below_that_of_the_caller(
     assert len(recorded) == 6
 
 
-def test_an_engine_sends_its_last_spans_though_a_kernel_is_attached(tmp_path: Path) -> None:
+def test_an_engine_sends_its_last_spans_though_a_kernel_is_attached(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("OTEL_BSP_SCHEDULE_DELAY", "600000")  # ms; by default, every 5 s
     spans = tmp_path / "spans.json"
     with Cluster(n=1, profile_dir=tmp_path / "profile") as rc:
         rc[0].apply_sync(_record_spans, spans, "BatchSpanProcessor")  # sends them later
