@@ -14,6 +14,7 @@ import os
 import signal
 import subprocess
 import threading
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -31,7 +32,7 @@ BRIEF_S = 0.01  # an item that takes less, and seems to have done nothing, gets 
 MEASURED_S = 0.25  # a task that takes this long reports its peak memory
 PERIOD_S = 0.1
 IDLE_PERIOD_S = 0.25
-PAUSE_FACTOR = 30  # between measurements, in multiples of the time that one takes
+PAUSE_FACTOR = 30  # between measurements, in multiples of the CPU time that one takes
 _HELPERS = ("multiprocessing.forkserver", "resource_tracker")  # later tasks need them, too
 
 
@@ -218,8 +219,9 @@ class TaskMonitor:
                 self.attend()
                 output.read_descriptors()
                 if now_s >= self._measure_s:
+                    cpu_s = time.thread_time()  # waiting for a core must not multiply the pause
                     self._measure(self._programs(finds_daemons=False) if _has_child() else [])
-                    self._measure_s = now_s + PAUSE_FACTOR * (clock() - now_s)
+                    self._measure_s = now_s + PAUSE_FACTOR * (time.thread_time() - cpu_s)
             if now_s >= self._kill_s:
                 self._kill_s = math.inf
                 processes.send(ProcessTree().below(self._ending), signal.SIGKILL)
