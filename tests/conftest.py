@@ -21,7 +21,7 @@ from pathlib import Path
 import psutil
 import pytest
 from helpers_postgres import PostgresServer, find_programs, running_server
-from hypothesis import Phase
+from hypothesis import HealthCheck, Phase
 from hypothesis import settings as hypothesis_settings
 
 from parallelz import settings
@@ -39,8 +39,12 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 os.environ.setdefault("OPENBLAS_THREAD_TIMEOUT", "4")
 
 # No example has a time limit: a slow disk or a busy machine is not what is tested.
-hypothesis_settings.register_profile("default", max_examples=25, deadline=None)
-hypothesis_settings.register_profile("extended", max_examples=150, deadline=None)
+_steady = hypothesis_settings(
+    deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True
+)
+hypothesis_settings.register_profile("default", _steady, max_examples=25)
+hypothesis_settings.register_profile("extended", _steady, max_examples=150)
+hypothesis_settings.register_profile("random", _steady, max_examples=150, derandomize=False)
 hypothesis_settings.register_profile(
     "no-shrinking",
     hypothesis_settings.get_profile("extended"),

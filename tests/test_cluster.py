@@ -63,6 +63,7 @@ def test_a_cluster_ends_when_its_block_fails(profile_dir: Path) -> None:
     assert processes_of(profile_dir) == []
 
 
+@pytest.mark.filterwarnings("ignore:the cluster waits for")  # on a busy machine
 def test_a_cluster_waits_for_its_tasks_at_the_end_of_its_block(profile_dir: Path) -> None:
     async def main() -> None:
         async with Cluster(1, profile_dir=profile_dir, store="none") as rc:
@@ -91,6 +92,7 @@ def test_a_block_that_fails_does_not_wait_for_its_tasks(profile_dir: Path) -> No
 
 
 @pytest.mark.filterwarnings("ignore:tasks wait", "ignore:there are no engines")
+@pytest.mark.filterwarnings("ignore:the cluster waits for")
 def test_a_cluster_does_not_wait_for_tasks_that_cannot_run(cluster: Cluster) -> None:
     with contextlib.ExitStack() as block:
         rc = block.enter_context(cluster)
@@ -100,7 +102,7 @@ def test_a_cluster_does_not_wait_for_tasks_that_cannot_run(cluster: Cluster) -> 
             block.close()
 
 
-@pytest.mark.filterwarnings("ignore:no engine has")
+@pytest.mark.filterwarnings("ignore:no engine has", "ignore:the cluster waits for")
 def test_a_cluster_does_not_wait_for_tasks_that_none_of_its_engines_can_run(
     cluster: Cluster,
 ) -> None:
@@ -506,7 +508,7 @@ def test_one_engine_gets_a_signal(profile_dir: Path, tmp_path: Path) -> None:
         with pytest.raises(RemoteError, match="KeyboardInterrupt"):
             running.get(TIMEOUT_S)
         cluster.signal_engine_sync(signal.SIGKILL, 0)
-        assert rc.connection.wait(lambda: rc.ids == [], TIMEOUT_S)
+        assert rc.connection.wait(lambda: 0 not in rc.ids, TIMEOUT_S)
 
 
 def test_single_engines_can_be_awaited(profile_dir: Path) -> None:

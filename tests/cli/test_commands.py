@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import signal
@@ -10,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 from helpers_processes import survivors
 from helpers_shell import TIMEOUT_S, Shell, read_until
@@ -200,7 +202,10 @@ def leave_killed_cluster(shell: Shell) -> None:
     shell.run("ipclusterz start -n 1 --daemonize")
     killed = shell.processes()
     for process in killed:
-        process.kill()
+        process.suspend()  # so that nobody replaces or clears up after another
+    for process in killed:
+        with contextlib.suppress(psutil.NoSuchProcess):  # a recorder dies with its controller
+            process.kill()
     assert survivors(killed, 10) == []
 
 

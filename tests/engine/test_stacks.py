@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 import threading
+import traceback
 
 import pytest
 
@@ -32,6 +34,12 @@ def _count(begun: threading.Event, end: list[None]) -> None:
         sum(range(100))
 
 
+def _is_setting(thread: threading.Thread) -> bool:
+    """Return whether a thread is still at its line ``begun.set()``."""
+    frames = traceback.extract_stack(sys._current_frames()[thread.ident])
+    return any(frame.line == "begun.set()" for frame in frames)
+
+
 def test_threads_of_the_user_are_seen_and_waiting_ones_are_not_profiled() -> None:
     begun, end = (threading.Event(), threading.Event()), threading.Event()
     end_count: list[None] = []
@@ -44,6 +52,8 @@ def test_threads_of_the_user_are_seen_and_waiting_ones_are_not_profiled() -> Non
     for event in begun:
         assert event.wait(TIMEOUT_S)
     try:
+        while any(_is_setting(thread) for thread in threads):
+            end.wait(0.01)
         seen, spent = snapshot(), sample(0.05)
     finally:
         end.set()

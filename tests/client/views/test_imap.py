@@ -144,8 +144,6 @@ def test_closing_gives_up_what_has_not_started(
     with lv.imap(operator.neg, itertools.count(), max_outstanding=6) as results:
         tasks = rc.get_result(lv.history)
     assert list(results) == []
-    for engine in cluster.engines:
-        engine.go_on()
     assert tasks.wait(TIMEOUT_S)
     errors = tasks.get(return_exceptions=True)
     assert all(isinstance(error, TaskAborted) for error in errors)

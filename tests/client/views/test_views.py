@@ -429,7 +429,6 @@ def test_control_of_some_engines_only(cluster: ThreadCluster, rc: Client) -> Non
     rc.abort(targets=0)
     assert rc.queue_status(targets=1)["queue"] == 1
     rc.abort(targets=1)
-    cluster.engines[1].go_on()
     with pytest.raises(TaskAborted):
         result.get(TIMEOUT_S)
 

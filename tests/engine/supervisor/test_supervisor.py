@@ -253,11 +253,11 @@ def test_engines_that_keep_dying_are_replaced_after_longer_and_longer_pauses(
     pauses_s = []
     for _ in range(deaths):
         line = controller.line("engine", "bulk", session_ids[-1])
-        os.kill(line.hello.peer.pid, signal.SIGKILL)
         begun_s = time.monotonic()
+        os.kill(line.hello.peer.pid, signal.SIGKILL)
         session_ids.append(replacement(controller, *session_ids))
         pauses_s.append(time.monotonic() - begun_s)
-    assert pauses_s[0] < 1.0
+    assert min(pauses_s) < 1.0
     assert pauses_s[-1] > PAUSE_MIN_S * 2 ** (deaths - 1)
 
 

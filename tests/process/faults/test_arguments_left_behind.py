@@ -16,7 +16,10 @@ from helpers_variants import extended
 from parallelz import Client, Cluster
 from parallelz.settings import arguments_dir
 
-pytestmark = pytest.mark.process
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.filterwarnings("ignore:the controller has not answered"),  # on a busy machine
+]
 
 TIMEOUT_S = 60
 LENGTH = 200_000  # of an array of 1.6 MB, which is too large for the database

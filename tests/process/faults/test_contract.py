@@ -220,6 +220,7 @@ def test_a_client_that_is_killed_comes_back_and_collects(
         check_history(rc, list(result.msg_ids), failed)
 
 
+@pytest.mark.filterwarnings("ignore:the controller has not answered")
 def test_who_has_results_can_wait_until_the_history_has_them(cluster: Cluster) -> None:
     with cluster.connect_client_sync() as rc:
         rc.hub_history()  # the recorder is there

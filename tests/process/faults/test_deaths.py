@@ -15,6 +15,7 @@ from pathlib import Path
 import numpy as np
 import psutil
 import pytest
+from helpers_gate import wait_at
 from helpers_warnings import wait_until_warned
 
 import parallelz
@@ -47,7 +48,9 @@ def test_killed_engine_ends_its_task_with_the_cause(rc: Client) -> None:
     with pytest.raises(parallelz.EngineError, match="SIGKILL") as info:
         ar.get(TIMEOUT_S)
     assert str(pid) in str(info.value)
-    assert rc.ids == [0, 2]
+    wait_until_gone(rc, 1)
+    rc.wait_for_engines(3, TIMEOUT_S)
+    assert rc.ids == [0, 2, 3]
     with pytest.raises(IndexError, match="No such engine"):
         rc[5]
 
@@ -84,6 +87,7 @@ def test_an_engine_that_replaces_another_says_that_it_lacks_variables(rc: Client
     rc[:]["offset"] = 10
     with pytest.raises(parallelz.EngineError):
         rc[0].apply_sync(os._exit, 1)
+    wait_until_gone(rc, 0)
     rc.wait_for_engines(3, timeout=TIMEOUT_S)
     successor = rc[max(rc.ids)]
     for call in (lambda: successor.apply_sync(names_offset), lambda: successor["offset"]):
@@ -95,9 +99,11 @@ def test_an_engine_that_replaces_another_says_that_it_lacks_variables(rc: Client
     assert "push or %px" not in "".join(getattr(caught.value, "__notes__", ()))
 
 
-def test_a_stopped_engine_is_told_of_and_goes_on_with_its_task(rc: Client) -> None:
+def test_a_stopped_engine_is_told_of_and_goes_on_with_its_task(
+    rc: Client, tmp_path: Path
+) -> None:
     pid = rc[1].apply_sync(os.getpid)
-    ar = rc[1].apply_async(lambda: time.sleep(0.5) or "done")
+    ar = rc[1].apply_async(lambda: wait_at(tmp_path / "gate") or "done")
     os.kill(pid, signal.SIGSTOP)
     try:
         wait_until_warned(ar, f"engine 1 .* stopped by a signal.*-CONT {pid}")
@@ -105,6 +111,7 @@ def test_a_stopped_engine_is_told_of_and_goes_on_with_its_task(rc: Client) -> No
         assert rc.ids == [0, 1, 2]
     finally:
         os.kill(pid, signal.SIGCONT)
+        (tmp_path / "gate").touch()
     assert ar.get(TIMEOUT_S) == "done"
 
 

@@ -78,6 +78,8 @@ def ended(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Yesterday]:
         direct = rc[:].apply_async(divide, 3, 2)
         assert rc.wait(timeout=TIMEOUT_S)
         late = rc.load_balanced_view(retries=1, retry_delay=3600).apply_async(divide, 1, 0)
+        while "is tried again" not in rc.why(late):
+            rc.spin()
         running = view.apply_async(begin, str(tmp_path / "begun"))
         wait_until_there(rc, tmp_path / "begun")
         infos = rc.connection.ledger.engines.values()

@@ -27,7 +27,9 @@ def test_a_signal_for_the_whole_group_reaches_each_engine_once(tmp_path: Path) -
         got: list[int] = []
         before = signal.signal(signal.SIGUSR1, lambda number, _frame: got.append(number))
         Path(directory, "begun").touch()
-        select.select([], [], [], 2.0)  # goes on after a signal
+        while not got:
+            select.select([], [], [], 0.01)
+        select.select([], [], [], 1.0)  # for a second signal, which must not come
         signal.signal(signal.SIGUSR1, before)
         return len(got)
 

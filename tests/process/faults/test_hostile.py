@@ -139,5 +139,5 @@ def test_an_object_that_ends_the_engine_costs_that_engine_only(tmp_path: Any) ->
         lv = own.load_balanced_view()
         with pytest.raises(EngineError, match="is gone: "):
             lv.apply_async(Deadly).get(TIMEOUT_S)
-        own.wait_for_engines(1, timeout=TIMEOUT_S)
+        assert own.connection.wait(lambda: own.ids == [1], TIMEOUT_S)
         assert lv.apply_async(lambda: 1).get(TIMEOUT_S) == 1

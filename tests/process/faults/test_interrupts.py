@@ -15,6 +15,7 @@ from types import FrameType
 
 import joblib
 import pytest
+from helpers_gate import wait_at
 
 from parallelz import AsyncResult, Client, DirectView, LoadBalancedView, interactive
 
@@ -33,11 +34,9 @@ def pipe(tmp_path: Path) -> Path:
 
 
 @interactive  # so that it is sent: engines cannot import this module
-def run_long(pipe: Path, duration_s: float = 60.0) -> str:
-    import time
-
+def run_long(pipe: Path) -> str:
     pipe.open("w").close()
-    time.sleep(duration_s)
+    wait_at(pipe.with_name("gate"))
     return "done"
 
 
@@ -122,10 +121,11 @@ def test_a_result_that_is_waited_for_is_left_alone(lv: LoadBalancedView, pipe: P
     results = []
 
     def submit_and_wait() -> None:
-        results.append(lv.apply_async(run_long, pipe, 0.5))
+        results.append(lv.apply_async(run_long, pipe))
         results[0].get()
 
     assert "cancel()" in interrupted(pipe, submit_and_wait)
+    pipe.with_name("gate").touch()
     assert results[0].get(TIMEOUT_S) == "done"
 
 
@@ -165,12 +165,15 @@ def test_tasks_are_cancelled_whose_submission_is_interrupted(
         assert rc.wait(timeout=TIMEOUT_S)
 
 
-def test_ctrl_c_ends_only_what_the_main_thread_waits_for(lv: LoadBalancedView) -> None:
-    result = lv.apply_async(time.sleep, 1.0)
+def test_ctrl_c_ends_only_what_the_main_thread_waits_for(
+    lv: LoadBalancedView, tmp_path: Path
+) -> None:
+    result = lv.apply_async(wait_at, tmp_path / "gate")
     ended: list[object] = []
     thread = threading.Thread(target=lambda: ended.append(result.exception(TIMEOUT_S)))
     thread.start()
     when_called({"_became_driver": ctrl_c, "release": lambda: thread.join(0.2)}, result.get)
+    (tmp_path / "gate").touch()
     thread.join()
     assert ended == [None]
 
@@ -259,11 +262,17 @@ def test_a_blocking_call_cancels_its_tasks_when_its_time_is_up(
     assert rc.wait(timeout=TIMEOUT_S)
 
 
-def test_a_handler_that_only_takes_a_note_does_not_end_the_wait(lv: LoadBalancedView) -> None:
+def test_a_handler_that_only_takes_a_note_does_not_end_the_wait(
+    lv: LoadBalancedView, tmp_path: Path
+) -> None:
+    def note(number: int, _: FrameType | None) -> None:
+        noted.append(number)
+        (tmp_path / "gate").touch()
+
     noted: list[int] = []
-    before = signal.signal(signal.SIGUSR1, lambda number, _: noted.append(number))
+    before = signal.signal(signal.SIGUSR1, note)
     try:
-        result = lv.apply_async(time.sleep, 0.5)
+        result = lv.apply_async(wait_at, tmp_path / "gate")
         timer = threading.Timer(0.1, os.kill, (os.getpid(), signal.SIGUSR1))
         timer.start()
         assert result.get(TIMEOUT_S) is None
@@ -275,7 +284,7 @@ def test_a_handler_that_only_takes_a_note_does_not_end_the_wait(lv: LoadBalanced
 
 @pytest.mark.filterwarnings("ignore:.*multi-threaded, use of fork:DeprecationWarning")
 def test_a_process_that_another_thread_forks_during_a_wait_has_the_usual_handlers(
-    lv: LoadBalancedView,
+    lv: LoadBalancedView, tmp_path: Path
 ) -> None:
     statuses: list[int] = []
 
@@ -286,8 +295,9 @@ def test_a_process_that_another_thread_forks_during_a_wait_has_the_usual_handler
         if not pid:
             os._exit(signal.getsignal(signal.SIGINT) is not signal.default_int_handler)
         statuses.append(os.waitpid(pid, 0)[1])
+        (tmp_path / "gate").touch()
 
-    result = lv.apply_async(time.sleep, 0.5)
+    result = lv.apply_async(wait_at, tmp_path / "gate")
     thread = threading.Thread(target=fork)
     thread.start()
     result.get()

@@ -95,7 +95,8 @@ class Load:
         args = (number, chance.uniform(0, 0.004), blob)
         kind = chance.random()
         value = 3 * number
-        if kind < 0.5 or not self.results or (kind > 0.8 and not self._rc.ids):
+        ids = self._rc.ids
+        if kind < 0.5 or not self.results or (kind > 0.8 and not ids):
             result = self._once.apply_async(self._work, *args)
         elif kind < 0.7:
             self.repeatable.add(number)
@@ -108,7 +109,10 @@ class Load:
             except EngineError:
                 return  # that one was lost with its engine
         else:
-            result = self._rc[chance.choice(self._rc.ids)].apply_async(self._work, *args)
+            try:
+                result = self._rc[chance.choice(ids)].apply_async(self._work, *args)
+            except (EngineError, IndexError):
+                return  # that engine has just left
         self.results[number] = result
         self.expected[number] = value
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 import time
 from collections.abc import Iterator
@@ -11,6 +12,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import msgspec
+import psutil
 import pytest
 from helpers_proxy import Proxy, Way
 from helpers_variants import extended
@@ -74,17 +76,23 @@ def test_what_is_cut_off_in_the_middle_is_sent_again_whole(cluster: Cluster, way
         assert proxy.cut_count == 1
 
 
+@pytest.mark.filterwarnings("ignore:engine .* is stopped by a signal")
 def test_others_go_on_while_large_buffers_pass(cluster: Cluster) -> None:
     info = info_of(cluster)
     with Client(info) as rc, Client(info) as other:
-        array = large()
-        pushed = rc[0].push({"a": array}, block=False)
-        count = 0
+        receiver = psutil.Process(rc[0].apply_sync(os.getpid))
+        receiver.suspend()  # so the buffer stays on its way
+        try:
+            pushed = rc[0].push({"a": large()}, block=False)
+            while not other.queue_status(0)["queue"]:
+                assert other[1].apply_sync(abs, -1) == 1
+            assert other[1].apply_sync(abs, -2) == 2
+            assert not pushed.ready()
+        finally:
+            receiver.resume()
         while not pushed.ready():
-            assert other[1].apply_sync(abs, -count) == count
-            count += 1
+            assert other[1].apply_sync(abs, -3) == 3
         assert pushed.successful()
-        assert count > 1
 
 
 def peak_nbytes(pid: int) -> int:

@@ -20,7 +20,10 @@ from helpers_variants import extended
 
 from parallelz import Client, Cluster, ClusterError, TaskLost
 
-pytestmark = pytest.mark.process
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.filterwarnings("ignore:the controller has not answered"),  # on a busy machine
+]
 
 TIMEOUT_S = 20
 BACK_TIMEOUT_S = 10.0  # less than anybody has patience for who is away

@@ -177,6 +177,7 @@ def test_an_engine_whose_initializer_fails_runs_no_tasks_of_that_client(fresh, m
     assert fresh[bad].apply_sync(abs, -1) == 1
 
 
+@pytest.mark.filterwarnings("ignore:the controller has not answered", "ignore:tasks wait")
 def test_the_setup_outlives_the_controller_and_the_client(main, tmp_path):
     cluster = Cluster(1, profile_dir=tmp_path / "p")
     with cluster as other:

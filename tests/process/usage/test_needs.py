@@ -131,6 +131,7 @@ def test_a_need_is_also_refused_after_an_engine_has_left_for_good(tmp_path):
             rc.load_balanced_view(memory="900TB").apply_async(int).get(TIMEOUT_S / 6)
 
 
+@pytest.mark.filterwarnings("ignore:tasks wait")  # until the killed engine is replaced
 def test_a_reservation_ends_with_a_cancelled_or_killed_task(tmp_path):
     with Cluster(n=3, profile_dir=tmp_path, store="none", memory_limit="1GB") as rc:
         with pytest.raises(ImpossibleDependency, match="memory_limit"):

@@ -5,6 +5,7 @@ import time
 
 import numpy as np
 import pytest
+from helpers_gate import wait_at
 
 from parallelz import ImpossibleDependency
 
@@ -23,6 +24,7 @@ def test_each_part_is_freed_when_its_last_holder_is_gone(rc, lv):
     ids, parts = whole.msg_ids, whole.split()
     looked_up = rc.get_result(ids[2])
     whole.wait()
+    rc.queue_status()  # the thread that receives results is done with them
     kept = parts[1]
     del parts
     assert [each in rc.results for each in ids] == [True] * 4
@@ -34,6 +36,7 @@ def test_each_part_is_freed_when_its_last_holder_is_gone(rc, lv):
 def test_small_parts_in_slices_are_freed_too(rc, lv):
     parts = lv.map_async(np.full, [1000] * 300, range(300)).split()
     assert rc.wait(parts)
+    rc.queue_status()  # the thread that receives results is done with them
     ids, kept = [part.msg_ids[0] for part in parts], parts[200]
     del parts
     assert sum(each in rc.results for each in ids) < 20
@@ -41,9 +44,16 @@ def test_small_parts_in_slices_are_freed_too(rc, lv):
 
 
 @pytest.mark.parametrize("chunksize", [1, 2])
-def test_consumers_run_before_further_producers(lv, chunksize):
-    parts = lv.map_async(load, range(40), keep=True, chunksize=chunksize)
+def test_consumers_run_before_further_producers(rc, lv, chunksize, tmp_path):
+    def produce(number):
+        if number >= chunksize:  # the next map looks at the first chunk
+            wait_at(tmp_path / "gate")
+        return load(number)
+
+    parts = lv.map_async(produce, range(40), keep=True, chunksize=chunksize)
     means = lv.map_async(np.mean, parts)
+    rc.queue_status()  # now the controller knows the consumers
+    (tmp_path / "gate").touch()
     assert means.get() == list(range(40))
     assert sorted(means.started)[10] < max(parts.started)
 

@@ -247,6 +247,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
+@pytest.mark.filterwarnings("ignore:the controller has not answered", "ignore:tasks wait")
 def test_it_survives_kills_of_program_controller_and_engines(tmp_path):
     def open_gate(number):
         (tmp_path / str(number)).touch()

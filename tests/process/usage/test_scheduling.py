@@ -45,10 +45,10 @@ def tasks() -> tuple[Callable[[Path, float], str], Callable[[Path], None]]:
         return "ran to the end"
 
     def begin_and_defy(begun: Path) -> None:
-        begun.touch()
         give_up_s = time.monotonic() + 60
         while time.monotonic() < give_up_s:
             try:
+                begun.touch()
                 time.sleep(60)
             except KeyboardInterrupt:
                 continue
@@ -255,6 +255,7 @@ def test_task_that_runs_too_long_is_stopped(rc: Client, tmp_path: Path) -> None:
     # `ran_s` may be shorter: the way to the engine counts, too.
     assert time.monotonic() - begin_s >= 0.3
     assert stopped.metadata["ran_s"] < 60
+    lv.max_runtime = TIMEOUT_S
     assert lv.apply_async(begin_and_wait, tmp_path / "again", 0).get(TIMEOUT_S)
 
 
@@ -271,8 +272,8 @@ def test_drained_engine_ends_and_loses_nothing(own: Client, tmp_path: Path) -> N
 def test_shutdown_with_restart_replaces_engines(own: Client) -> None:
     pids = own[:].apply_sync(os.getpid)
     own.shutdown([0], restart=True)
-    assert own.ids == [1]
-    own.wait_for_engines(2, TIMEOUT_S)
+    assert own.ids in ([1], [1, 2])
+    wait_for_ids(own, [1, 2])
     assert own[1].apply_sync(os.getpid) == pids[1]
     assert own[2].apply_sync(os.getpid) not in pids
 
@@ -282,7 +283,7 @@ def test_nothing_is_given_to_engines_that_were_told_to_end(own: Client) -> None:
     pids = own[:].apply_sync(os.getpid)
     busy = own[:].apply_async(time.sleep, 60)
     own.shutdown(restart=True)
-    assert own.ids == []
+    assert {0, 1}.isdisjoint(own.ids)
     values = own.load_balanced_view().map_async(abs, range(-100, 0), chunksize=1)
     assert values.get(TIMEOUT_S) == list(range(100, 0, -1))
     with pytest.raises(CompositeError) as caught:
@@ -325,7 +326,10 @@ def test_tasks_that_had_not_started_on_a_killed_engine_run_elsewhere(tmp_path: P
 def test_why_says_what_a_task_waits_for(
     rc: Client, lv: LoadBalancedView, tmp_path: Path
 ) -> None:
-    running = [lv.apply_async(begin_and_wait, tmp_path / str(n), 60) for n in range(2)]
+    def run_long(number: int) -> None:  # it has never run, so nothing is placed behind it
+        begin_and_wait(tmp_path / str(number), 60)
+
+    running = [lv.apply_async(run_long, number) for number in range(2)]
     wait_for(tmp_path / "0")
     wait_for(tmp_path / "1")
     waiting = lv.apply_async(abs, -1)

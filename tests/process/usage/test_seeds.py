@@ -182,6 +182,7 @@ def test_the_history_has_any_seed_and_loses_no_tag(lv):
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:the controller has not answered")
 def test_a_restart_of_the_controller_changes_nothing(tmp_path):
     gate, cluster = tmp_path / "gate", Cluster(n=1, profile_dir=tmp_path / "profile")
     with cluster as rc:

@@ -135,6 +135,7 @@ def test_who_does_not_share_gets_all_the_same(
     with Cluster(n=2, profile_dir=tmp_path) as rc:
         shared = directory_of(tmp_path)
         monkeypatch.delenv(settings.SHARED_MEMORY_VARIABLE)
+        monkeypatch.setattr("parallelz.transport.pool.UNUSED_S", TIMEOUT_S)  # the file stays
         with Client(profile_dir=tmp_path) as sharing:
             # The controller reads for the engines what this client has put there.
             assert sharing[:].apply_sync(np.sum, np.ones(MIB)) == [MIB, MIB]
@@ -234,11 +235,14 @@ def test_a_killed_engine_leaves_nothing_but_what_is_read(tmp_path: Path) -> None
             for each in results[-1].split():
                 with contextlib.suppress(EngineError):  # or it was fast enough
                     assert each.get(TIMEOUT_S).sum() == MIB
+            wait_until(
+                lambda dead=dead: dead.isdisjoint(e.session_id for e in engines_of(rc)),
+                "the loss was never noticed",
+            )
         assert kept.sum() == MIB
         del kept, results, each
         gc.collect()  # a result and the traceback of its error refer to each other
         rc.wait_for_engines(2, TIMEOUT_S)
-        dead -= {engine.session_id for engine in engines_of(rc)}
         wait_until(
             lambda: not dead & {path.name for path in shared.iterdir()},
             "the memory of killed engines is still there",

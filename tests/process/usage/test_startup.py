@@ -37,7 +37,7 @@ def test_an_engine_that_takes_the_place_of_another_runs_it_too(tmp_path: Path) -
         killed = rc[0].apply_async(lambda: os.kill(os.getpid(), signal.SIGKILL))
         with pytest.raises(EngineError):
             killed.get(TIMEOUT_S)
-        rc.wait_for_engines(1, timeout=TIMEOUT_S)
+        assert rc.connection.wait(lambda: rc.ids == [1], TIMEOUT_S)
         assert rc[-1]["x"] == 7
 
 

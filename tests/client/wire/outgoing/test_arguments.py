@@ -165,7 +165,7 @@ def test_a_task_that_has_ended_holds_its_inputs_no_longer() -> None:
         assert [each.submission.task_id(0) for each in submission.inputs[0]] == first.msg_ids
         end(controller, second, None)
         assert second.wait(TIMEOUT_S)
-        assert not submission.inputs
+        assert rc.connection.wait(lambda: not submission.inputs, TIMEOUT_S)
 
 
 def test_a_task_whose_input_cannot_come_is_impossible() -> None:

@@ -23,6 +23,7 @@ def test_a_failure_that_is_dropped_unseen_is_logged(
     rc.wait(timeout=TIMEOUT_S)
     kept = lv.map_async(fail, ["kept"])
     kept.wait(TIMEOUT_S)
+    rc.queue_status()  # the thread that receives results is done with them
     assert "ValueError: bad kept" not in caplog.text
     del kept
     gc.collect()
@@ -36,6 +37,7 @@ def test_of_many_failures_of_one_kind_only_some_are_logged(
     for _ in range(200):
         lv.apply_async(operator.truediv, 1, 0)
     rc.wait(timeout=TIMEOUT_S)
+    rc.queue_status()  # the thread that receives results is done with them
     assert 0 < len(caplog.records) <= LINES_MAX + 1
     assert "100 times" in caplog.text
 
