@@ -43,7 +43,7 @@ SEGMENTS_COUNT_MAX = 512  # because the search for a free one tries them all
 UNUSED_S = 1.0
 """A segment that has been unused for this long is returned to the system."""
 
-PACKED_UNUSED_S = 5.0  # the same for packed items, because the next map often follows
+PACKED_UNUSED_S = 3.0  # the same for packed items, because the next map often follows
 PACKED_BYTES = 4 * 1024 * 1024  # the size of a segment for packed items
 ALIGNMENT = 64
 WRITE_BYTES = 64 * 1024 * 1024  # in one call, so that other threads get a turn
