@@ -161,6 +161,37 @@ def test_for_other_hosts_even_the_first_call_shares_its_array(
     assert defined.count("argument") == 4 + 1  # of those that vary, only the first is kept
 
 
+@pytest.mark.parametrize(("steps", "count"), [("c+ccc", 2), ("cm+mcc", 2), ("c+c+c+ccccc", 5)])
+def test_for_other_hosts_an_array_is_shared_again_after_changes(
+    controller: tuple[LoadBalancedView, Told],
+    monkeypatch: pytest.MonkeyPatch,
+    steps: str,
+    count: int,
+) -> None:
+    monkeypatch.setattr(Seen, "has_other_hosts", lambda _: True)
+    lv, told = controller
+    array, results = floats(), []
+    for step in steps:  # a change, a map or a call
+        if step == "+":
+            array += 1
+        else:
+            last = lv.map_async(max, [array] * 3) if step == "m" else lv.apply_async(max, array)
+            results.append(last)
+    assert told.arguments(*results)[-1][0][0] == steps.count("+")
+    assert round(told.nbytes / array.nbytes) == count
+
+
+def test_for_other_hosts_a_call_shares_the_array_of_an_earlier_map(
+    controller: tuple[LoadBalancedView, Told], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Seen, "has_other_hosts", lambda _: True)
+    lv, told = controller
+    array = floats()
+    once = lv.apply_async(max, floats() + 1)
+    told.arguments(once, lv.map_async(max, [array] * 3), lv.apply_async(max, array))
+    assert round(told.nbytes / array.nbytes) == 2
+
+
 class Pickled:
     """Tells when it is being pickled."""
 

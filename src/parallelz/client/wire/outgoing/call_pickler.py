@@ -83,6 +83,7 @@ class Seen:
         self._ledger, self._host_id = ledger, host_id()
         self._arguments = weakref.WeakValueDictionary[int, object]()
         self._samples: LRU[int, object] = LRU(REMEMBERED_COUNT_MAX)
+        self._change_counts: LRU[int, int] = LRU(REMEMBERED_COUNT_MAX)
         self.varying: set[str] = set()
 
     def note(self, argument: object, *, takes_bytes: bool) -> bool | None:
@@ -101,6 +102,15 @@ class Seen:
         except TypeError:
             return None
         return is_new
+
+    def expects_repeat(self, argument: object, *, is_changed: bool) -> bool:
+        """Return whether an argument that was changed in place may stay as it is now.
+
+        That is assumed for the 1st, 2nd, 4th... call in a row that finds it changed.
+        """
+        count = (self._change_counts.get(id(argument)) or 0) + 1 if is_changed else 0
+        self._change_counts.put(id(argument), count)
+        return count.bit_count() == 1
 
     def has_other_hosts(self) -> bool:
         """Return whether arguments may have to cross a network."""
@@ -287,11 +297,18 @@ class CallPickler:
                 repeated.discard(id(argument))
         return found
 
+    def _repeated_in_map(self) -> set[int]:
+        counts = Counter(key for call in self._calls for key in _arguments_of(call))
+        if self._seen is not None and self._seen.has_other_hosts():
+            for key, argument in _arguments_of(self._calls[0]).items():
+                if counts[key] > 1:  # so that a single call does not take it for new
+                    self._seen.note(argument, takes_bytes=True)
+        return {key for key, count in counts.items() if count > 1}
+
     def _find_repeated(self, nbytes: int) -> set[int]:
         """Return the ids of the arguments that other calls have, too, or probably will."""
         if len(self._calls) > 1:
-            counts = Counter(key for call in self._calls for key in _arguments_of(call))
-            return {key for key, count in counts.items() if count > 1}
+            return self._repeated_in_map()
         if (seen := self._seen) is None:
             return set()
         values, repeated = self._definitions.values, set[int]()
@@ -309,7 +326,8 @@ class CallPickler:
             if (is_expected or not is_new) and self._is_worth_part(argument):
                 graph = self._splitter.graph_of(argument, is_copy=True)
                 part = values.of_unchanged_argument(argument, graph.pickled)
-                if part is None and is_expected:  # changed in place, for another round
+                may_stay = may_expect and seen.expects_repeat(argument, is_changed=not part)
+                if part is None and (is_expected or may_stay):  # changed for another round
                     part, is_new = values.of_argument(argument, graph.pickled), True
                 if part is not None:
                     graph.part = GraphPart(part, is_copy=True)
