@@ -167,15 +167,31 @@ class Engine(Peer):
     def __init__(self, world, host):
         """Join; without a host, it has no depot."""
         name = "" if host is None else host.name
+        self.kept, self.unheard = {}, []  # results that no controller has handled
+        self.unstored = None  # the task and the result that wait for room
         super().__init__(world, "engine", name or "head", "", name)
         self.host = host
 
     def connect(self):
         super().connect()
-        self.queue, self.kept, self.revoked, self.started = deque(), {}, set(), []
-        self.unstored = None  # the task and the result that wait for room
+        self.queue, self.revoked, self.started = deque(), set(), []
         self.world.tasks.data.expect_depot(self.session)
         self.world.handle(EngineArrived(self.session.engine, self.session.site))
+
+    def report(self, finished, buffers=()):
+        self.unheard.append((finished, buffers))
+        self.say(finished, buffers)
+
+    def return_to_controller(self):
+        """Say what it has started, and repeat the results that may have been lost."""
+        tasks = [task for task, _ in [*self.unheard, *filter(None, [self.unstored])]]
+        self.started = [(task.task_id, task.run) for task in tasks]
+        self.world.seen["tasks across restarts"] += len(tasks)
+        ids, runs = [task.task_id for task in tasks], [task.run for task in tasks]
+        returned = m.EngineReturned(ids, runs, len(ids))
+        self.world.tasks.handle(returned, self.session.id, self.world.now_s)
+        for result in self.unheard:
+            self.say(*result)
 
     def handle(self, message, buffers):
         match message:
@@ -221,7 +237,7 @@ class Engine(Peer):
             for key in absent:
                 self.say(t.CopyLost(key, "removed"))
             how = {"error": m.ErrorInfo("OSError", "removed"), "retry_after_s": 1}
-            self.say(m.TaskFinished(task.task_id, "unmet", 0, 0, run=task.run, **how))
+            self.report(m.TaskFinished(task.task_id, "unmet", 0, 0, run=task.run, **how))
             return
         self.world.runs[task.data] += 1
         self.finish(task, [compute(task.data, inputs)])
@@ -245,7 +261,9 @@ class Engine(Peer):
             self.say(t.RoomWanted(*place, len(buffers[0])))
             return
         ran_s = self.world.random.choice([1e-4, 0.5])
-        self.say(m.TaskFinished(task.task_id, "ok", 0.0, ran_s, b"r", 1, run=task.run), buffers)
+        self.report(
+            m.TaskFinished(task.task_id, "ok", 0.0, ran_s, b"r", 1, run=task.run), buffers
+        )
 
 
 class Host:
@@ -291,7 +309,7 @@ class Client(Reader):
         super().__init__(world, "client", "head", "client", files={})
         self.expected, self.retries, self.ends = {}, {}, {}
         self.inputs = {}  # of the unfinished tasks
-        self.direct = set()
+        self.direct, self.options = {}, {}  # the engine and the options, by task
         self.held = {}  # what the program holds, by task: whether it waits for a copy
         self.results, self.losses, self.asked = {}, [], Counter()
         self.say(m.DefineFunction(DIGEST, "f"))
@@ -304,7 +322,7 @@ class Client(Reader):
         retries = random.choice(self.world.retries)
         options = m.TaskOptions(inputs=inputs, retries=retries, keep=random.random() < 0.6)
         task_id = self.expect(options)
-        self.say(m.SubmitTask(task_id, DIGEST, 0.0, task_id.encode(), 0, options))
+        self.say(self.submission_of(task_id))
         return task_id
 
     def submit_direct(self):
@@ -315,20 +333,23 @@ class Client(Reader):
         for _ in range(random.randint(1, 3)):
             inputs = random.sample(ready, min(random.randint(0, 2), len(ready)))
             options = m.TaskOptions(inputs=inputs, keep=random.random() < 0.6)
-            task_id, ids = self.expect(options), [engine.session.engine.engine_id]
-            self.direct.add(task_id)
-            self.say(
-                m.SubmitDirect(
-                    number_of(task_id), ids, DIGEST, 0.0, task_id.encode(), 0, options
-                )
-            )
+            task_id = self.expect(options)
+            self.direct[task_id] = engine
+            self.say(self.submission_of(task_id))
+
+    def submission_of(self, task_id):
+        rest = DIGEST, 0.0, task_id.encode(), 0, self.options[task_id]
+        if (engine := self.direct.get(task_id)) is None:
+            return m.SubmitTask(task_id, *rest)
+        engine_id = engine.session.engine.engine_id if engine.is_alive else 10**6
+        return m.SubmitDirect(number_of(task_id), [engine_id], *rest)
 
     def expect(self, options):
         task_id = f"client-{len(self.expected)}"
         data, inputs = task_id.encode(), options.inputs
         self.expected[task_id] = compute(data, [self.expected[each] for each in inputs])
         self.inputs[task_id], self.retries[data] = inputs, options.retries
-        self.held[task_id] = False
+        self.held[task_id], self.options[task_id] = False, options
         return task_id
 
     def submit_maps(self):
@@ -343,6 +364,19 @@ class Client(Reader):
             for task_id in used:
                 self.drop(task_id)
         self.world.seen["maps over maps"] += 1
+
+    def submit_shuffle(self):
+        """Submit kept pieces, and tasks that each join every second or third of them."""
+        random, first = self.world.random, len(self.expected)
+        options = m.TaskOptions(retries=random.choice(self.world.retries), keep=True)
+        count = random.randint(2, 3)
+        pieces = [self.expect(options) for _ in range(count * random.randint(5, 6))]
+        self.say(m.SubmitMap(first, DIGEST, 0.0, [each.encode() for each in pieces], options))
+        for start in range(count):
+            self.submit(pieces[start::count])
+        for task_id in random.sample(pieces, len(pieces) - 2):
+            self.drop(task_id)
+        self.world.seen["shuffles"] += 1
 
     def get(self, task_id):
         marker = first_marker(self.results.get(task_id, ()))
@@ -382,7 +416,7 @@ class Client(Reader):
         self.results[task_id] = buffers
 
     def return_to_controller(self):
-        self.say(m.DefineFunction(DIGEST, "f"))
+        self.asked.clear()
         self.say(t.HoldValues({key: len(data) for key, data in self.files.items()}))
         for task_id in [each for each, waits in self.held.items() if waits]:
             self.held[task_id] = False

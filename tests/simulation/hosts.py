@@ -2,8 +2,8 @@
 
 The controller's tasks, transfers and core are the real ones. Engines, depots and the client are
 models that keep to the protocol. Each connection delivers in order, and a seed decides which
-one delivers next, what the program submits, and what breaks. The controller restarts only
-while the program has no unfinished task, but amid transfers and hand-overs.
+one delivers next, what the program submits, and what breaks. The controller restarts amid
+tasks, transfers and hand-overs; a model of the history gives it the unfinished tasks.
 
 Transfers break, hosts are full, drained or lost, and files vanish. Every task must end once,
 with the right value or a cause, and nothing may be held at the end.
@@ -23,7 +23,7 @@ from parallelz.controller.history.recording import Recording
 from parallelz.controller.links.sessions import Sessions
 from parallelz.controller.links.throttled_log import ThrottledLog
 from parallelz.controller.tasks import Tasks
-from parallelz.core.events import Tick
+from parallelz.core.events import RecoveryBegan, RecoveryLoaded, RecoveryMayEnd, Tick
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import number_of
 from parallelz.protocol import messages as m
@@ -32,7 +32,7 @@ from parallelz.protocol.envelope import Envelope
 from parallelz.protocol.messages import EngineDied
 from parallelz.protocol.roles import ToClient, ToDepot, ToEngine
 from parallelz.transport.security import ClusterSecrets
-from simulation.host_models import Client, Disk, Engine, Host
+from simulation.host_models import DIGEST, Client, Disk, Engine, Host
 from simulation.invariants import payload_count, validate
 
 STEPS_MAX = 100_000
@@ -61,7 +61,7 @@ class World:
         self.client = Client(self)
 
     def start_controller(self):
-        self.scheduler = Scheduler()
+        self.scheduler = Scheduler(first_run=1000 * self.seen["restarts"])
         name = f"{self.seen['restarts']}controller"
         self.sessions = Sessions(ClusterSecrets("", [], "", {}), name)
         recording = Recording(None, argument_files=self.disk)
@@ -70,7 +70,8 @@ class World:
 
     def restart_controller(self):
         """Lose all messages, and all that the controller has not written down."""
-        self.settle(lambda: not self.client.inputs, is_quiet=False)
+        self.settle(self.is_recorded, is_quiet=False)
+        self.seen["restarts amid tasks"] += bool(self.client.inputs)
         self.seen["restarts"] += 1
         self.lines.clear()
         self.start_controller()
@@ -79,10 +80,26 @@ class World:
         self.tasks.data.begin_recovery(self.now_s)
         for task_id, status in self.client.ends.items():  # as the history knows them
             self.scheduler.board.ended["client"].add(number_of(task_id), 0, ok=status == "ok")
-        for peer in self.peers.values():
-            if peer.is_alive:
-                peer.connect()
+        living = [peer for peer in self.peers.values() if peer.is_alive]
+        engines = [peer for peer in living if isinstance(peer, Engine)]
+        self.handle(RecoveryBegan([engine.session.engine for engine in engines]))
+        for peer in living:
+            peer.connect()
+        self.receive(self.client, m.DefineFunction(DIGEST, "f"), ())
+        for task_id in self.client.inputs:
+            self.receive(self.client, self.client.submission_of(task_id), ())
+        self.handle(RecoveryLoaded())
+        for engine in engines:
+            engine.return_to_controller()
+        self.handle(RecoveryMayEnd())
         self.client.return_to_controller()
+
+    def is_recorded(self):
+        """Return whether the client knows of all ends, and the controller of all deaths."""
+        known = [peer for peer in self.peers.values() if peer.session.id in self.sessions.by_id]
+        if not all(peer.is_alive for peer in known if isinstance(peer, Engine)):
+            return False
+        return not any(map(self.scheduler.board.has_ended, self.client.inputs))
 
     def lose_all_hosts(self):
         """Drain all hosts, as at the end of a job, and start another one."""
@@ -113,6 +130,7 @@ class World:
             case m.SubmitTask() | m.SubmitMap() | m.SubmitDirect():
                 tasks.submit(session, message, buffers, self.now_s)
             case m.TaskFinished() | m.TasksDropped():
+                peer.unheard = [each for each in peer.unheard if each[0] is not message]
                 tasks.handle(message, session.id, self.now_s, buffers, places=False)
             case m.ProvideValue():
                 tasks.data.inputs.provide(message, buffers)
@@ -176,7 +194,9 @@ class World:
         random, client = self.random, self.client
         held, host = random.choice([*client.held, None]), random.choice(self.living())
         dice = random.random()
-        if dice < 0.04:
+        if dice < 0.015:
+            client.submit_shuffle()
+        elif dice < 0.04:
             client.submit_maps()
         elif dice < 0.1:
             client.submit_direct()
@@ -211,7 +231,7 @@ class World:
 
     def run(self):
         """Run the program, and check the promises."""
-        client, locations = self.client, self.tasks.data.locations
+        client = self.client
         for _ in range(self.random.randint(10, 40)):
             self.act()
             for _ in range(self.random.choice([0, 3, 20])):
@@ -232,7 +252,10 @@ class World:
             lambda: not (payload_count(self.tasks) or any(h.files for h in self.hosts.values()))
         )
         self.settle(lambda: not self.disk.files)
-        assert not locations.results
+        assert not self.tasks.data.locations.results
+        gathering = self.tasks.data.inputs.gathering
+        assert not any([gathering._meetings, gathering._moving, gathering._queues])
+        assert not any(gathering._counts.values())
         assert not self.tasks.data.transfers.bytes
 
 

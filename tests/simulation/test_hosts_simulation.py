@@ -13,4 +13,4 @@ def test_every_task_ends_once_with_its_value_or_a_cause_and_nothing_is_held(coun
     seen = run_seeds(0, count)
     assert all(seen[each] for each in ("ok", "impossible", "engine-lost", "again", "transfers"))
     assert all(seen[each] for each in ("waits for room", "restarts", "results from disk"))
-    assert seen["maps over maps"]
+    assert all(seen[each] for each in ("maps over maps", "shuffles", "tasks across restarts"))

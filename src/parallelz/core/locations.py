@@ -360,7 +360,7 @@ class Locations:
 
     def drop_spares(self, site: Site, needed: Container[str]) -> bool:
         """Drop unused copies that other depots have, too; return whether there were any."""
-        keepers = {s for s in self.sites.values() if s.kind == "depot" and _stays(s)} - {site}
+        keepers = {s for s in self.sites.values() if s.kind == "depot" and stays(s)} - {site}
         if not site.is_overfull:  # or it could drop what a full site has just passed on
             keepers = {each for each in keepers if not each.is_overfull}
         spares = [
@@ -382,7 +382,7 @@ class Locations:
             Whether any value is on its way.
         """
         others = [s for s in self.sites.values() if s.kind == "depot" and s is not site]
-        others = list(filter(_stays, others))
+        others = list(filter(stays, others))
         moving_bytes = 0
         for value in site.values.values():
             if moving_bytes >= nbytes:
@@ -410,9 +410,9 @@ class Locations:
         """Move values that only leaving sites have to other depots, or to the controller."""
         state: Literal["done", "busy", "full"] = "done"
         for value in list(site.values.values()):
-            if any(map(_stays, value.copies.values())):
+            if any(map(stays, value.copies.values())):
                 continue
-            if not any(_stays(each.target) for each in value.arriving.values()):
+            if not any(stays(each.target) for each in value.arriving.values()):
                 heir = self._heir_of(value, controller_bytes_max)
                 if heir is None:
                     state = "full"
@@ -426,7 +426,7 @@ class Locations:
         return [
             value
             for value in site.values.values()
-            if [*filter(_stays, value.copies.values())] == [self.controller]
+            if [*filter(stays, value.copies.values())] == [self.controller]
         ]
 
     def _heir_of(self, value: Value, controller_bytes_max: int) -> Site | None:
@@ -435,7 +435,7 @@ class Locations:
                 return site.load_bytes + value.nbytes <= controller_bytes_max
             return site.id not in value.refused or site.load_bytes < site.full_bytes
 
-        sites = [site for site in self.sites.values() if _stays(site) and may_have_room(site)]
+        sites = [site for site in self.sites.values() if stays(site) and may_have_room(site)]
         return min(sites, key=lambda s: (s is self.controller, s.load_bytes), default=None)
 
     # -- questions -------------------------------------------------------------------------
@@ -456,7 +456,7 @@ def _unplan(transfer: Transfer) -> None:
         transfer.source = None
 
 
-def _stays(site: Site) -> bool:
+def stays(site: Site) -> bool:
     """Return whether a copy at this site is safe from the departure of other hosts."""
     return site.kind != "client" and not (site.is_leaving or site.is_away)
 

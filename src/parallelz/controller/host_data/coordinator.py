@@ -73,7 +73,7 @@ class HostData:
         self.transfers = transfers = Transfers(
             self.locations, sessions, limits, recording.spilled
         )
-        self.inputs = Inputs(sessions, recording, transfers, later.append)
+        self.inputs = Inputs(scheduler.board, sessions, recording, transfers, later.append)
         self.lineage = Lineage(
             sessions, transfers, self.inputs, scheduler.board.locality, submit
         )
@@ -113,6 +113,7 @@ class HostData:
             changed = self.transfers.perform()
             self._log_held()
         self.staging.advance(changed)
+        self.inputs.gathering.advance(changed, self._room.has_room)
         if self.hand_over.is_active and not self.locations.has_transfers:
             self.hand_over.advance()
 

@@ -15,7 +15,9 @@ from parallelz.controller.history.recording import Recording
 from parallelz.controller.host_data.transfers import Transfers
 from parallelz.controller.links.sessions import Sessions
 from parallelz.controller.work import KeptResult
+from parallelz.core.board import Board
 from parallelz.core.events import AskValues, Event, ValueProvided
+from parallelz.core.gathering import Gathering
 from parallelz.core.locations import Value
 from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.answers import content_of
@@ -43,6 +45,7 @@ class Inputs:
 
     def __init__(
         self,
+        board: Board,
         sessions: Sessions,
         recording: Recording,
         transfers: Transfers,
@@ -55,6 +58,7 @@ class Inputs:
         self.later = later
         self.wanted: dict[TaskId, dict[TaskId, None]] = {}
         self.values: dict[TaskId, KeptResult] = {}
+        self.gathering = Gathering(board, self.wanted)
 
     def want(self, input_id: TaskId, task_id: TaskId) -> None:
         """Keep a result for a task, when it arrives."""
@@ -62,6 +66,7 @@ class Inputs:
 
     def release(self, input_id: TaskId, task_id: TaskId) -> None:
         """Drop an input of a task that has ended, unless other tasks need it."""
+        self.gathering.forget(task_id, input_id)
         wanted = self.wanted.get(input_id, {})
         wanted.pop(task_id, None)
         if not wanted:
@@ -82,6 +87,7 @@ class Inputs:
         if (marker := first_marker(result.buffers)) is not None:
             value = self._locations.hold(marker.key, marker.value_bytes, input_id)
             value.task_id = input_id
+            self.gathering.add(value)
         elif result.buffers and len(self._locations.sites) > 1:
             shared = self._transfers.share(result.buffers, input_id)
             value = None if shared is None else shared[0]

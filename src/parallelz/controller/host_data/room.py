@@ -64,6 +64,18 @@ class Room:
             self._locations.evict(value, site)
             self._locations.want(value, site)  # with a new number, so the report is ignored
 
+    def has_room(self, site: Site, nbytes: int) -> bool:
+        """Return whether a host can take more bytes, and is still far from having to spill."""
+        return (
+            not self._is_crowded(site, nbytes) and site.load_bytes + nbytes <= site.full_bytes
+        )
+
+    def _is_crowded(self, site: Site, more_bytes: int = 0) -> bool:
+        measured = self._transfers.measured.get(site.id)
+        if measured is None or measured.spilled_bytes:
+            return True
+        return site.load_bytes + more_bytes > CROWDED_SHARE * measured.memory_bytes_max
+
     def check_timers(self, now_s: float) -> None:
         """Drop the spare copies that no task needs from hosts that may soon have to spill."""
         self._now_s = now_s
@@ -71,9 +83,7 @@ class Room:
             return
         self._due_s = now_s + PERIOD_S
         self._dropped_s = {k: s for k, s in self._dropped_s.items() if now_s < s + DROP_S}
-        for site_id, measured in self._transfers.measured.items():
-            site = self._locations.sites[site_id]
-            limit_bytes = CROWDED_SHARE * measured.memory_bytes_max
-            if measured.spilled_bytes or site.load_bytes > limit_bytes:
+        for site in map(self._locations.sites.__getitem__, self._transfers.measured):
+            if self._is_crowded(site):
                 inputs = {value.key for value in self._locations.results.values()}
                 self._drop_spares(site, inputs | self._staging.needed_keys(site))
