@@ -116,9 +116,11 @@ def test_value_for_many_hosts_leaves_its_origin_once_and_survives_a_break() -> N
     validate_locations(locations)
 
 
-def run_map(hosts: TwoHosts, count: int, slow_id: int | None = None) -> dict[int, list[int]]:
+def run_map(
+    hosts: TwoHosts, count: int, slow_id: int | None = None, **options: bool
+) -> dict[int, list[int]]:
     """Run a kept map, on which a slow engine finishes last; return the tasks of each engine."""
-    event = SubmitMap(0, b"f", 0.0, [b""] * count, TaskOptions(keep=True))
+    event = SubmitMap(0, b"f", 0.0, [b""] * count, TaskOptions(keep=True, **options))
     waiting, ran, now_s = hosts.scheduler.handle(event, "client", 0.0), {0: [], 1: []}, 0.0
     while waiting := [each for each in waiting if isinstance(each, PlaceBatch)]:
         placed = min(waiting, key=lambda each: each.engine_id == slow_id)
@@ -132,6 +134,10 @@ def run_map(hosts: TwoHosts, count: int, slow_id: int | None = None) -> dict[int
 
 def test_kept_map_runs_in_one_series_of_neighbours_per_host() -> None:
     assert run_map(TwoHosts(), 8) == {0: [0, 1, 2, 3], 1: [4, 5, 6, 7]}
+
+
+def test_kept_map_that_is_read_in_order_runs_in_order() -> None:
+    assert run_map(TwoHosts(), 6, is_read_in_order=True) == {0: [0, 2, 4], 1: [1, 3, 5]}
 
 
 def test_idle_host_takes_the_end_of_another_run() -> None:

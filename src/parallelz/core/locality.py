@@ -115,6 +115,8 @@ class Locality:
         lane = self._roster.lane_of(batch)
         if batch.count <= max(len(lane.engines), 1) or lane.needs.is_planned:
             return
+        if batch.options is not None and batch.options.is_read_in_order:
+            return  # the results of later runs would pile up
         sites = Counter(engine.site for engine in lane.engines.values() if engine.takes_tasks)
         first, count, number, before_count = batch.number, batch.count, batch.number, 0
         for site, engine_count in sites.items() if len(sites) > 1 else ():

@@ -213,6 +213,7 @@ class TaskOptions(MessagePart, frozen=True):
     group: str | None = None  # "": the tasks with its function; None: `label`
     saved: tuple[str, int] | None = None  # the folder of a saved map, and the task's item in it
     function: str = ""  # as `running_count_max` counts it; "": by the name of its definition
+    is_read_in_order: bool = False  # a kept map whose consumers are submitted as its tasks end
 
 
 class SubmitTask(Message, frozen=True):

@@ -280,7 +280,7 @@ def after_its_predecessor(n):  # has been consumed
     while n and not os.path.exists(os.path.join(SHARED, f"seen{n - 1}")):
         time.sleep(0.01)
     time.sleep(0.05)
-    return np.full(N, 1 / (n - 2))
+    return np.full(N, 1 / (n - 1))
 def consume(part, n):
     open(os.path.join(SHARED, f"seen{n}"), "w").close()
     return "failed" if isinstance(part, ZeroDivisionError) else total(part)
@@ -288,8 +288,8 @@ tell(0); input()
 tell(list(lv.imap(total, kept.imap(np.negative, kept.imap(make, range(5))))))
 tell(lv.map_sync(total, kept.imap(make, range(3))))
 tell(lv.apply_sync(total, kept.reduce(np.add, kept.imap(make, range(14)), block=False)))
-parts = lambda: kept.map_async(after_its_predecessor, range(4), return_exceptions=True)
-tell(lv.map_sync(consume, parts(), range(4)))
+parts = lambda: kept.map_async(after_its_predecessor, range(3), return_exceptions=True)
+tell(lv.map_sync(consume, parts(), range(3)))
 one_fails = kept.imap(lambda n: np.full(N, 1 / n), [1, 0, 2])
 outcomes = lv.imap(total, one_fails, return_exceptions=True)
 tell(["failed" if isinstance(each, ZeroDivisionError) else each for each in outcomes])
@@ -299,7 +299,9 @@ tell(0); input()
 with warnings.catch_warnings(record=True) as warned:
     warnings.simplefilter("always")
     tell(list(lv.imap(total, kept.imap(make, range(2), chunksize=2))))
-    tell(list(lv.imap(total, lv.imap(make, [3]))))
+    tell(list(lv.imap(total, lv.imap(make, [3], return_exceptions=True))))
+    begun = iter(kept.map_async(make, [4, 5]))
+    tell([total(next(begun)), *lv.map_sync(total, begun)])
 tell([str(each.message) for each in warned])
 """)
     script.hear()
@@ -307,16 +309,53 @@ tell([str(each.message) for each in warned])
     script.go_on()
     assert script.hear() == [0.0, -1.0, -2.0, -3.0, -4.0]
     assert (script.hear(), script.hear()) == ([0.0, 1.0, 2.0], 91.0)
-    assert script.hear() == [-0.5, -1.0, "failed", 1.0]
+    assert script.hear() == [-1.0, "failed", 1.0]
     assert (script.hear(), script.hear()) == ([1.0, "failed", 0.5], [0, 1.0, 2.0])
     script.hear()
     assert moved(cluster.head) - head < MB
     nothing_is_held(cluster.workers)
     script.go_on()
     assert (script.hear(), script.hear()) == ([0.0, 1.0], [3.0])
-    of_chunks, of_imap = script.hear()
+    assert script.hear() == [4.0, 5.0]
+    of_chunks, of_imap, of_iterator = script.hear()
     assert "use one task per item" in of_chunks
     assert "give its view keep=True" in of_imap
+    assert "you have begun to iterate" in of_iterator
+
+
+def test_iterators_and_running_maps_pass_parts_on_one_by_one(cluster: Cluster) -> None:
+    cluster.start()
+    script = cluster.script("""
+import warnings
+warnings.simplefilter("error")
+kept = rc.load_balanced_view(keep=True)
+def make_later(n):  # than the task that needs it is submitted
+    gated()
+    return np.full(N, 1 / n)
+tell(0); input()
+items = iter(kept.map_async(make, range(4)))
+tell(lv.map_sync(lambda a, b: [total(a), total(b)], items, items))
+sums = lv.map_async(total, lv.imap(make_later, [1, 0, 2]), return_exceptions=True)
+open(os.path.join(SHARED, "gate"), "w").close()
+tell(["failed" if isinstance(each, ZeroDivisionError) else each for each in sums])
+tell(0); input()
+tell(lv.map_sync(abs, lv.imap(abs, range(-9, 0), max_outstanding=2)))
+os.remove(os.path.join(SHARED, "gate"))
+parts = kept.map_async(lambda n: gated() if n else make(7), range(2))
+parts.split()[0].wait(60)
+try:
+    parts[:]
+except TimeoutError:
+    tell(total(parts[0]))
+""")
+    script.hear()
+    head = moved(cluster.head)
+    script.go_on()
+    assert (script.hear(), script.hear()) == ([[0.0, 1.0], [2.0, 3.0]], [1.0, "failed", 0.5])
+    script.hear()
+    assert moved(cluster.head) - head < MB
+    script.go_on()
+    assert (script.hear(), script.hear()) == (list(range(9, 0, -1)), 7.0)
 
 
 def test_stopping_the_cluster_first_copies_the_results_that_are_held(cluster: Cluster) -> None:
@@ -518,6 +557,30 @@ tell([total(array) for array in kept.get(60)])
     assert moved(cluster.head) < 2 * MB
     script.go_on()
     assert (script.hear(), cluster.runs()) == ([1.0, 2.0, 3.0], [1, 2, 3])
+
+
+def test_host_that_is_stopped_too_soon_says_what_is_lost(cluster: Cluster) -> None:
+    cluster.start()
+    script = cluster.script("""
+import warnings
+kept = on("a", keep=True).apply_async(make, 1)
+kept.wait(60)
+with warnings.catch_warnings(record=True) as warned:
+    warnings.simplefilter("always")
+    tell(0); input()
+    tell(failure(kept))
+    rc.queue_status()
+tell([str(each.message) for each in warned])
+""")
+    script.hear()
+    for host in cluster.b, cluster.c:
+        kill(cluster, "depot", host, "STOP")
+    kill(cluster, "supervisor", cluster.a, "TERM")
+    cluster.supervisors[cluster.a].wait(WAIT_S)
+    assert "did not finish handing over its 8" in cluster.a.log
+    script.go_on()
+    assert script.hear().startswith("TaskLost")
+    assert "the host a was stopped before it had handed over 8" in str(script.hear())
 
 
 @pytest.mark.parametrize("obstacle", ["firewall", "option"])

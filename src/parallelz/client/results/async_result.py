@@ -32,6 +32,7 @@ from parallelz.client.results.held import (
     held_among,
     is_as_sent,
     is_better_as_input,
+    is_kept,
     wait_for_copies,
     warn_of_download,
     whereabouts,
@@ -549,7 +550,11 @@ class AsyncResult(Future[Any]):
             raise TypeError("AsyncResults with a single result are not iterable.")
 
     def __getitem__(self, key: int | slice | str) -> ResultValue:
-        """Return a result by its index, or an entry of the metadata by its name."""
+        """Return a result by its index, or an entry of the metadata by its name.
+
+        An index raises TimeoutError until every task has ended; with ``keep=True``, only until
+        its own task has.
+        """
         if isinstance(key, str):
             if key not in METADATA_KEYS:
                 raise KeyError(advice_on(key) or key)
@@ -557,7 +562,10 @@ class AsyncResult(Future[Any]):
         if not isinstance(key, slice) and not -len(self) <= key < len(self):
             raise IndexError(f"there is no result {key}, because there are {len(self)}")
         if not self.ready():
-            raise self._not_ready()
+            chosen = range(len(self))[key] if isinstance(key, slice) else [key]
+            places = map(self._place_of, chosen)
+            if not all(is_kept(each) and each.has_ended(index) for each, index in places):
+                raise self._not_ready()
         return pick(key, len(self), self._value_at, self._error_of)
 
     # -- callbacks and event loops ---------------------------------------------------------

@@ -10,7 +10,7 @@ from parallelz.client.results.slice_values import SliceValues
 from parallelz.client.results.task_group import Place
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.held_result import HeldResult
-from parallelz.client.wire.pending.submission import Answer
+from parallelz.client.wire.pending.submission import Answer, Submission
 from parallelz.options.values import size_text
 from parallelz.protocol.buffers import size_of
 from parallelz.serialize.reducers.arrays import array_type
@@ -27,6 +27,7 @@ NO_INPUTS = (
     "only tasks of the same client, without a cache or save_as, can take them from their hosts"
 )
 IN_CHUNKS = "this process must take their chunks apart; use one task per item"
+HALF_READ = "you have begun to iterate over their map; pass items of its split()"
 JOINED_HERE = "this process joins them; pass the results of split()"
 
 
@@ -58,6 +59,17 @@ def wait_for_copies(
             raise TimeoutError(
                 f"Result not ready. {nbytes} are still being copied to this process."
             )
+
+
+def is_kept(submission: Submission) -> bool:
+    """Return whether tasks have ``keep=True``."""
+    return submission.options is not None and submission.options.keep
+
+
+def may_run_elsewhere(connection: Connection) -> bool:
+    """Return whether there are engines on other hosts, or none yet."""
+    hosts = {engine.peer.host_id for engine in connection.ledger.engines.values()}
+    return hosts != {connection.info.host_id}
 
 
 def is_better_as_input(connection: Connection, tasks: Numbered) -> bool:

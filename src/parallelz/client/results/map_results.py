@@ -9,18 +9,21 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property, partial
-from typing import TypedDict, TypeVar
+from typing import TypedDict, TypeVar, cast
 
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.detached import DetachedResult
 from parallelz.client.results.failure_table import failed_items, numbers_text
 from parallelz.client.results.held import (
+    HALF_READ,
     IN_CHUNKS,
     NO_INPUTS,
     buffer_bytes,
     held_among,
     is_as_sent,
+    is_kept,
     is_read_only,
+    may_run_elsewhere,
     warn_of_download,
 )
 from parallelz.client.results.outcomes import Failed, is_parallelz_error
@@ -82,6 +85,31 @@ class ResultIterator(Iterator[ResultValue]):
         """Return the remaining items for other tasks; see `AsyncMapResult.as_arguments`."""
 
 
+class _KeptItems(ResultIterator):
+    """An iterator over a kept map, whose items stay on their hosts if another map reads it."""
+
+    def __init__(self, result: AsyncMapResult, values: Iterator[object]) -> None:
+        self._result: AsyncMapResult | None = result  # None: `_items` has the arguments
+        self._items, self._is_begun = values, False
+
+    def __next__(self) -> ResultValue:
+        if self._detour and self._result is not None:
+            _warn_if_kept(self._result, self._detour)
+            self._detour = ""
+        self._is_begun = True
+        item = next(self._items)
+        is_left_over = self._result is None and isinstance(item, AsyncResult | ItemOf)
+        return cast("AsyncResult", item).get() if is_left_over else item
+
+    def _as_arguments(self) -> Iterable[object]:
+        if (result := self._result) is not None:
+            if self._is_begun:
+                self._detour = HALF_READ
+                return self
+            self._items, self._result = iter(result.as_arguments()), None
+        return self._items
+
+
 class AsyncMapResult(AsyncResult):
     """The result of a map: a sequence with one item for each item of the input.
 
@@ -118,7 +146,10 @@ class AsyncMapResult(AsyncResult):
     def __iter__(self) -> Iterator[ResultValue]:
         """Yield each item as soon as it arrives; raise the error of a task in its place."""
         values = self._in_order() if self._is_ordered else map(self._item, self._as_they_end())
-        return values if self._chunk_lengths is None else itertools.chain.from_iterable(values)  # type: ignore[arg-type]
+        if self._chunk_lengths is not None:
+            values = itertools.chain.from_iterable(values)  # type: ignore[arg-type]
+        are_kept = self._task_count and is_kept(self._places[0][0])
+        return _KeptItems(self, values) if are_kept else values
 
     def _in_order(self) -> Iterator[object]:
         """Return an iterator over the values, which can continue after a failed item."""
@@ -276,11 +307,8 @@ class AsyncMapResult(AsyncResult):
         if self.ready():
             return bool(held_among(self._notable_places()))
         submission, index = self._places[0]
-        hosts = {engine.peer.host_id for engine in self._connection.ledger.engines.values()}
-        is_kept = submission.options is not None and submission.options.keep
-        if is_kept or (
-            len(self) <= SPLIT_COUNT_MAX and hosts != {self._connection.info.host_id}
-        ):
+        is_short = len(self) <= SPLIT_COUNT_MAX
+        if is_kept(submission) or (is_short and may_run_elsewhere(self._connection)):
             return True
         self._wait_until(partial(submission.has_ended, index))
         is_large = buffer_bytes((submission, index)) > PAYLOAD_BYTES_MAX
@@ -394,7 +422,7 @@ def _as_arguments(result: Iterable[object]) -> Iterable[object]:
     ):
         return result
     # Several tasks that are no map, such as those of a direct call or of `get_result`.
-    if any(each.options and each.options.keep for each in result._submissions()):
+    if any(map(is_kept, result._submissions())):
         result.wait()
     is_away = result.ready() and held_among(result._notable_places())
     is_unread = is_as_sent(result._values, result._slices)
@@ -407,10 +435,14 @@ def warn_of_downloads(sequences: Iterable[Iterable[object]]) -> None:
         if isinstance(each, ResultIterator):
             each._detour = NO_INPUTS
         elif isinstance(each, AsyncResult) and each._task_count:
-            submission, index = first = each._places[0]
-            if submission.options is not None and submission.options.keep:
-                each._wait_until(partial(submission.has_ended, index))
-                warn_of_download([(0, first)], NO_INPUTS)
+            _warn_if_kept(each, NO_INPUTS)
+
+
+def _warn_if_kept(result: AsyncResult, why: str) -> None:
+    submission, index = result._places[0]
+    if is_kept(submission):
+        result._wait_until(partial(submission.has_ended, index))
+        warn_of_download(result._notable_places(), why)
 
 
 def _released(items: Iterable[T]) -> Iterator[T]:

@@ -262,7 +262,10 @@ class LoadBalancedView(View):
         self, f: UserFunction, kind: int, sequences: Columns, how: MapOptions
     ) -> AsyncMapResult:
         """Submit a task for each item. Engines begin while later items are being pickled."""
-        submissions = self._connection.submit_items(f, *self._seeded(kind, sequences))
+        kind, sequences, options = self._seeded(kind, sequences)
+        if how["return_exceptions"] and options is not None and options.keep:
+            options = replace(options, is_read_in_order=True)
+        submissions = self._connection.submit_items(f, kind, sequences, options)
         for submission in submissions:
             self._note(submission)
         if len(submissions) > 1:  # another thread has submitted tasks in between

@@ -20,15 +20,18 @@ from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.failure_table import failed_items, note_on
 from parallelz.client.results.held import (
     IN_CHUNKS,
+    buffer_bytes,
     held_among,
+    is_kept,
+    may_run_elsewhere,
     warn_of_download,
     warn_unless_here,
 )
-from parallelz.client.results.map_results import ResultIterator, as_arguments
+from parallelz.client.results.map_results import SPLIT_COUNT_MAX, ResultIterator, as_arguments
 from parallelz.client.results.outcomes import Failed, is_parallelz_error, outcome_of
 from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.results.slice_values import SliceValues
-from parallelz.client.results.task_group import has_failed
+from parallelz.client.results.task_group import Place, has_failed
 from parallelz.client.tasks import abort
 from parallelz.client.views.partition import (
     as_yielded,
@@ -40,11 +43,12 @@ from parallelz.client.views.seeds import Streams
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import without_partial
 from parallelz.client.wire.outgoing.definitions import Fixed, Function
-from parallelz.client.wire.outgoing.slicing import Arriving
+from parallelz.client.wire.outgoing.slicing import Arriving, known_count
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.options.values import integer_of
 from parallelz.serialize.payload import PLAIN, Call
+from parallelz.settings import PAYLOAD_BYTES_MAX
 
 T = TypeVar("T")
 
@@ -115,6 +119,11 @@ class Feed:
         Submits a task for each of its arguments, which are calls; all or none.
     may_group
         Whether several tasks may be read and submitted together.
+
+    Attributes
+    ----------
+    is_short
+        Whether it has few items, or gets them one by one from another map.
     """
 
     def __init__(
@@ -136,8 +145,10 @@ class Feed:
         self._streams = streams
         self._kind = kind
         indices = () if streams is None else [streams.indices]
-        size = 1 if chunksize is None else check_chunksize(chunksize)
+        self.chunksize = size = 1 if chunksize is None else check_chunksize(chunksize)
         columns = as_arguments(map(as_yielded, sequences) if size > 1 else sequences)
+        count = known_count(columns)
+        self.is_short = 0 < count <= SPLIT_COUNT_MAX or Arriving in map(type, columns)
         self._chunks = _chunks_of(zip(*columns, *indices, strict=False), size)
         self._alone: deque[Chunk] = deque()  # were read, and could not be submitted together
         self._item_count = 0
@@ -209,6 +220,9 @@ class LazyMapIterator(ResultIterator):
         self._limit = limit
         self._is_ordered = ordered
         self._returns_exceptions, self._may_group = feed.return_exceptions, feed.may_group
+        self._is_short = feed.is_short
+        # Whether a task's result is an item, even before the task has ended.
+        self._is_plain = feed.chunksize == 1 and not (feed.return_exceptions or at_result)
         self._at_result, self._at_end = at_result, at_end
         self._quick_count = 0  # tasks in a row
         self._is_kept = False  # has ``keep=True``
@@ -239,10 +253,44 @@ class LazyMapIterator(ResultIterator):
         raise StopIteration
 
     def _as_arguments(self) -> Iterable[object]:
-        if not self._is_kept:
-            self._is_passed_on = self._at_result is None  # a cache needs the results here
-            return self
-        return Arriving(map(operator.call, repeat(partial(self.__next__, is_argument=True))))
+        if self._is_kept:
+            take = partial(self.__next__, is_argument=True)
+            return Arriving(map(operator.call, repeat(take)))
+        if self._is_plain and may_run_elsewhere(self._connection) and self._may_be_large():
+            return Arriving(self._unfinished_results(), self)
+        self._is_passed_on = self._at_result is None  # a cache needs the results here
+        return self
+
+    def _may_be_large(self) -> bool:
+        """Decide by the same rule as `AsyncMapResult.is_worth_splitting`."""
+        if self._is_short or not self._pending:
+            return self._is_short
+        self._connection.wait(self._has_next)
+        group, place = self._pending[self._next_number()]
+        return buffer_bytes((group.submission, place)) > PAYLOAD_BYTES_MAX
+
+    def _unfinished_results(self) -> Iterator[AsyncResult]:
+        """Yield each task at once, because a result stays on its host only if a task needs it.
+
+        Tasks that were yielded count for the limit until they have ended.
+        """
+        running: deque[Place] = deque()
+
+        def has_room() -> bool:
+            return sum(each.is_pending(place) for each, place in running) < self._limit(1)
+
+        while self._pending or self._feed is not None:
+            if not self._pending and self._feed is not None:
+                if len(running) >= self._limit(1):
+                    self._connection.wait(has_room)
+                    for task in [task for task in running if task[0].has_ended(task[1])]:
+                        self._echo.add(*task)
+                        running.remove(task)
+                self._read(self._feed, 1)
+            if self._pending:
+                group, place = self._pending.popitem(last=False)[1]
+                running += [(group.submission, place)] * (self._limit(1) < math.inf)
+                yield AsyncResult(self._connection, [(group.submission, place)], is_single=True)
 
     def __enter__(self) -> Self:
         return self
@@ -294,8 +342,7 @@ class LazyMapIterator(ResultIterator):
         if not isinstance(group, Group):
             self._feed, self._error = None, None if group is None else group.error
             return
-        options = group.submission.options
-        self._is_kept = options is not None and options.keep
+        self._is_kept = is_kept(group.submission)
         first, places = group.first_item, range(len(group.lengths))
         if time.monotonic() - began_s > QUICK_S * len(places):  # large arguments
             self._slow_down()
@@ -323,6 +370,9 @@ class LazyMapIterator(ResultIterator):
             return group.submission.has_ended(place)
         return False
 
+    def _next_number(self) -> int:
+        return next(iter(self._pending)) if self._is_ordered else self._arrived[0]
+
     def _take_next(self, *, is_argument: bool) -> None:
         """Wait for the next result and unpack its items, or raise its error.
 
@@ -331,7 +381,7 @@ class LazyMapIterator(ResultIterator):
         """
         if not self._has_next():
             self._connection.wait(self._has_next)
-        number = next(iter(self._pending)) if self._is_ordered else self._arrived[0]
+        number = self._next_number()
         group, place = self._pending[number]
         if self._at_result is not None:
             self._at_result(group.submission, place)

@@ -19,9 +19,17 @@ from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.controller.options import ControllerLimits
 from parallelz.core.locations import CONTROLLER, Changed, Drop, Fetch, Locations, Site, Value
 from parallelz.ids import SessionId, TaskId
+from parallelz.options.values import size_text
 from parallelz.protocol.buffers import Buffer, is_gone, new_block, size_of
-from parallelz.protocol.held import ValueBytes, first_marker, is_key, key_of, markers_for
-from parallelz.protocol.messages import Message
+from parallelz.protocol.held import (
+    ValueBytes,
+    first_marker,
+    is_key,
+    key_of,
+    markers_for,
+    owner_of,
+)
+from parallelz.protocol.messages import Message, Notice
 from parallelz.protocol.transfers import (
     CopyLost,
     CopyResult,
@@ -85,6 +93,7 @@ class Transfers:
         self.bytes: dict[str, ValueBytes] = {}
         self.measured: dict[str, DepotMeasured] = {}
         self.recompute: Callable[[TaskId], bool] = lambda _: False
+        self._sessions = sessions
         self._limits = limits
         self._spilled = spilled
         self._peers: dict[str, Session] = {}  # by site
@@ -335,7 +344,23 @@ class Transfers:
     def _close(self, site: Site, reason: str) -> None:
         for known in (self._peers, self._away_s, self.measured):
             known.pop(site.id, None)
+        values = list(site.values.values()) if site.is_leaving else []
         self.locations.close(site, f"was lost with the host {site.host} ({reason})")
+        if lost := [value for value in values if value.loss]:
+            self._warn_of_loss(site, lost)
+
+    def _warn_of_loss(self, site: Site, lost: list[Value]) -> None:
+        """Tell the owners of results that a host has left before it could hand these over."""
+        nbytes = size_text(sum(value.nbytes for value in lost))
+        text = (
+            f"the host {site.host} was stopped before it had handed over {nbytes} of results,"
+            " which are lost unless their tasks have retries. Drain hosts before you stop them,"
+            " or increase Cluster.stop_grace_s"
+        )
+        logger.warning("! %s", text)
+        owners = {owner_of(value.key) for value in lost}
+        for client in filter(None, map(self._sessions.by_id.get, sorted(owners))):
+            client.control.put(Notice(text))
 
     def _forgive(self, now_s: float) -> None:
         """Forget after a while which depots were unreachable or full."""

@@ -18,6 +18,7 @@ import msgspec
 
 from parallelz import settings
 from parallelz.engine.options import EngineOptions, port_range
+from parallelz.options.values import size_text
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.transfers import PIECE_BYTES, WINDOW_COUNT
 from parallelz.system.cores import usable_memory_bytes
@@ -155,6 +156,10 @@ class DepotProcess:
             # Repeated, because a process that is still starting would miss it.
             os.kill(self._pid, ENGINES_ENDED if may_wait() else signal.SIGKILL)
             time.sleep(WAIT_PERIOD_S)
+        with contextlib.suppress(OSError):  # a depot that has finished removes its files
+            if sizes := self.files.scan():
+                text = "! the depot did not finish handing over its %s of results in time"
+                logger.warning(text, size_text(sum(sizes.values())))
         self.files.destroy()
         os.close(self._fd)
 
