@@ -39,7 +39,7 @@ def test_small_parts_in_slices_are_freed_too(rc, lv):
     rc.queue_status()  # the thread that receives results is done with them
     ids, kept = [part.msg_ids[0] for part in parts], parts[200]
     del parts
-    assert sum(each in rc.results for each in ids) < 20
+    assert [each for each in ids if each in rc.results] == kept.msg_ids
     assert kept.get()[0] == 200
 
 

@@ -344,7 +344,11 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
                 items, place = answer.items, index - answer.first
                 if isinstance(items, list) and size_of(items[place]) >= PACKED_BYTES_MIN:
                     items[place] = FREED  # type: ignore[call-overload]
-            elif answer is not None and answer.status == "ok" and answer.buffers:
+            elif (
+                answer is not None
+                and answer.status == "ok"
+                and (answer.buffers or len(answer.data) >= PACKED_BYTES_MIN)
+            ):
                 several[index] = msgspec.structs.replace(answer, data=b"", buffers=(FREED,))
 
     def is_freed(self, index: int) -> bool:
