@@ -60,6 +60,13 @@ def test_task_waits_for_its_data_as_long_as_a_transfer_would_take() -> None:
     assert hosts.handle(Tick(), 1.1) == [0]
 
 
+def test_a_host_that_expects_other_tasks_is_slower_to_take_one() -> None:
+    hosts = TwoHosts()
+    hosts.locations.sites["a"].meeting_count = 1
+    hosts.submit(), hosts.submit()
+    assert [hosts.handle(Tick(), now_s) for now_s in (9.0, 11.0)] == [[], [0]]
+
+
 @pytest.mark.parametrize(("duration_s", "waiting_count"), [(5.0, 0), (0.3, 3)])
 def test_task_moves_at_once_if_the_backlog_is_known_to_take_longer(
     duration_s: float, waiting_count: int

@@ -255,7 +255,7 @@ class World:
         assert not self.tasks.data.locations.results
         gathering = self.tasks.data.inputs.gathering
         assert not any([gathering._meetings, gathering._moving, gathering._queues])
-        assert not any(gathering._counts.values())
+        assert not any(site.meeting_count for site in self.tasks.data.locations.sites.values())
         assert not self.tasks.data.transfers.bytes
 
 

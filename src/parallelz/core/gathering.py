@@ -47,7 +47,6 @@ class Gathering:
         self._tasks, self._roster, self._locations = board.tasks, board.roster, board.locations
         self._wanted = wanted
         self._meetings: dict[TaskId, _Meeting] = {}
-        self._counts: Counter[str] = Counter()  # of meetings, by site
         self._queues: dict[Site, deque[tuple[Value, Batch]]] = {}
         self._moving: dict[str, tuple[Site, Site, Batch]] = {}  # origin and target, by key
 
@@ -84,15 +83,15 @@ class Gathering:
         if not sizes:
             return
         if (best := _main_site(nbytes)) not in sizes:
-            best = min(sizes, key=lambda id_: (self._counts[id_] // sizes[id_], -nbytes[id_]))
+            best = min(sizes, key=lambda k: (sites[k].meeting_count // sizes[k], -nbytes[k]))
         meeting.site = sites[best]
-        self._counts[best] += 1
+        meeting.site.meeting_count += 1
 
     def forget(self, task_id: TaskId, input_id: TaskId) -> None:
         """Forget a task that has ended; called for each of its inputs."""
         meeting = self._meetings.pop(task_id, None)
         if meeting is not None and meeting.site is not None:
-            self._counts[meeting.site.id] -= 1
+            meeting.site.meeting_count -= 1
         if (value := self._locations.results.get(input_id)) is not None:
             self._moving.pop(value.key, None)
 
@@ -127,11 +126,7 @@ class Gathering:
         del self._moving[key]
         if value is None or value.arriving or not self._is_due(value, task, site):
             return
-        if (
-            self._counts[origin.id]
-            and {origin.id, site.id} <= value.copies.keys()
-            and stays(site)
-        ):
+        if origin.meeting_count and {origin.id, site.id} <= value.copies.keys() and stays(site):
             self._locations.evict(value, origin)
 
 

@@ -5,7 +5,7 @@ a lane that only the engines of that site belong to. An idle engine elsewhere *s
 task of such a lane if the lane's backlog would take longer than the additional transfers. If
 nobody knows how long a running task takes, it is expected to run as long again as it has run.
 So a task never waits much longer for its home than the transfer would have taken, unless the
-other engines have tasks of the same client to run meanwhile.
+other engines have tasks of the same client to run meanwhile, or are receiving inputs for some.
 
 Tasks whose large results will be combined are *siblings*. When one is placed, its site becomes
 the home of the others, because their results would otherwise have to follow.
@@ -163,7 +163,8 @@ class Locality:
         if not values:  # a sibling
             more_bytes = self.result_bytes.get(task.digest, 0)
         cost_s = more_bytes / self._locations.bytes_per_s
-        if wide.queue.head_beside(task) is not None:
+        site = self._locations.sites.get(thief.site)
+        if wide.queue.head_beside(task) is not None or (site and site.meeting_count):
             cost_s *= PATIENCE  # the thief would be idle during the transfer
         return thief if cost_s <= self._backlog_s(task, lane, now_s) else None
 

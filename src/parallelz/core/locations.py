@@ -45,6 +45,8 @@ class Site:
         Its values must be moved elsewhere.
     full_bytes
         The load up to which it gets the values of other hosts, since it last had no room.
+    meeting_count
+        How many tasks have their inputs sent here; see `gathering`.
     """
 
     def __init__(self, site_id: str, kind: SiteKind, host: str) -> None:
@@ -54,7 +56,7 @@ class Site:
         self.unreachable: set[str] = set()
         self.is_away = kind == "depot"
         self.is_leaving = False
-        self.reader_count = 0
+        self.reader_count = self.meeting_count = 0
         self.held_bytes = self.arriving_bytes = 0
         self.full_bytes = math.inf
         self.sent_bytes = self.received_bytes = self.relayed_bytes = 0  # totals

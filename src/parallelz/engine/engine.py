@@ -570,7 +570,7 @@ class Engine:
                 self._handle_order(message)
             self._interrupts.tick()
             if time.monotonic() >= self._monitor_s:
-                self._monitor_s = self._runner.monitor.tick() + time.monotonic()
+                self._look_after_tasks()
             if self._results.settle(self._control):
                 self._main_waker.wake()  # it may be waiting for room
             self._rescue_results()
@@ -579,6 +579,11 @@ class Engine:
                 self._control.put(self._reports.pop(0))
             self._control.flush()
         self._leave(poller)
+
+    def _look_after_tasks(self) -> None:
+        self._monitor_s = self._runner.monitor.tick() + time.monotonic()
+        if self._kept is not None:
+            self._kept.files.mappings.expire()
 
     def _introduce(self, _: int) -> list[Item]:
         """Return what a new controller must know about this engine."""

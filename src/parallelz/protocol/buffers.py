@@ -99,25 +99,26 @@ class MappedFile:
         """
         if self._mapping is None:
             # The first fails if the system does not have the memory for copies of all pages.
-            self._mapping = self._mapped(mmap.ACCESS_COPY) or self._mapped(mmap.ACCESS_READ)
-        return self._part_of(self._mapping, ref).toreadonly()
+            self._mapping = self.mapped(mmap.ACCESS_COPY) or self.mapped(mmap.ACCESS_READ)
+        return self.part_of(self._mapping, ref).toreadonly()
 
     def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
         """Return the bytes of buffers for one reader, who may change them.
 
         The system copies each page that is written (copy-on-write), so changes stay private.
         """
-        mapping = self._mapped(mmap.ACCESS_COPY)
-        return [self._part_of(mapping, ref) for ref in refs]
+        mapping = self.mapped(mmap.ACCESS_COPY)
+        return [self.part_of(mapping, ref) for ref in refs]
 
-    def _mapped(self, access: int) -> mmap.mmap | None:
+    def mapped(self, access: int) -> mmap.mmap | None:
         """Return a new mapping, which has its own descriptor; None if there is no room."""
         if may_keep_another(self.fd):
             with contextlib.suppress(OSError):
                 return mmap.mmap(self.fd, 0, access=access)
         return None
 
-    def _part_of(self, mapping: mmap.mmap | None, ref: SharedRef) -> memoryview:
+    def part_of(self, mapping: mmap.mmap | None, ref: SharedRef) -> memoryview:
+        """Return the bytes of a buffer in a mapping, or a copy if there is none."""
         if mapping is None:
             return self.copy(ref)
         return memoryview(mapping)[ref.offset : ref.offset + ref.nbytes]

@@ -35,7 +35,6 @@ from parallelz.options.values import size_text
 from parallelz.protocol.buffers import (
     Buffer,
     Gone,
-    MappedFile,
     SharedBuffer,
     SharedRef,
     view_of,
@@ -50,6 +49,7 @@ from parallelz.transport.shared_memory import (
     open_directory,
     unlock,
 )
+from parallelz.transport.value_mappings import Mappings, ValueFile
 
 PREFIX = "parallelz_depot"
 PARTIAL = "~"  # the first character in the name of an incomplete file
@@ -126,6 +126,7 @@ class ValueFiles:
         self.directory = directory
         self.id = (directory / "id").read_text()
         self._disk = (directory / "disk").readlink()
+        self.mappings = Mappings()
         self._disk_fd = -1  # locks it
         # Strings, because a `Path` costs more than the system calls for a small value.
         self._tiers = [f"{directory}/{tier}" for tier in _TIERS]
@@ -373,11 +374,9 @@ class ValueFiles:
     def _buffers_of(self, key: str, markers: list[Marker]) -> list[Buffer]:
         refs = [SharedRef("", 0, 0, marker.offset, marker.nbytes) for marker in markers]
         try:
-            fd = self.open(key)
-            if os.fstat(fd).st_size < markers[0].value_bytes:
-                os.close(fd)
+            file = ValueFile(self.open(key), key, self.mappings)
+            if file.nbytes < markers[0].value_bytes:
                 raise FileNotFoundError(errno.ENOENT, "its end is missing")
-            file = MappedFile(fd)
         except OSError as error:
             gone = _Vanished(key) if isinstance(error, FileNotFoundError) else Gone(str(error))
             return [SharedBuffer(ref, gone) for ref in refs]

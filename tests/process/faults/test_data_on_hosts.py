@@ -358,6 +358,30 @@ except TimeoutError:
     assert (script.hear(), script.hear()) == (list(range(9, 0, -1)), 7.0)
 
 
+def test_a_shuffle_whose_tasks_change_their_input_has_the_right_pieces(
+    cluster: Cluster,
+) -> None:
+    cluster.start()
+    script = cluster.script("""
+import types
+call = rc.load_balanced_view(keep=True).apply_async
+def piece(table, key):
+    found = table.numbers[key::6].copy()
+    if key % 3 == 2:
+        table.numbers[:] = -1
+    return found
+table = lambda first: types.SimpleNamespace(numbers=np.arange(first, first + 600_000))
+rows = [[call(piece, t, key) for key in range(6)] for t in (call(table, n) for n in range(9))]
+sums = [call(lambda pieces: int(np.sum(pieces)), list(each)) for each in zip(*rows)]
+del rows
+tell([each.get(60) for each in sums]); input()
+""")
+    expected = [sum(sum(range(n + k, n + 600_000, 6)) for n in range(9)) for k in range(6)]
+    assert script.hear() == expected
+    assert moved(cluster.head) < MB
+    nothing_is_held(cluster.workers)
+
+
 def test_stopping_the_cluster_first_copies_the_results_that_are_held(cluster: Cluster) -> None:
     cluster.start(is_watched=True)
     script = cluster.script("""

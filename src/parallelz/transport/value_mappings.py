@@ -1,0 +1,93 @@
+"""Lets successive tasks of an engine use one mapping of a value, as long as none writes to it.
+
+Mapping all pages of a large input can take a third of a short task's time. A task may change
+its input, and the system then gives the mapping private pages. So a mapping is used again only
+if nothing refers to it any more, and Linux shows that all its pages are still the file's.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import sys
+from collections.abc import Hashable, Sequence
+
+from parallelz.protocol.buffers import MappedFile, SharedRef
+
+BYTES_RANGE = range(1024**2, 256 * 1024**2)  # larger ones could hold too many private pages
+COUNT_MAX = 4
+
+# The bits of an entry in /proc/self/pagemap, as far as they are in its most significant byte.
+_PRESENT, _SWAPPED, _OF_FILE = 0x80, 0x40, 0x20
+_ENTRY_BYTES = 8
+
+
+class _Kept:
+    """A mapping, and how many references it has while nobody uses it."""
+
+    def __init__(self) -> None:
+        self.mapping: mmap.mmap | None = None  # None: the value was used only once
+        self.unused_count = 0
+        self.is_recent = True
+
+
+class Mappings:
+    """The values that an engine has read a moment ago. Any thread may use this."""
+
+    def __init__(self) -> None:
+        self._kept: dict[Hashable, _Kept] = {}
+
+    def views(self, file: ValueFile, refs: Sequence[SharedRef]) -> list[memoryview]:
+        """Return private, writable views of a value."""
+        kept = self._kept.pop(file.identity, None)  # so that no other thread gets it meanwhile
+        if kept is None:  # most values are read once, and their memory should be free at once
+            views, kept = MappedFile.own_views(file, refs), _Kept()
+        else:
+            is_unused = sys.getrefcount(kept.mapping) == kept.unused_count
+            if kept.mapping is None or not (is_unused and _is_unchanged(kept.mapping)):
+                kept.mapping = file.mapped(mmap.ACCESS_COPY)
+                kept.unused_count = sys.getrefcount(kept.mapping)
+            views, kept.is_recent = [file.part_of(kept.mapping, ref) for ref in refs], True
+        if len(self._kept) < COUNT_MAX:
+            self._kept[file.identity] = kept
+        return views
+
+    def expire(self) -> None:
+        """Forget the values that were not read since the last call."""
+        for identity, kept in self._kept.copy().items():
+            if not kept.is_recent:
+                self._kept.pop(identity, None)
+            kept.is_recent = False
+
+
+class ValueFile(MappedFile):
+    """The file of a value, opened for the tasks of one envelope."""
+
+    def __init__(self, fd: int, key: str, mappings: Mappings) -> None:
+        super().__init__(fd)
+        status = os.fstat(fd)
+        self.identity, self.nbytes = (key, status.st_ino), status.st_size
+        self._mappings = mappings
+
+    def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
+        """Return the bytes of buffers for one reader, who may change them."""
+        if sys.platform == "linux" and self.nbytes in BYTES_RANGE:
+            return self._mappings.views(self, refs)
+        return super().own_views(refs)
+
+
+def _is_unchanged(mapping: mmap.mmap) -> bool:
+    """Return whether it is certain that a mapping has no private pages."""
+    try:
+        import ctypes  # slow to import
+
+        first = ctypes.addressof(ctypes.c_char.from_buffer(mapping)) // mmap.PAGESIZE
+        nbytes = _ENTRY_BYTES * -(-len(mapping) // mmap.PAGESIZE)
+        with open("/proc/self/pagemap", "rb", buffering=0) as file:
+            entries = os.pread(file.fileno(), nbytes, _ENTRY_BYTES * first)
+    except (ImportError, OSError, ValueError):  # the last: a task has closed it
+        return False
+    flags = set(entries[_ENTRY_BYTES - 1 if sys.byteorder == "little" else 0 :: _ENTRY_BYTES])
+    used = [each for each in flags if each & (_PRESENT | _SWAPPED)]
+    # A sandbox may show no page at all.
+    return len(entries) == nbytes and bool(used) and all(each & _OF_FILE for each in used)
