@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from parallelz.errors import SerializationError
-from parallelz.protocol.buffers import view_of
+from parallelz.protocol.buffers import own_views_of, view_of
 from parallelz.protocol.held import ValueBytes, markers_for
 from parallelz.transport.value_files import ValueFiles, vanished_keys
 
@@ -73,6 +73,17 @@ def test_memory_is_reused_only_after_its_last_reader(files: ValueFiles) -> None:
     (shorter,) = files.open_values(files.store("c-2.x", [b"c" * 90 * KB]))
     assert (inode(files, "c-2.x"), view_of(shorter)) == (first, b"c" * 90 * KB)
     assert files.scan() == {"c-1.x": 100 * KB, "c-2.x": 90 * KB}
+
+
+def test_a_mapping_that_waits_for_the_next_task_does_not_prevent_reuse(tmp_path: Path) -> None:
+    files, fd = ValueFiles.claim(tmp_path, "cluster", tmp_path, 9000 * KB)
+    markers, first = files.store("c-0.x", [bytes(2000 * KB)]), inode(files, "c-0.x")
+    for _ in range(2):
+        own_views_of(files.open_values(markers), are_ours=True)
+    files.remove("c-0.x")
+    files.store("c-1.x", [bytes(2000 * KB)])
+    os.close(fd)
+    assert (inode(files, "c-1.x"), len(os.listdir(files.directory / "memory"))) == (first, 1)
 
 
 def test_successor_finds_the_values_but_not_what_a_killed_writer_left(tmp_path: Path) -> None:

@@ -74,14 +74,14 @@ class Gathering:
     def _choose_site(self, meeting: _Meeting, task: Batch, inputs: Iterable[TaskId]) -> None:
         """Choose the site that will have most inputs, or else has the fewest meetings."""
         nbytes, sites = meeting.nbytes.copy(), self._locations.sites
-        usual_bytes = nbytes.total() // len(meeting.unsent)
-        for batch in filter(None, map(self._tasks.find, inputs)):
-            if batch.state is READY and batch.home:
-                nbytes[batch.home] += usual_bytes
         engines = self._roster.lane_of(task).engines.values()
         sizes = Counter(e.site for e in engines if e.takes_tasks and e.site in sites)
         if not sizes:
             return
+        usual_bytes = nbytes.total() // len(meeting.unsent)
+        for batch in filter(None, map(self._tasks.find, inputs)):
+            if batch.state is READY and batch.home:
+                nbytes[batch.home] += usual_bytes
         if (best := _main_site(nbytes)) not in sizes:
             best = min(sizes, key=lambda k: (sites[k].meeting_count // sizes[k], -nbytes[k]))
         meeting.site = sites[best]

@@ -239,7 +239,9 @@ class ValueFiles:
         with self._accounting() as used:
             for spare in self._spares:
                 with contextlib.suppress(OSError):  # there is none, or it is being read
-                    if 0 <= (surplus := os.stat(spare).st_size - nbytes) <= nbytes:
+                    status = os.stat(spare)
+                    if 0 <= (surplus := status.st_size - nbytes) <= nbytes:
+                        self.mappings.forget(status.st_ino)
                         partial = PartialFile(self._tiers[0], key, spare)
                         os.ftruncate(partial.fd, nbytes)
                         used[1] -= surplus

@@ -10,7 +10,7 @@ from __future__ import annotations
 import mmap
 import os
 import sys
-from collections.abc import Hashable, Sequence
+from collections.abc import Sequence
 
 from parallelz.protocol.buffers import MappedFile, SharedRef
 
@@ -35,7 +35,7 @@ class Mappings:
     """The values that an engine has read a moment ago. Any thread may use this."""
 
     def __init__(self) -> None:
-        self._kept: dict[Hashable, _Kept] = {}
+        self._kept: dict[tuple[str, int], _Kept] = {}  # by key and inode
 
     def views(self, file: ValueFile, refs: Sequence[SharedRef]) -> list[memoryview]:
         """Return private, writable views of a value."""
@@ -51,6 +51,11 @@ class Mappings:
         if len(self._kept) < COUNT_MAX:
             self._kept[file.identity] = kept
         return views
+
+    def forget(self, inode: int) -> None:
+        """Forget a value that was deleted, so that its file can be used again."""
+        for identity in [each for each in self._kept.copy() if each[1] == inode]:
+            self._kept.pop(identity, None)
 
     def expire(self) -> None:
         """Forget the values that were not read since the last call."""
