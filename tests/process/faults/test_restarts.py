@@ -123,9 +123,10 @@ def test_a_controller_that_dies_too_often_is_given_up_and_everybody_learns_why(
 
 def test_a_cluster_from_a_file_knows_the_new_controller(cluster: Cluster, rc: Client) -> None:
     other = Cluster.from_file(profile_dir=cluster.profile_dir)
-    assert other.controller is not None
+    killed = other.controller
+    assert killed is not None
     kill_controller(cluster)
-    assert other.controller.wait(TIMEOUT_S)
+    assert killed.wait(TIMEOUT_S)
     wait_until_back(cluster)
     assert other.controller.pid == controller_pid(cluster)
     assert other.controller.state == "running"
