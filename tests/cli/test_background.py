@@ -167,8 +167,12 @@ def test_a_client_that_shuts_everything_down_leaves_no_watcher(shell: Shell) -> 
     assert files(shell) == []
 
 
-def test_ctrl_c_while_the_background_is_being_started_leaves_nothing(shell: Shell) -> None:
-    with shell.popen(f"{START} --daemonize") as process:
+def test_ctrl_c_while_the_background_is_being_started_leaves_nothing(
+    shell: Shell, tmp_path: Path
+) -> None:
+    startup = tmp_path / "startup.py"
+    startup.write_text("import time; time.sleep(600)")  # so the start cannot end first
+    with shell.popen(f"{START} --daemonize --startup={startup}") as process:
         controller = log_file(shell.profile_dir, "", "controller")
         while not controller.exists():
             with pytest.raises(subprocess.TimeoutExpired):  # else it is too late

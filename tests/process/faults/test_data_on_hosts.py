@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.service, pytest.mark.process, pytest.mark.slow]
 
 MB = 1_000_000
 TOOLS = """
-import os
+import contextlib, os
 N = 1_000_000  # numbers in 8 MB
 def on(host, **flags):
     view = rc.load_balanced_view()
@@ -45,6 +45,17 @@ def gated(*arrays):
     while not os.path.exists(os.path.join(SHARED, "gate")):
         time.sleep(0.01)
     return sum(arrays)
+@contextlib.contextmanager
+def together():  # no task starts before the controller knows those that need its result
+    gate = os.path.join(SHARED, f"gate after {len(rc.history)}")
+    def wait():
+        while not os.path.exists(gate):
+            time.sleep(0.01)
+    rc[:].apply_async(wait)
+    yield
+    rc.queue_status()
+    open(gate, "w").close()
+
 def failure(result):
     error = result.exception(60)
     return f"{type(error).__name__}: {error}"
@@ -139,9 +150,13 @@ def chain(host):
         last = lv.apply_async(np.add, last, 1)
     return lv.apply_async(lambda array: (where(), total(array)), last)
 tell(0); input()
-tell(chain("b").get(60)); input()
+with together():
+    last = chain("b")
+tell(last.get(60)); input()
 made = lambda host, seed: on(host).apply_async(make, seed)
-tell(on("c").apply_async(total, made("a", 2), made("b", 3)).get(60)); input()
+with together():
+    last = on("c").apply_async(total, made("a", 2), made("b", 3))
+tell(last.get(60)); input()
 one = on("a", keep=True).apply_async(make, 4)
 many = [on("b").apply_async(total, one) for _ in range(6)]
 tell([each.get(60) for each in many]); input()
@@ -587,6 +602,8 @@ def test_host_that_is_stopped_too_soon_says_what_is_lost(cluster: Cluster) -> No
     cluster.start()
     script = cluster.script("""
 import warnings
+from parallelz.client.wire import pump
+pump.NOTICE_DELAY_S = 60  # or a notice that arrives during input() is logged
 kept = on("a", keep=True).apply_async(make, 1)
 kept.wait(60)
 with warnings.catch_warnings(record=True) as warned:
@@ -616,8 +633,8 @@ def test_hosts_that_cannot_reach_each_other_use_the_controller(
     cluster.start(*(["--no-listen"] if obstacle == "option" else []))
     script = cluster.script("""
 for seed in (1, 2):
-    began = time.monotonic()
-    result = on("b").apply_async(total, on("a").apply_async(make, seed))
+    with together():
+        result = on("b").apply_async(total, on("a").apply_async(make, seed))
     tell([result.get(60), rc.why(result)])
 """)
     cause = "b cannot reach a at tcp://" if obstacle == "firewall" else "a does not listen"
