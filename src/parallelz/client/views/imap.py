@@ -267,6 +267,7 @@ class LazyMapIterator(ResultIterator):
             return self._is_short
         self._connection.wait(self._has_next)
         group, place = self._pending[self._next_number()]
+        warn_unless_here(self._connection, (group.submission, place))
         return buffer_bytes((group.submission, place)) > PAYLOAD_BYTES_MAX
 
     def _unfinished_results(self) -> Iterator[AsyncResult]:
