@@ -123,6 +123,17 @@ def test_value_for_many_hosts_leaves_its_origin_once_and_survives_a_break() -> N
     validate_locations(locations)
 
 
+def test_a_report_that_crosses_the_order_to_drop_a_copy_does_not_cost_the_last_one() -> None:
+    locations = Locations()
+    a, b = depots(locations, "ab")
+    value = locations.hold("key", MB, "client", a)
+    locations.add_reported_copy(value, b)
+    assert locations.drop_spares(a, ())
+    locations.add_reported_copy(value, a)
+    assert not locations.drop_spares(b, ())
+    assert list(value.copies) == ["b"]
+
+
 def run_map(
     hosts: TwoHosts, count: int, slow_id: int | None = None, **options: bool
 ) -> dict[int, list[int]]:

@@ -95,6 +95,8 @@ class Value:
         The task whose result it is; "": none, or not known yet.
     refused
         Why sites had no room for it, by their ids.
+    dropped
+        The ids of the sites that were told to delete it.
     loss
         What has happened to it, such as "was lost with the host n2"; "": it is not lost.
     lineage
@@ -108,6 +110,7 @@ class Value:
         self.arriving: dict[str, Transfer] = {}  # by target
         self.holders: dict[Hashable, None] = {}
         self.refused: dict[str, str] = {}
+        self.dropped: set[str] = set()
         self.loss = ""
         self.lineage: object = None
 
@@ -239,6 +242,16 @@ class Locations:
         if any(each.source is None for each in value.arriving.values()):
             self._replan(value)
 
+    def add_reported_copy(self, value: Value, site: Site) -> None:
+        """Note a copy that a site has found, unless an order to delete it may be on its way.
+
+        Otherwise, a real copy could be dropped because of one that is about to vanish.
+        """
+        if site.id not in value.dropped or not value.copies:
+            self.add_copy(value, site)
+        elif site.id not in value.copies and site.id not in value.arriving:
+            self._drop(value, site)  # again, because a new depot has not got the order
+
     def evict(self, value: Value, site: Site) -> None:
         """Drop the copy at a site, or stop its transfer there."""
         self._drop(value, site)
@@ -256,6 +269,7 @@ class Locations:
         if site.id in value.arriving:
             self._end_transfer(value, site)
         self._remove_copy(value, site)
+        value.dropped.add(site.id)
         self.actions.append(Drop(site, value.key))
 
     def _remove_copy(self, value: Value, site: Site) -> None:

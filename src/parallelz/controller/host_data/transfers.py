@@ -194,7 +194,7 @@ class Transfers:
             if site.kind == "client":
                 self.owners.hold(SessionId(site.id), key, nbytes, site)
             elif is_key(key) and nbytes > 0:
-                self.locations.add_copy(self.owners.presume(key, nbytes), site)
+                self.locations.add_reported_copy(self.owners.presume(key, nbytes), site)
 
     def _lose(self, peer: Session, lost: CopyLost) -> None:
         site, value = self.locations.sites.get(peer.depot), self.locations.values.get(lost.key)
