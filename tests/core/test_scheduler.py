@@ -119,11 +119,11 @@ def test_short_tasks_are_placed_ahead_in_numbers() -> None:
     play = Play(1)
     play(submit(0))
     play.finish(0, 0, duration_s=0.0)
-    count = len(placed(play(submit_map(1, 20_000))))
+    count = len(placed(play(submit_map(1, 200_000))))
     assert PLACED_COUNT_MAX / 2 <= count <= PLACED_COUNT_MAX
 
 
-@pytest.mark.parametrize(("waiting_count", "count"), [(6, 6), (90, 60), (5000, 200)])
+@pytest.mark.parametrize(("waiting_count", "count"), [(6, 6), (90, 60), (5000, 400)])
 def test_the_credit_grows_while_many_short_tasks_wait(waiting_count: int, count: int) -> None:
     play = Play(1)
     play(submit(0))

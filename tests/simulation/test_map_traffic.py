@@ -92,7 +92,7 @@ class World:
         self.scheduler, self.durations_s = Scheduler(), durations_s
         self.engines = [Engine(self, number) for number in range(engine_count)]
         self.now_s = self.delay_s = 0.0
-        self.report_count = 0
+        self.report_count, self.turns_s, self.paused_until_s = 0, set(), 0.0
         self.ended_s, self._events, self._order = {}, [], itertools.count()
         for number in range(engine_count):
             self.handle([arrive(number)], NOBODY)
@@ -115,6 +115,11 @@ class World:
         self.after(LATENCY_S, self.handle, messages, engine.session)
 
     def handle(self, events, source):
+        if self.now_s not in self.turns_s and self.now_s < self.paused_until_s:
+            later = (self.paused_until_s, next(self._order), self.handle, (events, source))
+            heapq.heappush(self._events, later)
+            return
+        self.turns_s.add(self.now_s)
         handle = self.scheduler.handle
         actions = [a for e in events for a in handle(e, source, self.now_s, places=False)]
         for action in [*actions, *self.scheduler.place(self.now_s)]:
@@ -125,12 +130,14 @@ class World:
                 self.after(LATENCY_S, self.engines[action.engine_id].give_back, action.task_ids)
             elif isinstance(action, EndBatch):
                 self.ended_s |= dict.fromkeys(action.task_ids(), self.now_s)
+        self.paused_until_s = self.now_s + self.scheduler.roster.pause_s(self.now_s)
 
     def run(self):
         while self._events and (
             len(self.scheduler.tasks) or len(self.ended_s) < len(self.durations_s)
         ):
             due_s = self.scheduler.next_deadline_s()
+            due_s = due_s and max(due_s, self.paused_until_s)
             if due_s is not None and due_s < self._events[0][0]:
                 self.now_s = max(self.now_s, due_s)
                 self.handle([Tick()], NOBODY)
@@ -160,6 +167,13 @@ def test_a_map_needs_few_messages(engine_count, task_s, count, reports_per_item)
     assert world.report_count < reports_per_item * count
     assert world.now_s < 1.1 * world.ideal_s
     assert world.delay_s < 0.13
+
+
+def test_reports_of_many_engines_gather_and_none_runs_dry_meanwhile():
+    draw = random.Random(1)
+    world = World(32, [draw.uniform(0.001, 0.009) for _ in range(12_800)]).run()
+    assert len(world.turns_s) < world.report_count / 2
+    assert world.now_s < 1.05 * world.ideal_s
 
 
 def test_a_map_that_arrives_slowly_is_not_spread_thinly():

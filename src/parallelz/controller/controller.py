@@ -1,7 +1,8 @@
 """The controller's loop, the only place where decisions meet sockets and time.
 
 Each turn handles the messages that have arrived, lets the core decide, and sends at most one
-envelope to each peer. Batches arise because a turn drains the socket, never from waiting.
+envelope to each peer. Batches arise because a turn drains the socket. The loop waits for them
+only while many engines are stocked with the tasks of maps, and nothing else goes on.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ from parallelz.protocol.roles import (
     FromRecorder,
     FromSupervisor,
 )
-from parallelz.transport.host_router import MessageRouter, open_router
+from parallelz.transport.host_router import HostRouter, MessageRouter, open_router
 from parallelz.transport.security import ClusterSecrets
 from parallelz.transport.sockets import Waker
 from parallelz.transport.zmq_server import Arrival
@@ -88,6 +89,7 @@ ARRIVALS_MAX = 256
 TURN_S = 0.05
 FLUSH_PERIOD_S = 0.002
 TIMERS_PERIOD_S = 1.0
+ATTENTIVE_S = 0.1  # no pauses for so long after a message that is not about a slice
 
 INTRODUCTIONS = (DefineFunction, EngineReturned, ResumeTasks)
 """Messages that a returning peer sends before all others."""
@@ -150,7 +152,7 @@ class Controller:
         self._waker = Waker()
         self._router.watch(self._waker)
         self._parent_pid = parent_pid
-        self._flushed_s = self._timers_checked_s = 0.0
+        self._flushed_s = self._timers_checked_s = self._turn_s = self._attentive_until_s = 0.0
         self._stop_reason = ""
         self._memory = MemoryReturn()
         self._shared = SharedMemory(shared_memory)
@@ -188,8 +190,18 @@ class Controller:
         """Serve until `stop` is called, a client asks for the end, or the parent has ended."""
         while not self._stop_reason:
             self.turn()
+            if self._turn_s >= self._attentive_until_s:
+                self._pause()
         logger.info("= ends: %s", self._stop_reason)
         self._say_goodbye()
+
+    def _pause(self) -> None:
+        """Let reports gather, unless large messages are on their way in pieces."""
+        until_s = self._turn_s + self._scheduler.roster.pause_s(self._turn_s)
+        if (left_s := until_s - self._clock()) <= 0 or self._sessions.dirty:
+            return
+        if not (isinstance(self._router, HostRouter) and self._router.is_streaming()):
+            time.sleep(left_s)
 
     def stop(self, reason: str) -> None:
         """End `run` soon; may be called from a signal handler."""
@@ -209,14 +221,14 @@ class Controller:
         has_breaks = self._router.poll(max(due_s - self._clock(), 0.0))
         self._membership.begin_turn(has_breaks=has_breaks)
         self._outbox.piece_count = 0
-        now_s = begin_s = self._clock()
+        now_s = self._turn_s = self._clock()
         for arrival in self._router.receive(ARRIVALS_MAX):
             # Read the clock after the arrival; otherwise its deadlines would pass too early.
             now_s = self._clock()
             if self._membership.broken_lines:
                 self._membership.note_arrival(arrival.routing_id)
             self._receive(arrival, now_s)
-            if now_s - begin_s > TURN_S:
+            if now_s - self._turn_s > TURN_S:
                 break
         self._membership.drop_broken_lines(now_s)
         if now_s >= due_s or self._rejoining.is_open or not self._restoring.is_over:
@@ -300,6 +312,8 @@ class Controller:
         if session.is_returning and not isinstance(message, INTRODUCTIONS):
             session.backlog.append((link, 0, message, buffers))
             return
+        if type(message) is not BatchFinished and type(message) is not SubmitMap:
+            self._attentive_until_s = now_s + ATTENTIVE_S
         match message:
             case TaskFinished() | BatchFinished() | TasksDropped():
                 if self._rejoining.is_open:

@@ -16,20 +16,24 @@ from __future__ import annotations
 import math
 
 PREFETCH_S = 0.005
-CREDIT_MAX_S = 0.2
+CREDIT_MAX_S = 0.4
+SILENCE_MAX_S = 0.2  # an engine with short tasks reports more often
 CONTESTED_CREDIT_S = 0.025  # while tasks arrive that should not wait for those placed
 CONTESTED_S = 1.0  # for how long after the last of them
-SHORT_S = CREDIT_MAX_S / 4  # longer tasks gain nothing from more credit
+SHORT_S = SILENCE_MAX_S / 4  # longer tasks gain nothing from more credit
 CREDIT_PER_ENGINE_S = 0.004  # so that the controller has time for the refills of all engines
 LOW_WATER = 0.5  # of the credit; engines report when half of their work is done
 BACKLOG_ROUNDS = 1.5  # the credit is so small a part of an engine's share of the waiting tasks
-PLACED_COUNT_MAX = 16_384
+PLACED_COUNT_MAX = 65_536
 PARTS_MAX = 2  # in which an engine gets its credit
 REST_FACTOR = 1.5  # a batch is not cut unless it is so many times as large as the part
 PART_MIN_S = PREFETCH_S / 16  # less work is not worth waking a second engine
 MESSAGE_S = 0.0002  # what a part costs the controller
 FOLLOWING_S = 0.1  # for how long a client is believed that has announced more of a map
 SURPLUS_S = 0.02  # an engine with more work than this shares it with an idle one
+SURPLUS_SHARE = 0.03  # of the time for which engines have been busy; less is not worth recalls
+PAUSE_MAX_S = 0.02
+PAUSE_ENGINE_COUNT_MIN = 8  # fewer send hardly more than one report in a pause
 
 
 def credit_s(
@@ -48,6 +52,20 @@ def credit_s(
     if is_contested:
         wanted_s = min(wanted_s, CONTESTED_CREDIT_S)
     return max(min(wanted_s, PLACED_COUNT_MAX * task_s), PREFETCH_S)
+
+
+def pause_s(credit_s: float, engine_count: int) -> float:
+    """Return for how long reports may gather while all engines have this credit.
+
+    Handling ten at a time costs the controller half as much as waking up for each.
+    """
+    is_worth_it = engine_count >= PAUSE_ENGINE_COUNT_MIN and credit_s > CONTESTED_CREDIT_S
+    return min(credit_s * LOW_WATER / 4, PAUSE_MAX_S) if is_worth_it else 0.0
+
+
+def surplus_s(busy_s: float) -> float:
+    """Return how much work an engine may keep beside idle ones, after all were busy so long."""
+    return min(max(busy_s * SURPLUS_SHARE, SURPLUS_S), SILENCE_MAX_S / 2)
 
 
 def idle_part_s(following_s: float, engine_count: int) -> float:

@@ -36,7 +36,7 @@ LOAD_STEPS = 16  # ranks of busy engines: their load in parts of their credit
 RANK_MAX = 1_000_000
 DURATIONS_COUNT_MAX = 1024
 GONE_COUNT_MAX = 10_000
-DURATION_MIN_S = 5e-7  # a task costs its engine at least this, however short its function
+DURATION_MIN_S = 3e-7  # a task costs its engine at least this, however short its function
 DURATION_MAX_S = 1e9
 DURATION_WEIGHT = 0.2  # weight of the newest measurement in the moving average
 CAUSE_LENGTH_MAX = 1000  # of the error of an initializer
@@ -192,6 +192,8 @@ class Roster:
         self.load_count = 0  # of the tasks on all engines
         self._stocked_by: tuple[SessionId, int] | None = None  # the client and priority
         self._contested_until_s = -math.inf
+        self._credit_s = 0.0  # that was granted last
+        self._busy_since_s = 0.0  # when all engines were idle last
         self._following = (0, 0.0)  # tasks that a client has announced, and until when
         self._durations: LRU[Digest, float] = LRU(DURATIONS_COUNT_MAX)
         self._gone: LRU[EngineId, str] = LRU(GONE_COUNT_MAX)
@@ -380,6 +382,9 @@ class Roster:
 
         `is_piped`: other tasks need their results, and should not wait behind a stock of them.
         """
+        self._credit_s = 0.0
+        if not self.load_count:
+            self._busy_since_s = now_s
         task_s = self._durations.get(batch.digest)
         if self.hwm is not None or task_s is None:
             engine.credit_s = PREFETCH_S
@@ -400,6 +405,7 @@ class Roster:
                 is_contested=is_contested,
             )
             if credit_s > credit.CONTESTED_CREDIT_S:
+                self._credit_s = credit_s
                 self._stocked_by = (batch.session_id, batch.priority)
         room_count = min(
             math.ceil((credit_s - engine.load_s) / task_s),
@@ -417,6 +423,12 @@ class Roster:
         is_stock = batch.count > 1 or credit_s > PREFETCH_S
         engine.credit_s = credit_s * credit.LOW_WATER if is_stock else credit_s
         return count
+
+    def pause_s(self, now_s: float) -> float:
+        """Return for how long no engine will need new tasks, although it may report."""
+        if self.idle_count or not (self.open.queue.count or self._following_count(now_s)):
+            return 0.0
+        return credit.pause_s(self._credit_s, len(self.open.engines))
 
     def overtaken_by(self, batch: Batch, now_s: float) -> list[Engine]:
         """Return engines that should give back their stock of tasks for a new batch.
@@ -543,7 +555,7 @@ class Roster:
         """
         found: list[Engine] = []
         for engine in self.prefetching.values():
-            is_due = now_s - engine.since_s >= min(engine.load_s, credit.CREDIT_MAX_S)
+            is_due = now_s - engine.since_s >= min(engine.load_s, credit.SILENCE_MAX_S)
             if is_due and not engine.recall_count and engine.ended_count == engine.seen_count:
                 found.append(engine)
             engine.seen_count = engine.ended_count
@@ -552,12 +564,13 @@ class Roster:
     def surpluses(self, now_s: float) -> list[tuple[Engine, int]]:
         """Return the busiest engines, and how many of their last tasks idle ones should get."""
         found: list[tuple[float, Engine]] = []
+        surplus_s = credit.surplus_s(now_s - self._busy_since_s)
         is_wanted = self.idle_count and not self._following_count(now_s)
         for engine in self.prefetching.values() if is_wanted else ():
             left_s = engine.placed.count * engine.task_s - (now_s - engine.since_s)
             last = engine.placed.last
             if (
-                left_s > max(credit.SURPLUS_S, 2 * engine.task_s)
+                left_s > max(surplus_s, 2 * engine.task_s)
                 and not (last is None or last.is_direct or engine.recall_count)
                 and self.lane_of(last).room.choose(0) is not None
             ):

@@ -112,6 +112,11 @@ class HostRouter:
                 return True
         return self._is_zmq_used and self._zmq.has_arrivals()
 
+    def is_streaming(self) -> bool:
+        """Whether a message is partly read or sent, and needs further turns."""
+        lines = self._unix.by_id.values()
+        return any(line.is_full or not line.stream.reader.is_between for line in lines)
+
     def broken_fds(self) -> list[int]:
         """Return the lines that broke since the last call, in order."""
         broken: list[int] = []
