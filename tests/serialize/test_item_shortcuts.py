@@ -7,10 +7,10 @@ from fractions import Fraction
 import pytest
 
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
-from parallelz.protocol.slices import payload_of
+from parallelz.protocol.slices import Pickles, payload_of
 from parallelz.serialize import payload
 from parallelz.serialize.item_loader import load_calls
-from parallelz.serialize.item_pickler import ItemPickler, start_of_arrays
+from parallelz.serialize.item_pickler import ItemPickler
 from parallelz.serialize.item_pickler import dump_flat as dump
 
 
@@ -72,7 +72,7 @@ def test_only_arrays_with_the_same_layout_fill_a_template() -> None:
     others.append(first.view(np.dtype("f8", metadata={"unit": "m"})))
     for other in others:
         pickler = ItemPickler()
-        assert items_of(calls_with([first] * 4), pickler)[-1].startswith(start_of_arrays())
+        items_of(calls_with([first] * 4), pickler)
         assert pickler._template is not None
         (item,) = items_of(calls_with([other]), pickler)
         assert seen(payload.load(item)[1][0]) == seen(payload.load(*payload.dump(other)))
@@ -96,3 +96,31 @@ def test_a_tuple_that_a_call_has_twice_needs_a_memo():
     points = [(x, x + 1) for x in range(3)]
     assert dump([(payload.PLAIN, (each, each), {}) for each in points]) is None
     assert dump([(payload.PLAIN, (each, points[0]), {}) for each in points[1:]]) is not None
+
+
+class Noisy:
+    """Names no class when it is pickled, but prints when it is loaded."""
+
+    def __reduce__(self):
+        return print, ("loaded",)
+
+
+@pytest.mark.parametrize("length", [3, INLINE_BYTES_MAX // 8])
+def test_tables_are_loaded_ahead_and_the_code_of_users_is_not(length, monkeypatch, capsys):
+    pd = pytest.importorskip("pandas")
+    tables = [pd.Series(0.5 * n, range(length)) for n in range(8)]
+
+    def calls_for(arguments):
+        items = items_of(calls_with(arguments), ItemPickler())
+        pickles = Pickles.of(map(len, items), memoryview(b"".join(items)))
+        return load_calls(pickles, 2)  # those before it lack the prefix
+
+    loaded, restore = [], pd.Series.__setstate__
+    monkeypatch.setattr(pd.Series, "__setstate__", lambda *a: loaded.append(restore(*a)))
+    calls = calls_for(tables)
+    assert next(calls)[0].equals(tables[2])
+    assert len(loaded) == 6
+    assert [args[0].iloc[-1] for args in calls] == [0.5 * n for n in range(3, 8)]
+    calls = calls_for([(table, Noisy()) for table in tables])
+    next(calls)
+    assert capsys.readouterr().out == "loaded\n"

@@ -390,7 +390,7 @@ class _Log:
             self.kind[2],
         )
         items = [one.data if is_frame else one.data.removeprefix(HEAD) for one in each]
-        started_s = Times(array("d", [one.started_s for one in each]).tobytes())
+        started_s = [one.started_s for one in each]
         completed_s = Times(array("d", [one.completed_s for one in each]).tobytes())
         return started_s, completed_s, pickles_of(items, is_frame=is_frame)
 

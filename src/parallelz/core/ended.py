@@ -54,6 +54,7 @@ class EndedTasks:
         self._arrived_end = 0  # no task from this number on has arrived
         self._bits: dict[int, int] = {}  # by block, from `_full_below` on
         # By block: twice the engine, plus ok, of the latest tasks and of those before them.
+        # A list of one stands for all tasks of its block.
         self._details: dict[int, list[int | None]] = {}
         self._earlier_details: dict[int, list[int | None]] = {}
         self._details_count = 0
@@ -84,9 +85,11 @@ class EndedTasks:
             block, place = divmod(number, BLOCK_BITS)
             length = min(end - number, BLOCK_BITS - place)
             self._bits[block] = self._bits.get(block, 0) | ((1 << length) - 1) << place
-            if code is not None:
-                if (codes := self._details.get(block)) is None:
-                    codes = self._details[block] = [None] * BLOCK_BITS
+            if code is not None and length == BLOCK_BITS:
+                self._details[block] = [code]
+            elif code is not None:
+                codes = self._details.setdefault(block, [None])
+                codes *= BLOCK_BITS // len(codes)
                 codes[place : place + length] = [code] * length
             number += length
         while self._bits.get(self._full_below) == FULL_BLOCK:
@@ -105,7 +108,10 @@ class EndedTasks:
         """Return how a task ended, if that is still known."""
         block, place = divmod(number, BLOCK_BITS)
         for details in (self._details, self._earlier_details):
-            if block in details and (code := details[block][place]) is not None:
+            if (
+                block in details
+                and (code := details[block][place % len(details[block])]) is not None
+            ):
                 engine_id, ok = EngineId(code // 2), bool(code % 2)
                 how = HOW["ok" if ok else "error"]
                 return self.failures.get(number) or News(task_id, how, ok, engine_id)

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from parallelz.core.batch import Batch
 from parallelz.ids import EngineId, SessionId, TaskId, number_of, parse_task_id
 
-BATCH_COUNT_MAX = 4096
+BATCH_COUNT_MAX = 16_384
 """Tasks in a batch, and numbers in a block of `_ClientTasks`."""
 
 

@@ -20,11 +20,14 @@ from parallelz.ids import Digest, EngineId, SessionId, TaskId, task_id_of
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.outputs import Outputs, Published
 from parallelz.protocol.slices import (
+    Ends,
     Items,
-    Times,
+    Starts,
     check_frames,
     for_message,
     payload_of,
+    times_at,
+    times_in,
     with_frames,
 )
 
@@ -357,8 +360,8 @@ class BatchFinished(Message, frozen=True):
     session_id: SessionId
     first_number: int
     run: int  # as in `RunTask`
-    started_s: list[float] | Times  # of each task, as in `TaskFinished`
-    completed_s: list[float] | Times
+    started_s: Starts
+    completed_s: Ends
     data: Items
     numbers: list[int] = []  # as in `RunBatch`
     head: bytes = b""  # what each pickle in `data` begins with: the classes that they need
@@ -368,7 +371,8 @@ class BatchFinished(Message, frozen=True):
         """Refuse a message whose columns do not all describe the same tasks."""
         check_frames(self.data, self.frame_count)
         count = len(self.data)
-        if not len(self.started_s) == len(self.completed_s) == count:
+        started_count = len(self.started_s) if isinstance(self.started_s, list) else count
+        if not started_count == len(self.completed_s) == count:
             raise ValueError("a batch has results of different lengths")
         if self.numbers and len(self.numbers) != count:
             raise ValueError("a batch has numbers for other tasks")
@@ -380,8 +384,10 @@ class BatchFinished(Message, frozen=True):
 
     def ran_s(self, start: int, end: int) -> float:
         """Return for how long the tasks at these places have run together."""
-        if isinstance(self.started_s, Times):
-            return self.completed_s[end - 1] - self.started_s[start]
+        if not isinstance(self.started_s, list):
+            return (
+                self.completed_s[end - 1] - times_at(self.started_s, self.completed_s, start)[0]
+            )
         return sum(self.completed_s[start:end]) - sum(self.started_s[start:end])
 
     def part(
@@ -389,7 +395,7 @@ class BatchFinished(Message, frozen=True):
     ) -> tuple[BatchFinished, Sequence[Buffer]]:
         """Return the message and the frames for some tasks, whose numbers are consecutive."""
         data, frames = for_message(with_frames(self.data, frames)[start:end])
-        times_s = self.started_s[start:end], self.completed_s[start:end]
+        times_s = times_in(self.started_s, self.completed_s, start, end)
         first = self.each_number[start]
         message = BatchFinished(
             self.session_id, first, self.run, *times_s, data, [], self.head, len(frames)
@@ -402,7 +408,7 @@ class BatchFinished(Message, frozen=True):
         """Return the message and the frames for one of the tasks."""
         data, own = payload_of(with_frames(self.data, frames)[place], self.head)
         task_id = task_id_of(self.session_id, self.each_number[place])
-        times_s = self.started_s[place], self.completed_s[place]
+        times_s = times_at(self.started_s, self.completed_s, place)
         return TaskFinished(task_id, "ok", *times_s, data, len(own), run=self.run), own
 
 
@@ -536,8 +542,8 @@ class BatchEnded(Message, frozen=True):
 
     first_number: int
     engine_id: EngineId
-    started_s: list[float] | Times  # of each task, as in `TaskEnded`
-    completed_s: list[float] | Times
+    started_s: Starts
+    completed_s: Ends
     data: Items
     retries: int = 0
     numbers: list[int] = []  # as in `RunBatch`

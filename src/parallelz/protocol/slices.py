@@ -35,16 +35,17 @@ from parallelz.protocol.buffers import (
 )
 
 SLICE_COUNT_MAX = 1024
-FLAT_COUNT_MAX = 8192  # in a slice of items that take next to no time to pickle
+FLAT_COUNT_MAX = 16_384  # in a slice of items that take next to no time to pickle
 ITEM_BYTES_MAX = 1024 * 1024  # the history keeps every payload up to this size
 PACKED_BYTES_MIN = 2048  # a smaller item costs less in the message than in shared memory
 MANY_BYTES_MIN = 64 * 1024  # unless small results take so much together
 RANGE_NUMBER_MAX = 2**62  # so that a number and a step fit into the integers of a database
+ROW_LENGTH_MAX = 64  # of a tuple of numbers that is not pickled
 CELL_BYTES = 8  # of a number, a time or a position in a column
 PLAIN_PROTOCOL = 3
 """A pickle with this protocol has only built-in types, so it need not be searched."""
 
-Shape = Literal["result", "arguments", "tuple"]
+Shape = Literal["result", "result tuple", "arguments", "tuple"]
 Code = Literal["q", "d"]
 CODES: dict[type, Code] = {int: "q", float: "d"}
 """For `array.array` and `memoryview`."""
@@ -96,15 +97,24 @@ def fits(numbers: range) -> bool:
     return max(abs(numbers.start), abs(numbers.stop), abs(numbers.step)) <= RANGE_NUMBER_MAX
 
 
+def codes_of(row: object) -> str:
+    """Return the `Code` of each number in a tuple that fits `Numbers`; otherwise ""."""
+    if type(row) is not tuple or len(row) > ROW_LENGTH_MAX:
+        return ""
+    codes = "".join([CODES.get(type(each), " ") for each in row])
+    return "" if " " in codes else codes
+
+
 class Numbers(msgspec.Struct, frozen=True, gc=False, tag=True):
-    """Results that are numbers of one type, or calls with only numbers: a row for each.
+    """Results or calls that have only numbers, of the same types: a row for each.
 
     Attributes
     ----------
     codes
         The `Code` of each number in a row.
     shape
-        Whether a row is a result, the arguments of a call, or a tuple that is its argument.
+        Whether a row is a result, a tuple that is one, the arguments of a call, or a tuple that
+        is its argument.
     """
 
     codes: Annotated[str, msgspec.Meta(pattern="^[qd]+$")]
@@ -128,7 +138,7 @@ class Numbers(msgspec.Struct, frozen=True, gc=False, tag=True):
 
     def __iter__(self) -> Iterator[bytes]:
         values = self.values
-        each = values if self.shape == "result" else zip(repeat(0), values, repeat({}))
+        each = values if "result" in self.shape else zip(repeat(0), values, repeat({}))
         return map(pickle.dumps, each, repeat(PLAIN_PROTOCOL))
 
     @overload
@@ -206,7 +216,7 @@ class Pickles(msgspec.Struct, frozen=True, gc=False, tag=True, omit_defaults=Tru
 
 
 class Times(msgspec.Struct, frozen=True, gc=False):
-    """A column of Unix times of tasks, each of which began when the one before it ended."""
+    """A column of Unix times."""
 
     column: bytes
 
@@ -228,6 +238,25 @@ class Times(msgspec.Struct, frozen=True, gc=False):
         if isinstance(key, slice):
             return Times(_cells(self.column, key, len(self)))
         return memoryview(self.column).cast("d")[key]
+
+
+Starts = list[float] | float
+"""When each task began, or only the first if each other began when the one before it ended."""
+Ends = list[float] | Times
+
+
+def times_at(started_s: Starts, completed_s: Ends, place: int) -> tuple[float, float]:
+    """Return when one task of a slice began and ended."""
+    if isinstance(started_s, list):
+        return started_s[place], completed_s[place]
+    return completed_s[place - 1] if place else started_s, completed_s[place]
+
+
+def times_in(started_s: Starts, completed_s: Ends, start: int, end: int) -> tuple[Starts, Ends]:
+    """Return the times of the tasks at some places."""
+    if isinstance(started_s, list):
+        return started_s[start:end], completed_s[start:end]
+    return times_at(started_s, completed_s, start)[0], completed_s[start:end]
 
 
 def _check_column(column: bytes, width: int = 1) -> None:

@@ -3,27 +3,37 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import io
 import pickle
+import re
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, repeat, starmap
+from itertools import chain, repeat, starmap, takewhile
 from operator import itemgetter
-from typing import Any, cast
+from typing import Any
 
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer
 from parallelz.protocol.slices import Items, Numbers, Pickles, RangeCalls, payload_of
 from parallelz.serialize import payload
-from parallelz.serialize.by_value.class_cache import prefix_in
-from parallelz.serialize.item_pickler import PLAIN_START, SMALL_BYTES_MAX, start_of_arrays
+from parallelz.serialize.by_value.class_cache import prefix_in, prefix_of
+from parallelz.serialize.item_pickler import OTHER_START, PLAIN_START, SMALL_BYTES_MAX
 from parallelz.serialize.payload import NUMPY_MARK, PLAIN
-from parallelz.serialize.reducers.arrays import with_fixed_arrays
+from parallelz.serialize.reducers.arrays import has_bare_array, with_fixed_arrays
 from parallelz.serialize.references import may_mention_reference
 from parallelz.system.signal_errors import pass_on_signal_error
 
 GROUP_COUNT = 256  # calls that are prepared together
 GROUP_BYTES = 256 * 1024
+AHEAD_BYTES_MAX = 1024 * 1024  # more would leave the processor's cache before its turn
 _PREFIX_COST = 40  # a byte of a prefix takes as long to load as so many bytes take to copy
 _READ_BYTES = 512  # pickle copies the whole buffer of its file for each item
+_PREFIX_BYTES_MAX = 4096
+_LIBRARY_NAME = re.compile(
+    rb"\x80\x03c((numpy|pandas|scipy|datetime)(\.\w+)*\n\w+"
+    rb"|builtins\n(bytearray|complex|frozenset|range|set|slice)"
+    rb"|parallelz\.serialize\.reducers\.arrays\n\w+)\nq.0",
+    re.DOTALL,
+)
 
 
 Loaded = tuple[object, ...] | list[Any] | None
@@ -44,32 +54,32 @@ def are_plain(items: Sequence[bytes]) -> bool:
     return _all_begin_with(PLAIN_START, items)
 
 
-def load_plain(items: Sequence[bytes]) -> list[Any]:
-    """Unpickle items that `are_plain`."""
-    if len(items[-1]) > SMALL_BYTES_MAX:
-        return [*map(pickle.loads, items)]
-    return cast("list[Any]", pickle.loads(_as_list(PLAIN_START, items)))
-
-
 def load_items(items: Sequence[bytes]) -> list[Any]:
     """Unpickle items that are no frames, as `payload.load` would do one by one."""
     start, first = _alike(items)
     values = [*map(payload.load, items[:first])]
-    if alike := items[first:]:
-        is_joined = _is_worth_joining(start, alike)
-        loaded = pickle.loads(_as_list(start, alike)) if is_joined else map(pickle.loads, alike)
-        values += map(with_fixed_arrays, loaded) if NUMPY_MARK in start else loaded
+    if first < len(items):
+        values += _load_alike(start, items[first:])
     if len(values) != len(items):  # `map` has swallowed the error
         raise pickle.UnpicklingError("an object has raised StopIteration")
     return values
+
+
+def _load_alike(start: bytes, items: Sequence[bytes]) -> list[Any]:
+    """Unpickle items that all begin with `start`."""
+    is_joined = _is_worth_joining(start, items)
+    loaded = pickle.loads(_as_list(start, items)) if is_joined else [*map(pickle.loads, items)]
+    is_final = NUMPY_MARK not in start or not has_bare_array(loaded)
+    return loaded if is_final else [*map(with_fixed_arrays, loaded)]
 
 
 def load_calls(items: Items, first: int, group_count: int = GROUP_COUNT) -> Iterator[Loaded]:
     """Yield the calls from `first` on; None for each that the caller must unpickle itself.
 
     Unpickling an object runs the user's code, which may print, hang or crash. That must count
-    for the right task, so only calls of built-in types and bare arrays are unpickled ahead of
-    their turn, `group_count` at a time.
+    for the right task, so only built-in types and the data of known libraries are unpickled
+    ahead of their turn, `group_count` at a time. That keeps this code in the processor's cache,
+    which halves its time for tables.
     """
     if isinstance(items, RangeCalls):
         return zip(items.numbers[first:])
@@ -79,33 +89,56 @@ def load_calls(items: Items, first: int, group_count: int = GROUP_COUNT) -> Iter
     return chain.from_iterable(_calls(items[start : start + group_count]) for start in starts)
 
 
+def only_arguments(items: Items) -> Iterator[Any] | None:
+    """Return the argument of each call if it has only one, and that is not pickled."""
+    if isinstance(items, RangeCalls):
+        return iter(items.numbers)
+    if isinstance(items, Numbers) and len(items.codes) == 1 and items.shape == "arguments":
+        return iter(memoryview(items.rows).cast(items.codes))  # type: ignore[call-overload,no-any-return]
+    return None
+
+
 def _calls(group: Items) -> Iterable[Loaded]:
     if isinstance(group, Numbers):
         return group.values
     if (items := all_bytes(group)) is None:
-        return _until_failure(map(_call_in, group), len(group))
-    if (is_plain := are_plain(items)) or _all_begin_with(start_of_arrays(), items):
+        ahead: list[Loaded] = []
+        if isinstance(group, Pickles) and group.nbytes <= AHEAD_BYTES_MAX:
+            calls = map(functools.partial(_call_in, is_ahead=True), group)
+            ahead += takewhile(bool, _until_failure(calls, len(group)))
+        rest = group[len(ahead) :]
+        return chain(ahead, _until_failure(map(_call_in, rest), len(rest)))
+    start, first = _alike(items)
+    if not first and _names_only_libraries(start[: -len(PLAIN_START)]):
         with contextlib.suppress(Exception):
-            calls = load_plain(items) if is_plain else load_items(items)
-            kinds, args, kwargs = zip(*calls, strict=True)
-            return (
-                _until_failure(iter(calls), len(calls)) if any(kinds) or any(kwargs) else args
-            )
-    else:
-        start, first = _alike(items)
-        if not any(map(may_mention_reference, (start, *items[:first]))):
-            others = _until_failure(map(payload.load, items[:first]), first)
-            alike = _each_alike(start, items[first:])
-            return chain(others, _until_failure(alike, len(items) - first))
+            loaded = _load_alike(start, items)
+            kinds, args, kwargs = zip(*loaded, strict=True)
+            is_usual = len(args) == len(items) and not (any(kinds) or any(kwargs))
+            return args if is_usual else _until_failure(iter(loaded), len(items))
+    elif not any(map(may_mention_reference, (start, *items[:first]))):
+        others = _until_failure(map(payload.load, items[:first]), first)
+        alike = _each_alike(start, items[first:])
+        return chain(others, _until_failure(alike, len(items) - first))
     return repeat(None, len(items))
 
 
-def _call_in(item: Buffer) -> object:
-    """Unpickle a call of any size; return None if it may contain a `Reference`."""
+def _call_in(item: Buffer, *, is_ahead: bool = False) -> object:
+    """Unpickle a call of any size; None if it may have a `Reference`, or has to wait."""
     pickled, buffers = payload.pickle_in(*payload_of(item))
-    if may_mention_reference(bytes(pickled)):
+    prefix = prefix_in(bytes(pickled[:_PREFIX_BYTES_MAX]))
+    rest = bytes(pickled[len(prefix) : len(prefix) + len(OTHER_START) + 1])
+    is_complete = rest.startswith(PLAIN_START) or (prefix and not rest.endswith(pickle.PROTO))
+    if not (is_complete and _names_only_libraries(prefix)) and (
+        is_ahead or may_mention_reference(bytes(pickled))
+    ):
         return None
     return payload.load_parts(pickled, buffers)
+
+
+@functools.lru_cache(maxsize=64)
+def _names_only_libraries(prefix: bytes) -> bool:
+    """Return whether loading items with only this code has no effect that a task could see."""
+    return not prefix or len(_LIBRARY_NAME.sub(b"", prefix)) == len(prefix_of(()))
 
 
 def _each_alike(start: bytes, items: Sequence[bytes]) -> Iterator[Any]:

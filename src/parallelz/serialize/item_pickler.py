@@ -14,7 +14,6 @@ Whatever is large or contains code that cannot be imported is left to `payload.d
 
 from __future__ import annotations
 
-import functools
 import io
 import mmap
 import pickle
@@ -32,7 +31,6 @@ from parallelz.serialize.by_value.class_cache import Classes, head_of, prefix_of
 from parallelz.serialize.inspection import is_importable
 from parallelz.serialize.payload import SIMPLE_TYPES, Call
 from parallelz.serialize.reducers.arrays import (
-    ARRAY_MAKER,
     Array,
     array_type,
     is_numeric,
@@ -50,7 +48,8 @@ _FLAT_LENGTH_MAX = 512 * 1024  # of all tuples, and of all strings, in a slice
 SMALL_BYTES_MAX = 2048  # copying a larger item takes longer than loading it alone
 PLAIN_START = bytes([0x80, PLAIN_PROTOCOL])
 """What follows has only built-in types, and those that a prefix before it names."""
-_OTHER_START = b"\x80\x05"
+OTHER_START = b"\x80\x05"
+"""Before the start of a pickle: it may name other classes than its prefix."""
 
 
 Pickled = bytes | list[Frame]
@@ -189,7 +188,7 @@ class ItemPickler:
             pickler.memo = {}  # clearing takes as long as for the largest memo so far
         elif not rules.has_objects:
             return stream
-        start = b"" if len(rules.code) == len(self._memo) else _OTHER_START
+        start = b"" if len(rules.code) == len(self._memo) else OTHER_START
         made = self._with_objects(b"".join((self._prefix, start, stream)))
         if rules.is_bare and made is not None and not (start or self.head):
             self._learn(item, made)
@@ -268,7 +267,7 @@ class ItemPickler:
             self._head_count, self.head = len(self.classes), head_of(self.classes)
         if not self._buffers:
             if self._rules.has_objects and stream.startswith(PLAIN_START):
-                stream = _OTHER_START + stream
+                stream = OTHER_START + stream
             if len(stream) < INLINE_BYTES_MAX:
                 return stream
             is_item = len(self.head) + len(stream) <= ITEM_BYTES_MAX
@@ -288,12 +287,6 @@ class ItemPickler:
 def _only_argument(call: Any) -> Array:  # noqa: ANN401 - a call
     is_alone = len(call[1]) == 1 and (not call[2] or [*call[2]] == [WRITABLE])
     return call[1][0] if is_alone else None
-
-
-@functools.cache
-def start_of_arrays() -> bytes:
-    """Return what items begin with that have only built-in types and bare arrays."""
-    return prefix_of([_Rules().without_memo(ARRAY_MAKER)]) + PLAIN_START
 
 
 class _Rules:
@@ -347,7 +340,7 @@ class _Rules:
                 return reduce_bare_array(obj)
         reduced = obj.__reduce_ex__(self._protocol) if reduce is None else reduce(obj)
         if type(reduced) is str:
-            self.marks = payload.by_value_markers()
+            self.marks, self.code[id(obj)] = payload.by_value_markers(), (obj, reduced)
         return reduced
 
     def _reduce_code(self, code: Any) -> object:  # noqa: ANN401 - a class or function

@@ -153,7 +153,10 @@ def unpacked(
         data, head = _listed(ended.data, frames, as_views=as_views and are_large), ended.head
         if frames and head and are_large:  # they may have their own
             data, head = [head + each if _lacks_head(each) else each for each in data], b""
-        times_s = {"started_s": [*ended.started_s], "completed_s": [*ended.completed_s]}
+        started_s, completed_s = ended.started_s, [*ended.completed_s]
+        if not isinstance(started_s, list):
+            started_s = [started_s, *completed_s[:-1]]
+        times_s = {"started_s": started_s, "completed_s": completed_s}
         return [
             replace(
                 record, message=replace(ended, data=data, head=head, frame_count=0, **times_s)

@@ -22,6 +22,7 @@ from parallelz.protocol.messages import (
     SubmitTask,
     TaskOptions,
 )
+from parallelz.protocol.slices import times_at
 from parallelz.store.record import (
     AbsenceRecord,
     BatchEndRecord,
@@ -241,7 +242,7 @@ class TableRows:
         for place in places:
             task_id = task_id_of(record.client, numbers[place])
             if task_id not in self.ends:
-                times_s = _times(ended.started_s[place], ended.completed_s[place], ended_s)
+                times_s = _times(*times_at(ended.started_s, ended.completed_s, place), ended_s)
                 data = ended.head + ended.data[place] if ended.head else ended.data[place]
                 payload = (retries, data, None, len(data))
                 self._put_end(task_id, (*head, *times_s, *payload, *_NO_ERROR, *_NO_OUTPUTS))

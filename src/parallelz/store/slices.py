@@ -113,7 +113,10 @@ class Part:
             record, places = fate.record, slice(start + fate.shift, end + fate.shift)
             ended = record.message
             self.results, self.head = cast("list[bytes]", ended.data[places]), ended.head
-            self._times_s = [ended.started_s[places], ended.completed_s[places]]
+            self._times_s = [
+                cast("list[float]", ended.started_s)[places],
+                ended.completed_s[places],
+            ]
             nbytes = sum(map(len, self.results)) + len(self.head)
             where = (ended.engine_id, record.engine_uuid or None, record.ended_s)
             self._end = ("ok", *where, ended.retries, nbytes, "", "")
@@ -398,7 +401,7 @@ def _possible_ids(condition: Condition) -> list[str] | None:
 def _fits_slice(ended: BatchEnded) -> bool:
     return (
         max(map(len, ended.data), default=0) <= TASK_BYTES_MAX
-        and math.isfinite(sum(ended.started_s) + sum(ended.completed_s))
+        and math.isfinite(sum(cast("list[float]", ended.started_s)) + sum(ended.completed_s))
         and min(ended.engine_id, ended.retries) >= 0
         and max(ended.engine_id, ended.retries) <= INT_MAX
     )

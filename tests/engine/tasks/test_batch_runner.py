@@ -21,6 +21,7 @@ from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
 from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.protocol.messages import TaskFinished
+from parallelz.protocol.slices import RangeCalls
 from parallelz.serialize import payload
 from parallelz.serialize.functions.cache import DefinitionCache
 from parallelz.serialize.functions.definitions import FunctionTable
@@ -205,7 +206,9 @@ def test_a_series_in_the_crash_log_keeps_each_result_and_its_times(stage: Stage)
     assert [each.started_s for each in finished[1:]] == [x.completed_s for x in finished[:-1]]
 
 
-@pytest.mark.parametrize("values", [[7, 8, 9, 10], ["a", "b", "c", "d"]])
+@pytest.mark.parametrize(
+    "values", [[7, 8, 9, 10], [*"abcd"], [(1, 0.5), (2, 1.5), (3, 2.5), (4,)]]
+)
 def test_a_kill_at_any_line_leaves_no_wrong_result(stage: Stage, values: list) -> None:
     left = []
 
@@ -232,7 +235,74 @@ def test_a_kill_at_any_line_leaves_no_wrong_result(stage: Stage, values: list) -
     assert left[-1] == values
 
 
-KINDS = [7, -(2**63), 2**63, 0.5, float("inf"), True, None, "a", b"b" * 3000, [b"c" * 400_000]]
+def over_a_range(stage: Stage, function: Callable[[int], object], count: int) -> Iterator[None]:
+    """Run calls that are not pickled: one, and then the others in long turns."""
+    batch = stage.begin(function, count)
+    batch.items, period_s = RangeCalls(0, 1, count), 0.0
+    while batch.left_count:
+        if last := stage.batch_runner.run(batch, period_s):
+            stage.started.finish(last.number, *last.outcome)
+        period_s = 60.0
+        yield
+
+
+@pytest.mark.parametrize("usual", [7, 0.5, (7, 0.5)])
+@pytest.mark.parametrize(
+    "odd", [2**63, True, 3, 1.5, None, (2**63, 0.5), (True, 0.5), (7, 1), (7,), [7, 0.5], ()]
+)
+def test_an_odd_result_among_numbers_keeps_its_value_and_type(stage, usual, odd):
+    values = [usual] * 5 + [odd] + [usual] * 5
+    [*over_a_range(stage, lambda x: values[x], len(values))]
+    assert repr(stage.plain()) == repr(values)
+
+
+@pytest.mark.parametrize("usual", [7, (7, 0.5)])
+def test_errors_output_and_interrupts_among_numbers_belong_to_their_tasks(stage, usual):
+    def run(x):
+        from parallelz.engine.runtime.output import output
+
+        if x == 300:
+            print("here", file=output.stdout)
+        return usual if x != 600 else 1 // 0
+
+    stage.runner.to_interrupt.put((TaskId("me-900"), 1), None)
+    [*over_a_range(stage, run, 1000)]
+    finished = [each for each, _ in stage.started.finished(pytest.fail)]
+    assert [each.task_id for each in finished] == [f"me-{x}" for x in range(1000)]
+    errors = {x: each.error.ename for x, each in enumerate(finished) if each.error}
+    assert errors == {600: "ZeroDivisionError", 900: "KeyboardInterrupt"}
+    assert {x: k.outputs.stdout for x, k in enumerate(finished) if k.outputs} == {300: "here\n"}
+    assert {payload.load(each.data) for each in finished if not each.error} == {usual}
+
+
+def test_a_kill_among_numbers_is_charged_to_the_running_task(stage, monkeypatch):
+    seen = []
+    note = staticmethod(lambda x: seen.append((stage.started.open()[-1], stage.plain())) or x)
+    monkeypatch.setattr(Watched, "note", note, raising=False)
+    assert len([*over_a_range(stage, lambda x: Watched.note(x), 6)]) == 2
+    assert seen == [(f"me-{x}", [*range(x)]) for x in range(6)]
+
+
+KINDS = [
+    (1, 0.5),
+    (2, 3),
+    7,
+    -(2**63),
+    2**63,
+    0.5,
+    float("inf"),
+    True,
+    None,
+    "a",
+    b"b" * 3000,
+    [b"c" * 400_000],
+]
+
+
+def singles_of(message, frames):
+    if isinstance(message, TaskFinished):
+        return [(message, frames)]
+    return [message.single(at, frames) for at in range(len(message.data))]
 
 
 @pytest.mark.parametrize("memory", ["shared", "none", "full"])
@@ -259,10 +329,13 @@ def test_messages_and_the_crash_log_have_the_same_results(tmp_path, monkeypatch,
     try:
         batch = stage.begin(lambda x: values[x], len(values))
         while batch.left_count:
-            assert stage.batch_runner.run(batch, draw.choice([0.0, 60.0])) is None
+            if last := stage.batch_runner.run(batch, draw.choice([0.0, 60.0])):
+                stage.started.finish(last.number, *last.outcome)
+                stage.results.add(last.task, *last.outcome)
         stage.results.put_on(link)
-        told = [m.single(at, frames) for m, frames in sent for at in range(len(m.data))]
-        assert told == stage.started.finished(leases.take)
+        told = [each for item in sent for each in singles_of(*item)]
+        logged = stage.started.finished(leases.take)
+        assert [(m, [*frames]) for m, frames in told] == [(m, [*f]) for m, f in logged]
         assert [each.task_id for each, _ in told] == [f"me-{x}" for x in range(len(values))]
         loaded = [payload.load(each.data, frames) for each, frames in told]
         assert [(type(x), x) for x in loaded] == [(type(x), x) for x in values]

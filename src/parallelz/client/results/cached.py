@@ -57,7 +57,7 @@ def add_hits(submission: Submission, hits: Sequence[tuple[bytes, Sequence[Any]]]
     now_s, first, items = submission.submitted_s, submission.count, [data for data, _ in hits]
     if len(hits) > 1 and are_plain(items) and not any(frames for _, frames in hits):
         never = Times(bytes(CELL_BYTES * len(hits)))
-        columns = never, never, Pickles.of(map(len, items), b"".join(items))
+        columns = 0.0, never, Pickles.of(map(len, items), b"".join(items))
         sliced = SliceAnswer(first, first + len(hits), NOWHERE, now_s, 0, b"", *columns)
         submission.several += [sliced] * len(hits)
     else:

@@ -28,7 +28,7 @@ from parallelz.protocol.slices import Numbers, payload_of
 from parallelz.serialize.by_value.class_cache import load_head
 from parallelz.serialize.exceptions import FailedItem, rebuild
 from parallelz.serialize.execute_reply import ExecuteReply
-from parallelz.serialize.item_loader import all_bytes, are_plain, load_items, load_plain
+from parallelz.serialize.item_loader import all_bytes, are_plain, load_items
 from parallelz.serialize.payload import load
 from parallelz.system.gc_pause import collection_paused
 from parallelz.system.signal_errors import pass_on_signal_error
@@ -194,7 +194,7 @@ def values_of(answer: SliceAnswer) -> list[object]:
     try:
         with collection_paused():
             if inline and are_plain(inline):
-                return load_plain(inline)
+                return load_items(inline)
             _classes = load_head(answer.head)  # they are known while this refers to them
             values = (
                 load_items(inline) if inline else [load(*payload_of(item)) for item in items]

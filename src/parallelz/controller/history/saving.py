@@ -18,7 +18,7 @@ from parallelz.ids import SessionId, TaskId, task_id_of
 from parallelz.lru import LRU
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import BatchEnded, TaskEnded
-from parallelz.protocol.slices import payload_of, with_frames
+from parallelz.protocol.slices import payload_of, times_at, with_frames
 from parallelz.store.saved_maps import Results, is_usable
 
 OPEN_COUNT_MAX = 100
@@ -55,7 +55,7 @@ class Saving:
         ends = []
         for place, number in enumerate(batch.each_number):
             data, own = payload_of(items[place], batch.head)
-            times_s = batch.started_s[place], batch.completed_s[place]
+            times_s = times_at(batch.started_s, batch.completed_s, place)
             task_id = task_id_of(client, number)
             ended = TaskEnded(task_id, "ok", batch.engine_id, *times_s, data, len(own))
             ends.append((msgspec.structs.replace(ended, retries=batch.retries), own))

@@ -17,6 +17,8 @@ import os
 import struct
 from array import array
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from operator import sub
 from typing import Any
 
 import msgspec
@@ -63,7 +65,7 @@ _HEAD = struct.Struct("=qQQQ")
 # An entry for a `Series`: negative number of the first start; run; when the first task started;
 # sizes of its head and of the reference to its segment, which follow; the code of its numbers.
 _SERIES = struct.Struct("=qQdQQc")
-_NO_CODE = b" "
+_NO_CODE, _ROW_CODE = b" ", b"r"  # rows have their codes in place of a head
 _RESULTS_START = _SLOTS_END + -_SLOTS_END % mmap.PAGESIZE
 SPARE_START = _RESULTS_START + CHUNKS_COUNT * CHUNK_BYTES
 """From here on, the file is free for `stack_dump`."""
@@ -77,7 +79,10 @@ _decode = msgspec.msgpack.Decoder(TaskFinished).decode
 _decode_ref = msgspec.msgpack.Decoder(SharedRef).decode
 _decode_refs = msgspec.msgpack.Decoder(list[tuple[int, SharedRef]]).decode
 
-_DAMAGE_ERRORS = (*DECODE_ERRORS, struct.error, OverflowError, OSError, SerializationError)
+_DAMAGE_ERRORS = (
+    *(*DECODE_ERRORS, struct.error, ArithmeticError, IndexError, ValueError),
+    *(OSError, SerializationError),
+)
 
 Finished = tuple[TaskFinished, Sequence[Buffer]]
 
@@ -90,7 +95,8 @@ class Phase(enum.IntEnum):
     LEAVING = 2  # the controller has told it to stop
 
 
-class Series(msgspec.Struct, gc=False):
+@dataclass(slots=True)  # as `QueuedTask`
+class Series:
     """The plain results of tasks that each started when the one before it completed.
 
     They are written only here. The messages that report them are made from the log, too.
@@ -106,6 +112,8 @@ class Series(msgspec.Struct, gc=False):
     code
         Their type if they are numbers, which then stand in `CrashLog.cells`. Otherwise the
         cells have the position after each pickle.
+    row
+        The codes if they are tuples of numbers, which then are rows instead of pickles.
     is_large
         Whether the pickles travel as a frame.
     placed
@@ -120,6 +128,7 @@ class Series(msgspec.Struct, gc=False):
     started_s: float
     head: bytes = b""
     code: Code | None = None
+    row: str = ""
     is_large: bool = False
     placed: Placed | None = None
     start: int = 0
@@ -162,7 +171,7 @@ class CrashLog:
         names, numbers, times, cells, places = (view[at : at + _COLUMN_BYTES] for at in starts)
         self._names = names.cast("q")  # the position of the session of each task
         self._session_id, self._name_count = "", 0
-        self._numbers = numbers.cast("Q")
+        self._offsets = numbers.cast("q")  # from the number of each start to that of its task
         self._places = places.cast("q")  # of the entry of each result; 0: there is none
         self.completed_s = times.cast("d")  # 0: its series has no result for this start
         self.cells: dict[Code, Any] = {code: cells.cast(code) for code in CODES.values()}
@@ -201,7 +210,7 @@ class CrashLog:
         count = self.counters[_STARTED]
         slot = count % SLOTS_COUNT
         self._names[slot] = self._place_of(session_id)
-        self._numbers[slot] = number
+        self._offsets[slot] = number - count - 1
         self._places[slot] = 0
         self.counters[_STARTED] = count + 1
         return count + 1
@@ -225,9 +234,11 @@ class CrashLog:
         open_count = started_count - self.counters[_SETTLED]
         count = max(min(len(numbers), SLOTS_COUNT - slot, SLOTS_COUNT - open_count), 1)
         self._names[slot : slot + count] = array("q", [self._place_of(session_id)]) * count
-        self._numbers[slot : slot + count] = memoryview(
-            struct.pack(f"={count}Q", *numbers[:count])
-        ).cast("Q")
+        if isinstance(numbers, range) and numbers.step == 1:
+            offsets = array("q", [numbers.start - started_count - 1]) * count
+        else:
+            offsets = array("q", map(sub, numbers, range(started_count + 1, 1 << 62)[:count]))
+        self._offsets[slot : slot + count] = offsets
         zeros = memoryview(bytes(CELL_BYTES * count))
         self._places[slot : slot + count] = zeros.cast("q")
         self.completed_s[slot : slot + count] = zeros.cast("d")
@@ -245,10 +256,11 @@ class CrashLog:
             Up to which position the caller may `write` pickles, which is faster than `append`.
         """
         self._end_series()
-        placed, code = series.placed, (series.code or "").encode() or _NO_CODE
+        placed, head = series.placed, series.row.encode() or series.head
+        code = _ROW_CODE if series.row else (series.code or "").encode() or _NO_CODE
         ref = b"" if placed is None else encode(placed.buffer(placed.end, placed.end).ref)
-        fields = (-series.first, series.run, series.started_s, len(series.head), len(ref), code)
-        place = self._add_entry(_SERIES.pack(*fields) + series.head + ref, 0 if ref else nbytes)
+        fields = (-series.first, series.run, series.started_s, len(head), len(ref), code)
+        place = self._add_entry(_SERIES.pack(*fields) + head + ref, 0 if ref else nbytes)
         slot = slot_of(series.first)
         self._places[slot : slot + count] = memoryview(array("q", [place]) * count)
         series.start = self._position if placed is None else placed.end
@@ -278,14 +290,14 @@ class CrashLog:
             self._memory[place:end] = entry
         return place
 
-    def results(self, series: Series, first: int, last: int) -> tuple[Times, Times, Items]:
-        """Return when some tasks of a series started and completed, and their results."""
+    def results(self, series: Series, first: int, last: int) -> tuple[float, Times, Items]:
+        """Return when some tasks of a series began, when each completed, and their results."""
         slot, end = slot_of(first), slot_of(last) + 1
         started_s, start = series.started_s, series.start
         if first != series.first:
             started_s, start = self.completed_s[slot - 1], self.cells["q"][slot - 1]
-        completed, cells = bytes(self.completed_s[slot:end]), self.cells["q"][slot:end]
-        times = Times(struct.pack("=d", started_s) + completed[:-CELL_BYTES]), Times(completed)
+        times = started_s, Times(bytes(self.completed_s[slot:end]))
+        cells = self.cells["q"][slot:end]
         if series.code:
             return *times, Numbers(series.code, bytes(cells))
         data: Buffer
@@ -293,6 +305,8 @@ class CrashLog:
             data = series.placed.buffer(start, cells[-1])
         else:
             data = os.pread(self.fd, cells[-1] - start, start)
+            if series.row:
+                return *times, Numbers(series.row, data, "result tuple")
             data = memoryview(data) if series.is_large else data
         return *times, Pickles(struct.pack("=q", start) + cells, data)
 
@@ -387,7 +401,11 @@ class CrashLog:
             slot = slot_of(number)
             name = self._memory[self._names[slot] : self._names[slot] + _NAME_BYTES]
             session_id = SessionId(name.rstrip(b"\0").decode(errors="replace"))
-            yield number, task_id_of(session_id, self._numbers[slot]), self._places[slot]
+            yield (
+                number,
+                task_id_of(session_id, number + self._offsets[slot]),
+                self._places[slot],
+            )
 
     def _read(
         self,
@@ -438,22 +456,26 @@ class CrashLog:
             start, started_s = ends[before], self.completed_s[before]
         size = ends[slot] - start
         item: Buffer
-        if code != _NO_CODE:
+        head = rest[:head_size]
+        if code not in (_NO_CODE, _ROW_CODE):
             item = Numbers("d" if code == b"d" else "q", bytes(ends[slot : slot + 1]))[0]
         elif not 0 < size <= RESULT_BYTES_MAX:
             return None
+        elif code == _ROW_CODE:
+            row = os.pread(self.fd, size, start)
+            item, head = Numbers(head.decode(), row, "result tuple")[0], b""
         elif ref is None:
             item = item_of(os.pread(self.fd, size, start))
         else:
             shared = take_shared(msgspec.structs.replace(ref, offset=start, nbytes=size))
             item = item_of(next(copies_of(shared, (0, size))))
-        data, frames = payload_of(item, rest[:head_size])
+        data, frames = payload_of(item, head)
         times_s = started_s, self.completed_s[slot]
         return TaskFinished(task_id, "ok", *times_s, data, len(frames), run=run), frames
 
     def close(self) -> None:
         """Release the memory."""
-        for view in (self.counters, self._names, self._numbers, self._places):
+        for view in (self.counters, self._names, self._offsets, self._places):
             view.release()
         for column in (self.completed_s, *self.cells.values()):
             column.release()

@@ -9,8 +9,10 @@ that fail, print something, or return what `ItemPickler` leaves to it.
 from __future__ import annotations
 
 import pickle
+import struct
 import time
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import repeat
 from typing import Any, NamedTuple
 
@@ -24,8 +26,14 @@ from parallelz.engine.tasks.results import LoggedResults, Results
 from parallelz.engine.tasks.runner import Outcome, Runner
 from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer
-from parallelz.protocol.slices import CODES, PACKED_BYTES_MIN, Pickles, payload_of
-from parallelz.serialize.item_loader import GROUP_COUNT, Loaded, load_calls
+from parallelz.protocol.slices import (
+    CODES,
+    PACKED_BYTES_MIN,
+    Pickles,
+    codes_of,
+    payload_of,
+)
+from parallelz.serialize.item_loader import GROUP_COUNT, Loaded, load_calls, only_arguments
 from parallelz.serialize.item_pickler import ItemPickler, Pickled
 from parallelz.serialize.payload import PLAIN, SEEDED
 from parallelz.serialize.writable_arrays import WRITABLE, writable_arguments
@@ -53,6 +61,22 @@ def _is_number(value: Any) -> bool:  # noqa: ANN401 - any result
     return type(value) is float or (type(value) is int and value.bit_length() < 64)
 
 
+def _row_packer(codes: str) -> Callable[[Any], bytes | None]:
+    """Return what makes a row of a tuple with these codes, and None of any other value."""
+    types = [int if code == CODES[int] else float for code in codes]
+    pack = struct.Struct(f"={codes}").pack
+
+    def packed(value: Any) -> bytes | None:  # noqa: ANN401 - any result
+        if type(value) is not tuple or [*map(type, value)] != types:
+            return None
+        try:
+            return pack(*value)
+        except struct.error:  # an integer is too large
+            return None
+
+    return packed
+
+
 def _no_room(pickled: Pickled) -> int:
     return 0
 
@@ -60,6 +84,7 @@ def _no_room(pickled: Pickled) -> int:
 class _Writing(NamedTuple):
     """How the next results get into a series."""
 
+    dump: Callable[[Any], Pickled | None]
     series: Any = None
     head: bytes | None = None
     kind: Any = None  # of its numbers
@@ -69,7 +94,6 @@ class _Writing(NamedTuple):
     limit: int = 0
 
 
-_NO_SERIES = _Writing()
 _NOT_LOADED: tuple[Any, Iterator[Loaded]] = (None, repeat(None))
 
 
@@ -113,6 +137,8 @@ class BatchRunner:
         self._pickler = ItemPickler(has_head=True)
         self._reset_s = 0.0  # when the pickler was reset
         self._ended: tuple[object, ...] = ()  # the last turn: client, function, last start
+        self._irregular_id = 0  # of a function whose results have not all been plain
+        self._kind: Any = None  # of the numbers in the last series
         self.is_prepared = False
         self._count = 0  # of the tasks of the last turn
         self._expected: Sequence[int] = ()  # the numbers of the tasks of this turn
@@ -160,24 +186,27 @@ class BatchRunner:
 
         Return the last one if its outcome is not a plain result.
         """
-        first = len(batch.numbers) - batch.left_count
-        left = batch.numbers[first : first + max(TURN_COUNT_MIN, 32 * self._count)]
+        first, before_count = len(batch.numbers) - batch.left_count, self._started.count
+        goes_on = self._ended == (batch.session_id, id(batch.function), before_count)
+        left = batch.numbers[first : first + max(TURN_COUNT_MIN, 32 * self._count * goes_on)]
         if not left:  # the I/O thread has taken the last ones
             return None
         task = batch.task(first, is_loaded=False)  # is changed into each task in turn
         self._expected = left[: self._started.expect(batch.session_id, left)]
         self._is_kept = self._kept is not None and self._kept.is_required(task)
-        before_count = self._started.count
-        goes_on = self._ended == (batch.session_id, id(batch.function), before_count)
         self._prepare_pickler(goes_on=goes_on)
         is_quick = goes_on and self.is_prepared
-        calls = self._quick_calls(batch, first, period_s) if is_quick else _NOT_LOADED
+        function, calls = self._quick_calls(batch, first, period_s) if is_quick else _NOT_LOADED
+        run: Callable[..., tuple[int, Outcome | None]] = self._run_each
+        is_bare = function is not None and self._kind and not self._runner.after_task
+        if is_bare and (numbers := only_arguments(batch.items[first : first + len(left)])):
+            run, calls = self._run_numbers, numbers
         self._runner.is_disturbed = False
         self._first_start = before_count + 1
         output.begin(task)
         output.is_touched = output.is_used
         began_s = time.monotonic()
-        number, outcome = self._run_each(batch, task, period_s, *calls)
+        number, outcome = run(batch, task, period_s, function, calls)
         self._results.begin(None)  # so that the series holds no shared memory
         end_streams()
         self._pickler.release()
@@ -188,6 +217,7 @@ class BatchRunner:
         if outcome is None:
             output.pause()
             return None
+        self._irregular_id = id(batch.function)
         task.start += self._count - 1
         return LastTask(task, number, outcome)
 
@@ -212,9 +242,13 @@ class BatchRunner:
     ) -> tuple[int, Outcome | None]:
         """Return the number of the last start, and its outcome unless that is in a series."""
         runner, pickler, log, clock = self._runner, self._pickler, self._started, time.time
-        counters, write, times_s, dump = log.counters, log.write, log.completed_s, pickler.dump
-        after_task, is_kept = runner.after_task, self._is_kept
-        series, head, kind, cells, append, position, limit = _NO_SERIES
+        counters, write, times_s = log.counters, log.write, log.completed_s
+        after_task, to_interrupt, is_kept = (
+            runner.after_task,
+            runner.to_interrupt,
+            self._is_kept,
+        )
+        dump, series, head, kind, cells, append, position, limit = _Writing(pickler.dump)
         number, slot = log.count, slot_of(log.count + 1)
         began_s = started_s = clock()
         end_s = began_s + period_s
@@ -224,7 +258,7 @@ class BatchRunner:
             try:
                 try:
                     runner.running = task
-                    if runner.to_interrupt:
+                    if to_interrupt:
                         runner.obey_interrupt(task)
                     if type(loaded := next(calls)) is tuple and not borrowed:
                         value = function(*loaded)
@@ -238,15 +272,16 @@ class BatchRunner:
                         return number, runner.succeed(task, value, started_s)
                     elif pickler.head is not head:
                         append, limit = _no_room, 0
-                    for each in after_task or ():
-                        each()
+                    if after_task:
+                        for each in after_task:
+                            each()
                     runner.running = None
                 except BaseException as error:  # noqa: BLE001 - the user's code may raise SystemExit
                     return number, runner.fail(task, error, started_s)
             except BaseException as error:  # noqa: BLE001 - an interrupt hit our own code
                 return number, runner.give_up(task, error, started_s)
             if output.is_touched or runner.is_disturbed or (is_kept and _is_large(data)):
-                return number, self._concluded(task, data or pickle.dumps(value), started_s)
+                return number, self._concluded(task, value, data, started_s)
             if data is None:
                 cells[slot] = value
             elif position < limit and type(data) is bytes and len(data) < PACKED_BYTES_MIN:
@@ -257,7 +292,57 @@ class BatchRunner:
                 if series is None and function is None:
                     function, calls = self._quick_calls(batch, place + 1, period_s)
                 writing = self._begin(batch, number, started_s, value, data)
-                series, head, kind, cells, append, position, limit = writing
+                dump, series, head, kind, cells, append, position, limit = writing
+            times_s[slot] = started_s = clock()
+            series.last = number
+            if not began_s <= started_s < end_s:
+                break
+            slot += 1
+        return number, None
+
+    def _run_numbers(
+        self,
+        batch: QueuedBatch,
+        task: QueuedTask,
+        period_s: float,
+        function: Any,  # noqa: ANN401 - as in `_run_each`
+        arguments: Iterator[Any],
+    ) -> tuple[int, Outcome | None]:
+        """Do as `_run_each` in half the time, while each task returns a number of one type."""
+        runner, log, kind, clock = self._runner, self._started, self._kind, time.time
+        after_task, to_interrupt = runner.after_task, runner.to_interrupt
+        counters, cells, times_s = log.counters, log.cells[CODES[kind]], log.completed_s
+        number, began_s = log.count, clock()
+        series = Series(number + 1, number, batch.run, began_s, code=CODES[kind])
+        self._results.begin(LoggedResults(log, series, batch.session_id, self._expected))
+        log.begin(series, len(self._expected), 0)
+        started_s, end_s, slot = began_s, began_s + period_s, slot_of(number + 1)
+        for task.number, _, argument in zip(
+            self._expected, batch.places, arguments, strict=False
+        ):
+            counters[0] = number = number + 1
+            try:
+                try:
+                    runner.running = task
+                    if to_interrupt:
+                        runner.obey_interrupt(task)
+                    value = function(argument)
+                    if (
+                        type(value) is not kind
+                        or after_task
+                        or output.is_touched
+                        or runner.is_disturbed
+                    ):
+                        return number, runner.succeed(task, value, started_s)
+                    try:
+                        cells[slot] = value
+                    except ValueError:  # it is too large
+                        return number, runner.succeed(task, value, started_s)
+                    runner.running = None
+                except BaseException as error:  # noqa: BLE001 - as in `_run_each`
+                    return number, runner.fail(task, error, started_s)
+            except BaseException as error:  # noqa: BLE001
+                return number, runner.give_up(task, error, started_s)
             times_s[slot] = started_s = clock()
             series.last = number
             if not began_s <= started_s < end_s:
@@ -269,33 +354,39 @@ class BatchRunner:
         self, batch: QueuedBatch, number: int, started_s: float, value: object, data: Pickled
     ) -> _Writing:
         """Begin a series with a result. Only the first of a turn may be one of numbers."""
-        log, parts = self._started, [data] if isinstance(data, bytes) else data
+        log, head = self._started, self._pickler.head
+        dump: Callable[[Any], Pickled | None] = self._pickler.dump
         kind: Any = type(value) if number == self._first_start and _is_number(value) else None
-        head, nbytes = self._pickler.head, sum(map(len, parts))
+        self._kind = kind
         series = Series(number, number - 1, batch.run, started_s, head, kind and CODES[kind])
-        numbers = self._expected[number - self._first_start :]
+        # Each result that does not fit the rows ends a turn.
+        if id(batch.function) != self._irregular_id and (codes := codes_of(value)):
+            packer = _row_packer(codes)
+            if (row := packer(value)) is not None:
+                dump, data, series.row, series.head = packer, row, codes, b""
+        parts = [data] if isinstance(data, bytes) else data
+        nbytes, numbers = sum(map(len, parts)), self._expected[number - self._first_start :]
         self._results.begin(LoggedResults(log, series, batch.session_id, numbers, self._pack))
         if nbytes >= PACKED_BYTES_MIN or parts is data:
             series.is_large = self._results.hold_buffers = True
             series.placed = self._room_for(nbytes)
         limit = log.begin(series, len(numbers), nbytes + 2 * PACKED_BYTES_MIN)
         cells, slot = log.cells[series.code or "q"], slot_of(number)
+        writing = partial(_Writing, dump, series, head, kind, cells)
         if kind:
             cells[slot] = value
-            return _Writing(series, head, kind, cells)
+            return writing()
         if limit:
             cells[slot] = series.start + log.write(parts[0])
-            return _Writing(
-                series, head, None, cells, _no_room, cells[slot], limit - PACKED_BYTES_MIN
-            )
+            return writing(_no_room, cells[slot], limit - PACKED_BYTES_MIN)
         if series.placed is not None and (end := series.placed.append(parts)):
             cells[slot] = end
-            return _Writing(series, head, None, cells, series.placed.append)
+            return writing(series.placed.append)
         if series.placed is not None:  # the shared memory is full after all
             series.placed = None
             log.begin(series, len(numbers), nbytes)
         series.is_large, cells[slot] = True, log.append(parts)
-        return _Writing(series, head, None, cells, log.append)
+        return writing(log.append)
 
     def _pack(self, data: bytes) -> Buffer | None:
         placed = self._room_for(len(data))
@@ -341,7 +432,11 @@ class BatchRunner:
         task.data, task.buffers = payload_of(batch.items[place])
         return self._runner.call(task, call)
 
-    def _concluded(self, task: QueuedTask, pickled: Pickled, started_s: float) -> Outcome:
+    def _concluded(
+        self, task: QueuedTask, value: object, pickled: Pickled | None, started_s: float
+    ) -> Outcome:
         """Return the outcome of a task that has output, or whose result stays here."""
+        if pickled is None or codes_of(value):  # it may be a cell or a row
+            pickled = pickle.dumps(value)
         item = pickled if isinstance(pickled, bytes) else memoryview(b"".join(pickled))
         return self._runner.conclude(task, *payload_of(item, self._pickler.head), started_s)

@@ -18,6 +18,7 @@ from __future__ import annotations
 import threading
 from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from itertools import groupby, islice, repeat
 from operator import length_hint
 
@@ -31,10 +32,11 @@ from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.inputs import PickledInput
 
 COUNTED_MAX = 16
-REMEMBERED_COUNT_MAX = 50_000  # many times what is placed on an engine at once
+REMEMBERED_COUNT_MAX = 200_000  # several times what is placed on an engine at once
 
 
-class QueuedTask(msgspec.Struct, gc=False):
+@dataclass(slots=True)  # its fields are set faster than those of a `Struct`
+class QueuedTask:
     """A task that starts. `function` is None if the engine never received its definition."""
 
     session_id: SessionId

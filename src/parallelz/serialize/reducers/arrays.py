@@ -178,9 +178,6 @@ def _imported_array_type() -> Array:
     return numpy.ndarray
 
 
-ARRAY_MAKER = _make_array  # pickles have its private name
-
-
 def is_left_alone(view: memoryview) -> bool:
     """Return whether the user's code cannot change this memory any more.
 

@@ -29,6 +29,7 @@ from parallelz.protocol.slices import (
     Pickles,
     RangeCalls,
     Shape,
+    codes_of,
     fits,
     for_message,
 )
@@ -39,7 +40,6 @@ from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.item_pickler import ItemPickler, dump_flat
 from parallelz.serialize.payload import PLAIN, Call, Payload, members_of_classes
 
-ROW_LENGTH_MAX = 64  # of a tuple of numbers that is not pickled
 SLICE_BYTES = 2 * 1024 * 1024  # a slice of this size gets no more items
 
 
@@ -85,10 +85,8 @@ def number_slices(kind: int, sequences: Sequence[Any]) -> Iterator[RangeCalls | 
 def _numbers_of(columns: list[Sequence[Any]]) -> Numbers | None:
     """Return calls whose arguments are numbers, or one tuple of numbers; otherwise None."""
     shape: Shape = "arguments"
-    if len(columns) == 1 and type(first := (rows := columns[0])[0]) is tuple:
-        width, shape = len(first), "tuple"
-        if not (0 < width <= ROW_LENGTH_MAX and all(type(each) in CODES for each in first)):
-            return None
+    if len(columns) == 1 and (width := len(codes_of(columns[0][0]))):
+        rows, shape = columns[0], "tuple"
         if set(map(type, rows)) != {tuple} or set(map(len, rows)) != {width}:
             return None
         flat = [*chain.from_iterable(rows)]

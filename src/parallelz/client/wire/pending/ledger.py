@@ -31,7 +31,7 @@ from parallelz.protocol.messages import (
     Welcome,
 )
 from parallelz.protocol.roles import ToClient
-from parallelz.protocol.slices import copied_out, payload_of, with_frames
+from parallelz.protocol.slices import copied_out, payload_of, times_at, times_in, with_frames
 
 _first_number = attrgetter("first_number")
 REMEMBERED_SLACK = 1024  # how many submissions to add before looking for dropped ones
@@ -250,14 +250,14 @@ class Ledger:
             number, end = numbers[place], place + 1
             if (submission := pop(number, None)) is not None:
                 data, buffers = payload_of(items[place], head)
-                times_s = (ended.started_s[place], ended.completed_s[place])
+                times_s = times_at(ended.started_s, ended.completed_s, place)
                 answer = Answer("ok", engine_id, *times_s, data, now_s, retries, buffers)
                 submission.take(number - submission.first_number, answer)
             elif (submission := self.awaited.map_of(number)) is not None:
                 count = _pending_count(submission, numbers[place:])
                 first, end = number - submission.first_number, place + count
-                part = slice(place, end)
-                columns = ended.started_s[part], ended.completed_s[part], items[part]
+                times = times_in(ended.started_s, ended.completed_s, place, end)
+                columns = *times, items[place:end]
                 submission.take_slice(
                     SliceAnswer(first, first + count, engine_id, now_s, retries, head, *columns)
                 )

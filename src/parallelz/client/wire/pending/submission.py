@@ -17,7 +17,14 @@ from parallelz.ids import EngineId, SessionId, TaskId, task_id_of
 from parallelz.protocol.buffers import Buffer, size_of
 from parallelz.protocol.messages import ErrorInfo, LiveOutput, Status, TaskEnded, TaskOptions
 from parallelz.protocol.outputs import Outputs
-from parallelz.protocol.slices import PACKED_BYTES_MIN, Items, Times, payload_of
+from parallelz.protocol.slices import (
+    PACKED_BYTES_MIN,
+    Ends,
+    Items,
+    Starts,
+    payload_of,
+    times_at,
+)
 from parallelz.serialize.functions.definitions import Definition
 
 FREED = memoryview(b"")
@@ -100,15 +107,15 @@ class SliceAnswer(msgspec.Struct, frozen=True, gc=False):
     received_s: float
     retries: int
     head: bytes  # as in `BatchFinished`
-    started_s: list[float] | Times
-    completed_s: list[float] | Times
+    started_s: Starts
+    completed_s: Ends
     items: Items
 
     def answer(self, index: int) -> Answer:
         """Return the end of one of the tasks, given its index in the submission."""
         place = index - self.first
         data, buffers = payload_of(self.items[place], self.head)
-        times_s = (self.started_s[place], self.completed_s[place])
+        times_s = times_at(self.started_s, self.completed_s, place)
         return Answer(
             "ok", self.engine_id, *times_s, data, self.received_s, self.retries, buffers
         )
