@@ -11,7 +11,7 @@ up the copies that it has sent, so an exchange needs no additional memory.
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 
 from parallelz.core.batch import Batch
@@ -35,19 +35,13 @@ class _Meeting:
 
 
 class Gathering:
-    """The meeting points of all tasks, and the values on their way there.
-
-    Parameters
-    ----------
-    wanted
-        The tasks that need each input.
-    """
+    """The meeting points of all tasks, and the values on their way there."""
 
     def __init__(self, board: Board, wanted: Mapping[TaskId, Collection[TaskId]]) -> None:
         self._tasks, self._roster, self._locations = board.tasks, board.roster, board.locations
-        self._wanted = wanted
+        self._wanted = wanted  # the tasks that need each input
         self._meetings: dict[TaskId, _Meeting] = {}
-        self._queues: dict[Site, deque[tuple[Value, Batch]]] = {}
+        self._queues = defaultdict[Site, deque[tuple[Value, Batch]]](deque)
         self._moving: dict[str, tuple[Site, Site, Batch]] = {}  # origin and target, by key
 
     def add(self, value: Value) -> None:
@@ -66,9 +60,8 @@ class Gathering:
             meeting.unsent.append(value)
         if meeting.site is None and not _main_site(meeting.nbytes):
             self._choose_site(meeting, task, options.inputs)
-        if meeting.site is not None:
-            queue = self._queues.setdefault(meeting.site, deque())
-            queue += ((each, task) for each in meeting.unsent)
+        if (site := meeting.site) is not None:
+            self._queues[site] += ((each, task) for each in meeting.unsent)
             meeting.unsent.clear()
 
     def _choose_site(self, meeting: _Meeting, task: Batch, inputs: Iterable[TaskId]) -> None:
@@ -89,8 +82,7 @@ class Gathering:
 
     def forget(self, task_id: TaskId, input_id: TaskId) -> None:
         """Forget a task that has ended; called for each of its inputs."""
-        meeting = self._meetings.pop(task_id, None)
-        if meeting is not None and meeting.site is not None:
+        if (meeting := self._meetings.pop(task_id, None)) and meeting.site is not None:
             meeting.site.meeting_count -= 1
         if (value := self._locations.results.get(input_id)) is not None:
             self._moving.pop(value.key, None)

@@ -45,8 +45,6 @@ class Site:
         Its values must be moved elsewhere.
     full_bytes
         The load up to which it gets the values of other hosts, since it last had no room.
-    meeting_count
-        How many tasks have their inputs sent here; see `gathering`.
     """
 
     def __init__(self, site_id: str, kind: SiteKind, host: str) -> None:
@@ -56,7 +54,7 @@ class Site:
         self.unreachable: set[str] = set()
         self.is_away = kind == "depot"
         self.is_leaving = False
-        self.reader_count = self.meeting_count = 0
+        self.reader_count = self.meeting_count = 0  # for meetings, see `gathering`
         self.held_bytes = self.arriving_bytes = 0
         self.full_bytes = math.inf
         self.sent_bytes = self.received_bytes = self.relayed_bytes = 0  # totals
@@ -95,8 +93,6 @@ class Value:
         The task whose result it is; "": none, or not known yet.
     refused
         Why sites had no room for it, by their ids.
-    dropped
-        The ids of the sites that were told to delete it.
     loss
         What has happened to it, such as "was lost with the host n2"; "": it is not lost.
     lineage
@@ -110,7 +106,7 @@ class Value:
         self.arriving: dict[str, Transfer] = {}  # by target
         self.holders: dict[Hashable, None] = {}
         self.refused: dict[str, str] = {}
-        self.dropped: set[str] = set()
+        self.dropped: set[str] = set()  # the ids of the sites that were told to delete it
         self.loss = ""
         self.lineage: object = None
 
@@ -243,10 +239,7 @@ class Locations:
             self._replan(value)
 
     def add_reported_copy(self, value: Value, site: Site) -> None:
-        """Note a copy that a site has found, unless an order to delete it may be on its way.
-
-        Otherwise, a real copy could be dropped because of one that is about to vanish.
-        """
+        """Note a reported copy, unless an order to delete it may be on its way."""
         if site.id not in value.dropped or not value.copies:
             self.add_copy(value, site)
         elif site.id not in value.copies and site.id not in value.arriving:

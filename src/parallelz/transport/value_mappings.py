@@ -16,19 +16,15 @@ from parallelz.protocol.buffers import MappedFile, SharedRef
 
 BYTES_RANGE = range(1024**2, 256 * 1024**2)  # larger ones could hold too many private pages
 COUNT_MAX = 4
-
 # The bits of an entry in /proc/self/pagemap, as far as they are in its most significant byte.
 _PRESENT, _SWAPPED, _OF_FILE = 0x80, 0x40, 0x20
 _ENTRY_BYTES = 8
 
 
 class _Kept:
-    """A mapping, and how many references it has while nobody uses it."""
-
-    def __init__(self) -> None:
-        self.mapping: mmap.mmap | None = None  # None: the value was used only once
-        self.unused_count = 0
-        self.is_recent = True
+    mapping: mmap.mmap | None = None  # None: the value was used only once
+    unused_count = 0  # how many references it has while nobody uses it
+    is_recent = True
 
 
 class Mappings:
@@ -76,9 +72,8 @@ class ValueFile(MappedFile):
 
     def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
         """Return the bytes of buffers for one reader, who may change them."""
-        if sys.platform == "linux" and self.nbytes in BYTES_RANGE:
-            return self._mappings.views(self, refs)
-        return super().own_views(refs)
+        may_keep = sys.platform == "linux" and self.nbytes in BYTES_RANGE
+        return self._mappings.views(self, refs) if may_keep else super().own_views(refs)
 
 
 def _is_unchanged(mapping: mmap.mmap) -> bool:

@@ -119,11 +119,6 @@ class Feed:
         Submits a task for each of its arguments, which are calls; all or none.
     may_group
         Whether several tasks may be read and submitted together.
-
-    Attributes
-    ----------
-    is_short
-        Whether it has few items, or gets them one by one from another map.
     """
 
     def __init__(
@@ -147,7 +142,7 @@ class Feed:
         indices = () if streams is None else [streams.indices]
         self.chunksize = size = 1 if chunksize is None else check_chunksize(chunksize)
         columns = as_arguments(map(as_yielded, sequences) if size > 1 else sequences)
-        count = known_count(columns)
+        count = known_count(columns)  # another map's items come one by one anyway
         self.is_short = 0 < count <= SPLIT_COUNT_MAX or Arriving in map(type, columns)
         self._chunks = _chunks_of(zip(*columns, *indices, strict=False), size)
         self._alone: deque[Chunk] = deque()  # were read, and could not be submitted together
@@ -221,7 +216,6 @@ class LazyMapIterator(ResultIterator):
         self._is_ordered = ordered
         self._returns_exceptions, self._may_group = feed.return_exceptions, feed.may_group
         self._is_short = feed.is_short
-        # Whether a task's result is an item, even before the task has ended.
         self._is_plain = feed.chunksize == 1 and not (feed.return_exceptions or at_result)
         self._at_result, self._at_end = at_result, at_end
         self._quick_count = 0  # tasks in a row
@@ -271,11 +265,8 @@ class LazyMapIterator(ResultIterator):
         return buffer_bytes((group.submission, place)) > PAYLOAD_BYTES_MAX
 
     def _unfinished_results(self) -> Iterator[AsyncResult]:
-        """Yield each task at once, because a result stays on its host only if a task needs it.
-
-        Tasks that were yielded count for the limit until they have ended.
-        """
-        running: deque[Place] = deque()
+        """Yield each task at once, because only a result that is needed stays on its host."""
+        running: deque[Place] = deque()  # they count for the limit until they have ended
 
         def has_room() -> bool:
             return sum(each.is_pending(place) for each, place in running) < self._limit(1)

@@ -346,11 +346,8 @@ class Transfers:
             known.pop(site.id, None)
         values = list(site.values.values()) if site.is_leaving else []
         self.locations.close(site, f"was lost with the host {site.host} ({reason})")
-        if lost := [value for value in values if value.loss]:
-            self._warn_of_loss(site, lost)
-
-    def _warn_of_loss(self, site: Site, lost: list[Value]) -> None:
-        """Tell the owners of results that a host has left before it could hand these over."""
+        if not (lost := [value for value in values if value.loss]):
+            return
         nbytes = size_text(sum(value.nbytes for value in lost))
         text = (
             f"the host {site.host} was stopped before it had handed over {nbytes} of results,"
