@@ -601,6 +601,8 @@ tell([total(array) for array in kept.get(60)])
 
 
 def test_host_that_is_stopped_too_soon_says_what_is_lost(cluster: Cluster) -> None:
+    shape = "tbf", "rate", "2mbit", "burst", "64kb", "latency", "50ms"
+    cluster.network.slow_down(cluster.a, *shape)
     cluster.start()
     script = cluster.script("""
 import warnings
@@ -616,9 +618,7 @@ with warnings.catch_warnings(record=True) as warned:
 tell([str(each.message) for each in warned])
 """)
     script.hear()
-    until(lambda: len(re.findall(r"= depot .* has connected", cluster.log())) == 3)
-    for host in cluster.b, cluster.c:
-        kill(cluster, "depot", host, "STOP")
+    until(lambda: len(re.findall(r"= (depot|supervisor).* on a\) has", cluster.log())) >= 2)
     kill(cluster, "supervisor", cluster.a, "TERM")
     cluster.supervisors[cluster.a].wait(WAIT_S)
     assert "did not finish handing over its 8" in cluster.a.log
