@@ -13,6 +13,7 @@ import contextlib
 import functools
 import json
 import shutil
+import statistics
 import sys
 import tempfile
 import threading
@@ -263,12 +264,23 @@ def measure(system: str, args: argparse.Namespace) -> dict[str, dict[str, Any]]:
     return found
 
 
+def medians(rounds: Sequence[dict[str, dict[str, Any]]]) -> dict[str, dict[str, Any]]:
+    """Return the median figures of each job, the seconds of each round, and the last result."""
+    found = {}
+    for name, last in rounds[-1].items():
+        found[name] = last | {"each_seconds": [each[name]["seconds"] for each in rounds]}
+        for key in ("seconds", "head_mb", "peak_mb"):
+            found[name][key] = statistics.median(each[name][key] for each in rounds)
+    return found
+
+
 def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.hosts", description=__doc__)
     parser.add_argument("--hosts", type=int, default=4, help="how many workers; default 4")
     parser.add_argument("--no-dask", action="store_true", help="measure only parallelz")
     parser.add_argument("--parts", type=int, default=500, help="of the pipeline; default 500")
     parser.add_argument("--jobs", nargs="+", choices=Jobs.NAMES, default=Jobs.NAMES)
+    parser.add_argument("--rounds", type=int, default=3, help="by turns; default 3")
     parser.add_argument("--json", type=Path, help="write the figures to this file")
     parser.add_argument("--on-head", nargs=2, help=argparse.SUPPRESS)
     args = parser.parse_args(argv)
@@ -277,7 +289,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         print(json.dumps(run_jobs(system, address, args)))
         return 0
     systems = ["parallelz"] if args.no_dask else ["parallelz", "dask"]
-    figures = [measure(system, args) for system in systems]
+    rounds = [[measure(system, args) for system in systems] for _ in range(args.rounds)]
+    figures = [medians(each) for each in zip(*rounds, strict=True)]
     print(f"| job | {' | '.join(systems)} |\n|---|{'--:|' * len(systems)}")
     for name in args.jobs:
         cell = "{seconds:.2f} s, {head_mb:.1f} MB, peak {peak_mb:.0f} MB"
