@@ -124,3 +124,38 @@ def test_tables_are_loaded_ahead_and_the_code_of_users_is_not(length, monkeypatc
     calls = calls_for([(table, Noisy()) for table in tables])
     next(calls)
     assert capsys.readouterr().out == "loaded\n"
+
+
+class Named:
+    """Is pickled as the name `NAMED` in a module."""
+
+    def __init__(self, module):
+        self.__module__ = module
+
+    def __reduce__(self):
+        return "NAMED"
+
+
+@pytest.mark.parametrize("module", ["__main__", "fractions"])
+def test_a_name_that_cannot_be_imported_does_not_refuse_later_items(module, monkeypatch):
+    named, pickler = Named(module), ItemPickler()
+    monkeypatch.setattr("__main__.NAMED", named, raising=False)
+    calls = calls_with([named, Fraction(1, 2), named, 3])
+    items = [*map(pickler.dump, calls)]
+    assert items[::2] == [None, None]
+    assert [*map(payload.load, items[1::2])] == calls[1::2]
+
+
+@pytest.mark.parametrize("length", [3, INLINE_BYTES_MAX])
+def test_an_item_loads_without_the_names_that_only_others_need(length, monkeypatch):
+    np = pytest.importorskip("numpy")
+    values = [Named("fractions"), "x" * length, np.ones(length)]
+    with monkeypatch.context() as patch:
+        patch.setattr("fractions.NAMED", values[0], raising=False)
+        named, text, array = items_of(values, ItemPickler(has_head=True))
+    assert payload.load(*payload_of(text)) == values[1]
+    assert seen(payload.load(*payload_of(array))) == seen(
+        payload.load(*payload.dump(values[2]))
+    )
+    with pytest.raises(AttributeError, match="NAMED"):
+        payload.load(named)

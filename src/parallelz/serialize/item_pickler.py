@@ -259,10 +259,6 @@ class ItemPickler:
         return self.dump(item)
 
     def _with_objects(self, stream: bytes) -> Pickled | None:
-        for mark in self._rules.marks:
-            if stream.find(mark) >= 0:
-                self._buffers.clear()
-                return None
         if self._has_head and self._head_count != len(self.classes):
             self._head_count, self.head = len(self.classes), head_of(self.classes)
         if not self._buffers:
@@ -298,7 +294,6 @@ class _Rules:
         self._protocol = 4  # to reduce objects with; below it, a datetime drops its `fold`
         self.has_objects = False  # whether any item had more than the built-in types
         self.classes: Classes = {}
-        self.marks: Sequence[bytes] = ()  # of `payload`, once an object has told its own name
         # By id: each class and function, so that its id is not reused, and its reduction.
         self.code: dict[int, tuple[object, object]] = {}
         self._types: dict[type, Any] = {}  # how to reduce objects of each; None: as they say
@@ -339,8 +334,12 @@ class _Rules:
             if self.is_bare:
                 return reduce_bare_array(obj)
         reduced = obj.__reduce_ex__(self._protocol) if reduce is None else reduce(obj)
-        if type(reduced) is str:
-            self.marks, self.code[id(obj)] = payload.by_value_markers(), (obj, reduced)
+        if type(reduced) is str and id(obj) not in self.code:
+            # A name that cannot be imported must stay out of the prefix of later items.
+            name = pickle.dumps(obj, self._protocol)
+            if any(mark in name for mark in payload.by_value_markers()):
+                _refuse(obj)
+            self.code[id(obj)] = (obj, reduced)
         return reduced
 
     def _reduce_code(self, code: Any) -> object:  # noqa: ANN401 - a class or function

@@ -48,6 +48,7 @@ from parallelz.serialize.by_value.class_cache import (
     ClassCache,
     Classes,
     arrived_class,
+    prefix_in,
     without_unused,
 )
 from parallelz.serialize.by_value.pickler import ByValuePickler, Link, Raw, Share, dump_linked
@@ -246,13 +247,8 @@ def load(data: bytes, frames: Sequence[Buffer] = (), *, are_ours: bool = False) 
     if data and not frames and data[0] == _PICKLE:
         try:
             loaded = pickle.loads(data)
-        except (
-            ImportError,
-            AttributeError,
-        ):  # perhaps for a class of another item
-            if (own := without_unused(data)) == data:
-                raise
-            loaded = pickle.loads(own)
+        except (ImportError, AttributeError) as error:
+            loaded = _load_own(data, [], error)
         has_arrays = data[1] != PLAIN_PROTOCOL and data.find(NUMPY_MARK) >= 0
         return with_fixed_arrays(loaded) if has_arrays else loaded
     return load_parts(*pickle_in(data, frames, are_ours=are_ours))
@@ -260,13 +256,25 @@ def load(data: bytes, frames: Sequence[Buffer] = (), *, are_ours: bool = False) 
 
 def load_parts(pickled: Frame, buffers: list[memoryview]) -> object:
     """Unpickle what `pickle_in` has returned."""
-    loaded = pickle.loads(pickled, buffers=buffers)
+    try:
+        loaded = pickle.loads(pickled, buffers=buffers)
+    except (ImportError, AttributeError) as error:
+        loaded = _load_own(pickled, buffers, error)
     has_writable = pickled[1] != PLAIN_PROTOCOL and (
         len(pickled) >= INLINE_BYTES_MAX
         or not all(map(_is_read_only, buffers))
         or bytes(pickled).find(NUMPY_MARK) >= 0
     )
     return with_fixed_arrays(loaded) if has_writable else loaded
+
+
+def _load_own(pickled: Frame, buffers: list[memoryview], error: Exception) -> object:
+    """Unpickle an item again without the code that only other items need, or raise `error`."""
+    if not prefix_in(bytes(pickled[:64])):  # without a copy of a large pickle
+        raise error
+    if (own := without_unused(data := bytes(pickled))) == data:
+        raise error
+    return pickle.loads(own, buffers=buffers)
 
 
 def pickle_in(
