@@ -1,6 +1,7 @@
 """Maps over other results, on one host: each part lives as long as it is needed."""
 
 import operator
+import threading
 import time
 
 import numpy as np
@@ -137,3 +138,15 @@ def test_reduce_reads_an_iterator_in_parts(lv, monkeypatch, block):
     monkeypatch.setattr("parallelz.client.views.reduction.WINDOW_BYTES", 1)
     result = lv.reduce(operator.add, ([n] for n in range(41)), ["first"], block=block)
     assert (result if block else result.get()) == ["first", *range(41)]
+
+
+def test_a_lazy_map_that_is_passed_on_shows_its_output(rc, lv, monkeypatch, capsys):
+    monkeypatch.setattr("parallelz.client.views.imap.may_run_elsewhere", lambda _: True)
+    for limit, items in enumerate(["abc", "def", "ghi"]):
+        assert lv.map_sync(str, lv.imap(print, items, max_outstanding=limit)) == ["None"] * 3
+    assert rc.wait(timeout=60)
+    rc.queue_status()  # the thread that receives results is done with them
+    shown = threading.Event()
+    rc.connection.callbacks.call(shown.set)
+    assert shown.wait(60)
+    assert sorted(capsys.readouterr().out.split()[1::2]) == [*"abcdefghi"]

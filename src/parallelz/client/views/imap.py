@@ -266,7 +266,7 @@ class LazyMapIterator(ResultIterator):
 
     def _unfinished_results(self) -> Iterator[AsyncResult]:
         """Yield each task at once, because only a result that is needed stays on its host."""
-        running: deque[Place] = deque()  # they count for the limit until they have ended
+        running: list[Place] = []  # they count for the limit until they have ended
 
         def has_room() -> bool:
             return sum(each.is_pending(place) for each, place in running) < self._limit(1)
@@ -275,14 +275,26 @@ class LazyMapIterator(ResultIterator):
             if not self._pending and self._feed is not None:
                 if len(running) >= self._limit(1):
                     self._connection.wait(has_room)
-                    for task in [task for task in running if task[0].has_ended(task[1])]:
-                        self._echo.add(*task)
-                        running.remove(task)
+                    running = [task for task in running if task[0].is_pending(task[1])]
                 self._read(self._feed, 1)
             if self._pending:
                 group, place = self._pending.popitem(last=False)[1]
                 running += [(group.submission, place)] * (self._limit(1) < math.inf)
+                self._echo_at_end(group.submission, place)
                 yield AsyncResult(self._connection, [(group.submission, place)], is_single=True)
+
+    def _echo_at_end(self, submission: Submission, place: int) -> None:
+        """Show the output of a task that nobody here waits for, as soon as it has ended."""
+        once = iter([partial(self._echo.add, submission, place)])  # two threads may look
+        call = self._connection.callbacks.call
+
+        def look(_: int) -> None:
+            if getattr(submission.answers[place], "outputs", None):
+                for show in once:
+                    call(show)
+
+        submission.watch(look)
+        look(place)
 
     def __enter__(self) -> Self:
         return self
