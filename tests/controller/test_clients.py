@@ -9,6 +9,7 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -16,7 +17,7 @@ from helpers_controller import TIMEOUT_S
 
 from parallelz import AsyncResult, Client
 from parallelz.client.results.async_result import PICKLE_WAIT_S
-from parallelz.controller.controller import Controller
+from parallelz.controller.controller import ARRIVALS_MAX, Controller
 from parallelz.controller.history.recording import Recording
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX
@@ -88,3 +89,17 @@ def test_pickling_a_result_does_not_wait_until_its_task_has_ended(
         pickle.dumps(result)
         assert time.monotonic() - start_s < PICKLE_WAIT_S
         assert not result.sent  # the client may have to send the array again
+
+
+@pytest.mark.parametrize(("count", "pauses"), [(10, [0.02]), (ARRIVALS_MAX // 2, [])])
+def test_a_controller_that_is_behind_does_not_pause(secrets, monkeypatch, count, pauses):
+    controller, slept = Controller(secrets, Recording(None), clock=lambda: 0.0), []
+    with contextlib.closing(controller), monkeypatch.context() as patch:
+        patch.setattr(controller._router, "poll", lambda timeout_s: False)
+        patch.setattr(controller._router, "receive", lambda count_max: range(count))
+        patch.setattr(controller, "_receive", lambda arrival, now_s: None)
+        patch.setattr(type(controller._scheduler.roster), "pause_s", lambda *_: 0.02)
+        patch.setattr("parallelz.controller.controller.time", Mock(sleep=slept.append))
+        controller.turn()
+        controller._pause()
+    assert slept == pauses

@@ -153,6 +153,7 @@ class Controller:
         self._router.watch(self._waker)
         self._parent_pid = parent_pid
         self._flushed_s = self._timers_checked_s = self._turn_s = self._attentive_until_s = 0.0
+        self._arrived_count = 0  # in the last turn
         self._stop_reason = ""
         self._memory = MemoryReturn()
         self._shared = SharedMemory(shared_memory)
@@ -196,7 +197,9 @@ class Controller:
         self._say_goodbye()
 
     def _pause(self) -> None:
-        """Let reports gather, unless large messages are on their way in pieces."""
+        """Let reports gather, unless some are waiting or on their way in pieces."""
+        if self._arrived_count >= ARRIVALS_MAX // 2:  # all that a turn takes from TCP
+            return
         until_s = self._turn_s + self._scheduler.roster.pause_s(self._turn_s)
         if (left_s := until_s - self._clock()) <= 0 or self._sessions.dirty:
             return
@@ -220,11 +223,12 @@ class Controller:
         due_s = self._due_s()
         has_breaks = self._router.poll(max(due_s - self._clock(), 0.0))
         self._membership.begin_turn(has_breaks=has_breaks)
-        self._outbox.piece_count = 0
+        self._outbox.piece_count = self._arrived_count = 0
         now_s = self._turn_s = self._clock()
         for arrival in self._router.receive(ARRIVALS_MAX):
             # Read the clock after the arrival; otherwise its deadlines would pass too early.
             now_s = self._clock()
+            self._arrived_count += 1
             if self._membership.broken_lines:
                 self._membership.note_arrival(arrival.routing_id)
             self._receive(arrival, now_s)
