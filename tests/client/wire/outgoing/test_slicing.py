@@ -38,3 +38,8 @@ def test_usual_parameters_are_numbers(sequences):
 def test_numbers_end_before_the_first_slice_with_something_else():
     sequence = [*range(FLAT_COUNT_MAX + 5), "text", *range(FLAT_COUNT_MAX)]
     assert [*map(len, number_slices(PLAIN, [sequence]))] == [FLAT_COUNT_MAX]
+
+
+def test_slices_of_many_numbers_in_each_call_are_no_larger_than_others():
+    for sequences in ([[(0.5,) * 64] * 5000], [[0.5] * 5000] * 64):
+        assert [*map(len, number_slices(PLAIN, sequences))] == [4096, 904]

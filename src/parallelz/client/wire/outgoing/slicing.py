@@ -72,8 +72,10 @@ def number_slices(kind: int, sequences: Sequence[Any]) -> Iterator[RangeCalls | 
     if kind != PLAIN or not {list, tuple, range}.issuperset(map(type, sequences)):
         return
     count = known_count(sequences)
-    for start in range(0, count, FLAT_COUNT_MAX):
-        columns = [each[start : min(start + FLAT_COUNT_MAX, count)] for each in sequences]
+    width = sum(len(codes_of(each[0])) or 1 for each in sequences) if count else 1
+    step = min(FLAT_COUNT_MAX, SLICE_BYTES // (CELL_BYTES * width) or 1)
+    for start in range(0, count, step):
+        columns = [each[start : min(start + step, count)] for each in sequences]
         if len(columns) == 1 and type(columns[0]) is range and fits(columns[0]):
             yield RangeCalls.of(columns[0])
         elif (numbers := _numbers_of(columns)) is not None:
