@@ -176,6 +176,23 @@ def test_consumers_run_in_order_and_before_further_producers() -> None:
     assert order == [0, 2, 3, 1, 4, 5]
 
 
+def test_kept_maps_that_feed_one_map_advance_together() -> None:
+    core, kept = Scheduler(), TaskOptions(keep=True)
+    core.handle(SubmitMap(0, b"f", 0.0, [b""] * 3, kept), "client", 0.0)
+    core.handle(SubmitMap(3, b"g", 0.0, [b""] * 3, kept), "client", 0.0)
+    for number in range(3):
+        options = TaskOptions(inputs=[f"client-{number}", f"client-{number + 3}"])
+        core.handle(
+            SubmitTask(f"client-{number + 6}", b"h", 0.0, options=options), "client", 0.0
+        )
+    core.handle(EngineArrived(EngineInfo(0, "a", PeerInfo("a", "a", 1))), "", 0.0)
+    order = [0]
+    for number in order:
+        actions = core.handle(TaskFinished(f"client-{number}", "ok", 0.0, 1.0), "a", 1.0)
+        order += [each.number for each in actions if isinstance(each, PlaceBatch)]
+    assert order == [0, 3, 6, 1, 4, 7, 2, 5, 8]
+
+
 def test_engine_with_other_work_of_the_client_is_slow_to_steal() -> None:
     hosts = TwoHosts()
     hosts.scheduler.roster.learn(b"f", 1.0)

@@ -6,7 +6,7 @@ by priority and by which client's turn it is. `locality` sends tasks to their la
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from parallelz.core.batch import Batch
 from parallelz.core.board import Board
@@ -15,6 +15,7 @@ from parallelz.core.locality import SIBLINGS_COUNT_MAX
 from parallelz.core.needs import needs_of
 from parallelz.core.roster import RANK_MAX, Engine, Lane
 from parallelz.core.task import READY
+from parallelz.ids import TaskId
 
 
 class Dispatcher:
@@ -99,16 +100,37 @@ class Dispatcher:
                 assert rest is not None
                 self._move(self._tasks.cut(rest, number, end), site)
 
+    def _siblings_of(self, task_id: TaskId) -> Iterator[tuple[TaskId, Batch]]:
+        """Yield the live tasks whose results will be combined with that of this one."""
+        for wait in self._board.waits.by_task.get(task_id, ()):
+            inputs = () if wait.task.options is None else wait.task.options.inputs
+            for each in (
+                inputs if len(inputs) <= SIBLINGS_COUNT_MAX and task_id in inputs else ()
+            ):
+                if (batch := self._tasks.find(each)) is not None:
+                    yield each, batch
+
     def _attract_siblings(self, task: Batch) -> None:
         engine = None if task.engine_id is None else self._roster.engines[task.engine_id]
-        for wait in self._board.waits.by_task.get(task.id, ()):
-            inputs = () if wait.task.options is None else wait.task.options.inputs
-            if engine is None or len(inputs) > SIBLINGS_COUNT_MAX or task.id not in inputs:
-                continue
-            for task_id in inputs:
-                batch = self._tasks.find(task_id)
-                if batch is not None and self._locality.attracts(engine, batch):
-                    self._move(self._tasks.alone(batch, task_id), engine.site)
+        for task_id, batch in self._siblings_of(task.id):
+            if engine is not None and self._locality.attracts(engine, batch):
+                self._move(self._tasks.alone(batch, task_id), engine.site)
+
+    def _advance_siblings(self, placed: Batch) -> None:
+        """Let siblings in other maps go next, or all of this map would be held for them."""
+        for own_id in placed.task_ids():
+            if len(self._board.waits.by_task.get(own_id, ())) > SIBLINGS_COUNT_MAX:
+                continue  # it is held for long anyway
+            for task_id, batch in self._siblings_of(own_id):
+                if (
+                    batch.state is READY
+                    and not batch.is_direct
+                    and batch.origin != placed.origin
+                ):
+                    sibling = self._tasks.alone(batch, task_id)
+                    queue = self._roster.lane_of(sibling).queue
+                    queue.remove(sibling)
+                    queue.push(sibling, first=True)
 
     def _move(self, batch: Batch, site: str) -> None:
         """Give a ready batch another home."""
@@ -173,6 +195,8 @@ class Dispatcher:
         if lane.needs.engine_ids is not None:
             engine.may_be_needed = True
         self._board.place(batch, engine)
+        if is_piped and waits and (is_large or (batch.options and batch.options.keep)):
+            self._advance_siblings(batch)
         if is_large and batch.id in waits:
             self._attracting.append(batch)
 
