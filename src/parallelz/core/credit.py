@@ -17,7 +17,7 @@ import math
 
 PREFETCH_S = 0.005
 CREDIT_MAX_S = 0.4
-SILENCE_MAX_S = 0.2  # an engine with short tasks reports more often
+SILENCE_MAX_S = 0.2  # an engine with short tasks that is silent for longer counts as stuck
 CONTESTED_CREDIT_S = 0.025  # while tasks arrive that should not wait for those placed
 CONTESTED_S = 1.0  # for how long after the last of them
 SHORT_S = SILENCE_MAX_S / 4  # longer tasks gain nothing from more credit
@@ -64,7 +64,7 @@ def pause_s(credit_s: float, engine_count: int) -> float:
 
 
 def surplus_s(busy_s: float) -> float:
-    """Return how much work an engine may keep beside idle ones, after all were busy so long."""
+    """Return how much work an engine may keep while others idle, `busy_s` into a map."""
     return min(max(busy_s * SURPLUS_SHARE, SURPLUS_S), SILENCE_MAX_S / 2)
 
 

@@ -104,9 +104,9 @@ class Dispatcher:
         """Yield the live tasks whose results will be combined with that of this one."""
         for wait in self._board.waits.by_task.get(task_id, ()):
             inputs = () if wait.task.options is None else wait.task.options.inputs
-            for each in (
-                inputs if len(inputs) <= SIBLINGS_COUNT_MAX and task_id in inputs else ()
-            ):
+            if len(inputs) > SIBLINGS_COUNT_MAX or task_id not in inputs:
+                continue
+            for each in inputs:
                 if (batch := self._tasks.find(each)) is not None:
                     yield each, batch
 

@@ -10,6 +10,7 @@ other engines have tasks of the same client to run meanwhile, or are receiving i
 Tasks whose large results will be combined are *siblings*. When one is placed, its site becomes
 the home of the others, because their results would otherwise have to follow.
 For the same reason, a map with ``keep=True`` is divided into one *run* of neighbours per site.
+Siblings in another map also go to the front of their lane (`dispatch`).
 A full site gets no task that keeps a large result, unless it has its inputs or all are full.
 """
 

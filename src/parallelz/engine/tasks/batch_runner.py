@@ -198,8 +198,8 @@ class BatchRunner:
         is_quick = goes_on and self.is_prepared
         function, calls = self._quick_calls(batch, first, period_s) if is_quick else _NOT_LOADED
         run: Callable[..., tuple[int, Outcome | None]] = self._run_each
-        is_bare = function is not None and self._kind and not self._runner.after_task
-        if is_bare and (numbers := only_arguments(batch.items[first : first + len(left)])):
+        is_simple = function is not None and self._kind and not self._runner.after_task
+        if is_simple and (numbers := only_arguments(batch.items[first : first + len(left)])):
             run, calls = self._run_numbers, numbers
         self._runner.is_disturbed = False
         self._first_start = before_count + 1
@@ -243,11 +243,8 @@ class BatchRunner:
         """Return the number of the last start, and its outcome unless that is in a series."""
         runner, pickler, log, clock = self._runner, self._pickler, self._started, time.time
         counters, write, times_s = log.counters, log.write, log.completed_s
-        after_task, to_interrupt, is_kept = (
-            runner.after_task,
-            runner.to_interrupt,
-            self._is_kept,
-        )
+        after_task, to_interrupt = runner.after_task, runner.to_interrupt
+        is_kept = self._is_kept
         dump, series, head, kind, cells, append, position, limit = _Writing(pickler.dump)
         number, slot = log.count, slot_of(log.count + 1)
         began_s = started_s = clock()
@@ -308,7 +305,11 @@ class BatchRunner:
         function: Any,  # noqa: ANN401 - as in `_run_each`
         arguments: Iterator[Any],
     ) -> tuple[int, Outcome | None]:
-        """Do as `_run_each` in half the time, while each task returns a number of one type."""
+        """Run tasks as `_run_each` does, while each turns one number into one of `_kind`.
+
+        It repeats that loop without the checks for other calls and results, which saves such
+        tasks about 30 % of their time. A change to how a task starts or ends belongs in both.
+        """
         runner, log, kind, clock = self._runner, self._started, self._kind, time.time
         after_task, to_interrupt = runner.after_task, runner.to_interrupt
         counters, cells, times_s = log.counters, log.cells[CODES[kind]], log.completed_s

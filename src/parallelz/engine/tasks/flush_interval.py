@@ -9,7 +9,7 @@ because the next one is already on its way.
 from __future__ import annotations
 
 PERIOD_S = 0.002
-LONG_PERIOD_S = 0.12  # a little more than half of the usual credit
+LONG_PERIOD_S = 0.12  # so that users see results within about 0.1 s
 SHARE_MIN = 1 / 3  # of its work; the controller would send nothing new for less
 UNACKNOWLEDGED_COUNT = 3  # of reports that are usually on their way
 BEHIND_FACTOR_MAX = 5
