@@ -36,8 +36,6 @@ SIGNAL_CHECK_PERIOD_S = 0.5
 
 def start(args: argparse.Namespace) -> int:
     """Start a cluster; stay in the foreground until it ends, or move to the background."""
-    if args.generate_config:
-        return configured.generate(args)
     streams.outlive_readers()
     common.end_on_signals()
     leave = background.enter() if args.daemonize else None
@@ -84,15 +82,7 @@ def _detach(cluster: Cluster, leave: Callable[[Path], None]) -> None:
 
 def _print_started(cluster: Cluster, engine_count: int, args: argparse.Namespace) -> None:
     common.say(f"Started {_title(cluster.cluster_id)} with {counted(engine_count, 'engine')}")
-    arguments = [
-        f"{name}={value!r}"
-        for name, value in (
-            ("profile", args.profile),
-            ("profile_dir", args.profile_dir),
-            ("cluster_id", args.cluster_id),
-        )
-        if value
-    ]
+    arguments = [f"{name}={text!r}" for name, text in common.cluster_choice(args).items()]
     common.say(f"Use it from Python with: parallelz.Client({', '.join(arguments)})")
     common.say(f"Logs are in {settings.log_dir(cluster.profile_dir)}")
     end = f"ipclusterz stop{common.same_cluster(args)}" if args.daemonize else "Ctrl-C"
@@ -126,8 +116,6 @@ def _print_ended(engines: EngineSet) -> None:
 
 def engines(args: argparse.Namespace) -> int:
     """Add engines to a running cluster."""
-    if args.generate_config:
-        return configured.generate(args)
     streams.outlive_readers()
     common.end_on_signals()
     logging.basicConfig(format="ipclusterz: %(message)s")

@@ -129,15 +129,17 @@ def chosen_profile_dir(args: argparse.Namespace) -> Path:
     return settings.profile_dir(args.profile, args.profile_dir)
 
 
+def cluster_choice(args: argparse.Namespace) -> dict[str, str]:
+    """Return the given options that select a cluster, as arguments of `Client`."""
+    names = ("profile", "profile_dir", "cluster_id")
+    return {name: getattr(args, name) for name in names if getattr(args, name)}
+
+
 def same_cluster(args: argparse.Namespace) -> str:
     """Return the options that select the same cluster, for messages."""
-    given = {
-        "profile": args.profile,
-        "profile-dir": args.profile_dir,
-        "cluster-id": args.cluster_id,
-    }
-    options = (f" {shlex.quote(f'--{name}={text}')}" for name, text in given.items() if text)
-    return "".join(options)
+    given = cluster_choice(args)
+    flags = (f"--{name.replace('_', '-')}={text}" for name, text in given.items())
+    return "".join(f" {shlex.quote(flag)}" for flag in flags)
 
 
 def end_on_signals() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from parallelz.cli import common
@@ -49,8 +49,12 @@ def add_help_all(
     )
 
 
-def parse(parser: common.Parser, argv: Sequence[str] | None) -> argparse.Namespace:
-    """Parse a command line. Options such as ``--Cluster.n=4`` become `settings`.
+def main(
+    parser: common.Parser, run: Callable[[argparse.Namespace], int], argv: Sequence[str] | None
+) -> int:
+    """Parse a command line, and run the command; return the exit status.
+
+    Options such as ``--Cluster.n=4`` become `settings` of the arguments.
 
     Raises
     ------
@@ -69,7 +73,8 @@ def parse(parser: common.Parser, argv: Sequence[str] | None) -> argparse.Namespa
         first = settings[0]
         chosen.error(f"--{first.section}.{first.option} has no meaning here")
     args.settings = settings
-    return args
+    is_generating = getattr(args, "generate_config", False)
+    return common.run_command(parser.prog, generate if is_generating else run, args)
 
 
 def read(args: argparse.Namespace) -> Configuration:

@@ -247,18 +247,10 @@ def build_parser() -> common.Parser:
 
     command = _add(commands, "timeline")
     command.add_argument("file", metavar="FILE", help="where to write it")
-    command.add_argument(
-        "--run",
-        type=refusing(to_count),
-        default=1,
-        metavar="N",
-        help="which run of the cluster; 1 is the latest one (default: %(default)s)",
-    )
+    _add_count(command, "--run", text="which run of the cluster; 1 is the latest one", usual=1)
 
     _add_metrics(commands)
-
-    command = _add(commands, "engines")
-    _add_engine_options(command)
+    _add_engine_options(_add(commands, "engines"))
 
     command = _add(commands, "clean")
     command.add_argument(
@@ -266,14 +258,7 @@ def build_parser() -> common.Parser:
     )
 
     command = _add(commands, "logs")
-    command.add_argument(
-        "-n",
-        "--lines",
-        type=refusing(to_count),
-        default=20,
-        metavar="N",
-        help="how many lines of each log to show (default: %(default)s)",
-    )
+    _add_count(command, "-n", "--lines", text="how many lines of each log to show", usual=20)
     command.add_argument(
         "-f", "--follow", action="store_true", help="also show new lines, until Ctrl-C"
     )
@@ -300,8 +285,7 @@ def function_of(command: str) -> Callable[[argparse.Namespace], int]:
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command; return the exit status."""
-    args = configured.parse(build_parser(), argv)
-    return common.run_command("ipclusterz", run, args)
+    return configured.main(build_parser(), run, argv)
 
 
 def _add(commands: Commands, name: str) -> common.Parser:
@@ -354,6 +338,15 @@ def _add_adopt(commands: Commands) -> None:
         metavar="CLUSTER",
         help="whose tasks to sign, as HOST:PROFILE_DIR:ID; may be repeated (default: the"
         " cluster of this profile on this host)",
+    )
+
+
+def _add_count(
+    command: common.Parser, *flags: str, text: str, usual: int | None = None
+) -> None:
+    shown = f"{text} (default: {usual or 'all'})"
+    command.add_argument(
+        *flags, type=refusing(to_count), default=usual, metavar="N", help=shown
     )
 
 
@@ -433,24 +426,13 @@ def _add_metrics(commands: Commands) -> None:
 
 def _add_demo(commands: Commands) -> None:
     command = _add(commands, "demo")
-    command.add_argument(
-        "-n",
-        type=refusing(to_count),
-        default=4,
-        metavar="N",
-        help="how many engines (default: 4)",
-    )
+    _add_count(command, "-n", text="how many engines", usual=4)
     command.add_argument(
         "--output",
         metavar="DIR",
         help="directory for a picture and the database (default: ./parallelz-demo)",
     )
-    command.add_argument(
-        "--files",
-        type=refusing(to_count),
-        metavar="N",
-        help="how many files of Python's library to analyse (default: all)",
-    )
+    _add_count(command, "--files", text="how many files of Python's library to analyse")
 
 
 def _add_engine_options(command: argparse.ArgumentParser) -> None:

@@ -66,8 +66,6 @@ def run(args: argparse.Namespace) -> int:
     from parallelz.launch.local.engines import keep_previous
 
     profile_dir = common.chosen_profile_dir(args)
-    if args.generate_config:
-        return configured.generate(args)
     streams.outlive_readers()
     if args.socket_dir:
         return _run_launched(args, profile_dir)
@@ -126,8 +124,7 @@ def _serve(args: argparse.Namespace, profile_dir: Path, options: str) -> int:
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command; return the exit status."""
-    args = configured.parse(build_parser(), argv)
-    return common.run_command("ipcontrollerz", run, args)
+    return configured.main(build_parser(), run, argv)
 
 
 if __name__ == "__main__":

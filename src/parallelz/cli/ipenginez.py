@@ -90,8 +90,6 @@ def build_parser() -> common.Parser:
 
 def run(args: argparse.Namespace) -> int:
     """Run engines until they are told to end."""
-    if args.generate_config:
-        return configured.generate(args)
     streams.outlive_readers()
     from parallelz.engine import process
 
@@ -136,8 +134,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Run the command; return the exit status."""
     if argv is None and "ipenginez" in sys.argv[0]:
         restart_with_hash_seed()
-    args = configured.parse(build_parser(), argv)
-    return common.run_command("ipenginez", run, args)
+    return configured.main(build_parser(), run, argv)
 
 
 if __name__ == "__main__":
