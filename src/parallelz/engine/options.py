@@ -1,4 +1,4 @@
-"""What all engines of a set have in common: their options, and their hash seed."""
+"""What all engines of a set have in common: their options, signals and hash seed."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import json
 import math
 import os
 import re
+import signal
 import sys
 from collections.abc import Mapping, Sequence
 from typing import Annotated
@@ -29,6 +30,11 @@ from parallelz.options.values import (
 
 STOP_MARGIN_S = 3.0
 STOP_SHARE = 0.4  # where the margin would leave less
+PASSED_ON = [  # the signals that launchers and supervisors forward to engines
+    getattr(signal, name)
+    for name in ("SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGCONT")
+    if hasattr(signal, name)  # Windows lacks most
+]
 
 HOST_ENGINES_MAX = 2048
 CODE_BYTES_MAX = 130_000  # it travels in an environment variable, which Linux limits to 128 KiB

@@ -19,7 +19,8 @@ from types import FrameType
 
 import psutil
 
-from parallelz.engine.supervisor.children import PASSED_ON, cause_of
+from parallelz.engine.options import PASSED_ON
+from parallelz.engine.supervisor.children import cause_of
 from parallelz.system import processes
 from parallelz.system.backoff import Backoff
 from parallelz.system.cores import job_name

@@ -26,7 +26,7 @@ from parallelz.engine.crash_log.log import CrashLog, Phase
 from parallelz.engine.engine import Engine
 from parallelz.engine.isolation import inheriting
 from parallelz.engine.isolation.randomness import draw_other_numbers
-from parallelz.engine.options import EngineOptions
+from parallelz.engine.options import PASSED_ON, EngineOptions
 from parallelz.engine.runtime import descriptors
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.startup import EXIT_STARTUP, StartupFailed
@@ -53,11 +53,6 @@ logger = logging.getLogger(__name__)
 
 PAUSE_MIN_S = 0.05  # before a dead engine is replaced
 OTHER_FILES_COUNT = 64  # that a supervisor may need besides crash logs
-PASSED_ON = [
-    getattr(signal, name)
-    for name in ("SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGCONT")
-    if hasattr(signal, name)  # Windows lacks most
-]
 
 
 class Plan(NamedTuple):

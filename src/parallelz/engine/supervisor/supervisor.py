@@ -29,11 +29,11 @@ from parallelz.engine.crash_log.log import Phase
 from parallelz.engine.depot.process import DepotProcess
 from parallelz.engine.engine import EXIT_REFUSED
 from parallelz.engine.isolation import inheriting
+from parallelz.engine.options import PASSED_ON
 from parallelz.engine.runtime.startup import EXIT_STARTUP
 from parallelz.engine.slots import Slot
 from parallelz.engine.stack_dump import CHECK_PERIOD_S, StackDump
 from parallelz.engine.supervisor.children import (
-    PASSED_ON,
     PAUSE_MIN_S,
     Child,
     Plan,

@@ -19,7 +19,7 @@ from typing import Annotated, Any, NamedTuple, NoReturn
 
 import msgspec
 
-from parallelz.engine.options import NO_OPTIONS, EngineOptions
+from parallelz.engine.options import NO_OPTIONS, PASSED_ON, EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.batch.environment import check_variables
 from parallelz.launch.launcher import describe_code, to_options
@@ -32,14 +32,6 @@ FAILED = " ! "  # in the keeper's log, before a message about a host
 LOGGED_IN = "= logged in"  # the first line that a host prints
 NOT_FORWARDED = "remote port forwarding failed; use the option tunnel=False for this host"
 SSH_FAILED = 255  # ssh's exit code if ssh itself failed, and not the command
-PASSED_ON = (
-    signal.SIGINT,
-    signal.SIGHUP,
-    signal.SIGQUIT,
-    signal.SIGUSR1,
-    signal.SIGUSR2,
-    signal.SIGCONT,
-)
 SSH_CONFIGURATION = "as in the configuration of ssh"
 NO_VARIABLES: Mapping[str, str] = {}
 LAUNCHER_VARIABLE = "PARALLELZ_LAUNCHER_OPTIONS"

@@ -27,13 +27,12 @@ from typing import NamedTuple
 import msgspec
 
 from parallelz import settings
-from parallelz.engine.options import EngineOptions
+from parallelz.engine.options import PASSED_ON, EngineOptions
 from parallelz.errors import ParallelzError
 from parallelz.launch.ssh.engines import (
     FAILED,
     LAUNCHER_VARIABLE,
     LOGGED_IN,
-    PASSED_ON,
     SSH_FAILED,
     STOPPED_BY,
     HostEngines,
