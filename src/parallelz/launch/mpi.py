@@ -35,12 +35,10 @@ class MPIOptions(msgspec.Struct, frozen=True):
         str, Option("program that starts the ranks: mpiexec, mpirun or srun")
     ] = "mpiexec"
     args: Annotated[
-        list[str],
-        Option('its arguments in addition to -n, such as ["--hostfile", "hosts"]'),
+        list[str], Option('its arguments in addition to -n, such as ["--hostfile", "hosts"]')
     ] = []
     mpi: Annotated[
-        str,
-        Option("module that initialises MPI when imported; mpi4py stands for mpi4py.MPI"),
+        str, Option("module that initialises MPI when imported; mpi4py stands for mpi4py.MPI")
     ] = "mpi4py"
     python: Annotated[
         str, Option("Python interpreter of the engines", default_means="that of this process")

@@ -14,10 +14,7 @@ class _OwnClient(Client):
 
 
 def register_joblib_backend(
-    name: str = JOBLIB_NAME,
-    *,
-    make_default: bool = False,
-    view: View | None = None,
+    name: str = JOBLIB_NAME, *, make_default: bool = False, view: View | None = None
 ) -> None:
     """Make joblib, and so scikit-learn, run on the engines of a view.
 

@@ -11,13 +11,7 @@ from typing import cast
 
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.queries import Record, ask_recorder
-from parallelz.store.interface import (
-    USUAL_ORDER,
-    EngineChange,
-    Page,
-    RecordedRun,
-    Span,
-)
+from parallelz.store.interface import USUAL_ORDER, EngineChange, Page, RecordedRun, Span
 from parallelz.store.rows import PENDING, Row
 
 

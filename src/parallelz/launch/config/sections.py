@@ -25,11 +25,7 @@ Configuration = dict[str, dict[str, Any]]
 Sections = Mapping[str, type[msgspec.Struct]]
 
 ENGINE_SECTIONS: Sections = {"Engine": IpenginezOptions}
-SECTIONS: Sections = {
-    "Cluster": ClusterOptions,
-    **options.SECTIONS,
-    **ENGINE_SECTIONS,
-}
+SECTIONS: Sections = {"Cluster": ClusterOptions, **options.SECTIONS, **ENGINE_SECTIONS}
 """All sections except those of launchers."""
 
 

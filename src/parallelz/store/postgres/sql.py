@@ -13,16 +13,7 @@ import re
 from collections.abc import Iterator
 from decimal import Decimal
 
-from parallelz.store.query import (
-    KEYS,
-    ORDERINGS,
-    Compare,
-    Condition,
-    Every,
-    Kind,
-    Not,
-    column,
-)
+from parallelz.store.query import KEYS, ORDERINGS, Compare, Condition, Every, Kind, Not, column
 from parallelz.store.tags import is_tag, name_of
 
 _TAGS = "convert_from(tags, 'UTF8')::jsonb"

@@ -19,12 +19,7 @@ import psycopg
 
 from parallelz.ids import Digest, digest_of
 from parallelz.store.choice import HistoryOptions
-from parallelz.store.interface import (
-    RecordError,
-    Run,
-    Store,
-    StoreError,
-)
+from parallelz.store.interface import RecordError, Run, Store, StoreError
 from parallelz.store.postgres.connection import Connection, NoAnswer, connect, told
 from parallelz.store.postgres.schema import allow_slices
 from parallelz.store.postgres.signing import IS_UNSIGNED, Signer

@@ -38,12 +38,7 @@ PENDING_FETCH_COUNT = 32  # few, because their payloads may already fill a page
 STORED_DATA = (*DATA_COLUMNS, "results", "arguments")
 
 _VALUES_LOCK = 0x70617262  # an arbitrary number that other programs are unlikely to use
-_TYPES = {
-    Kind.TEXT: "text",
-    Kind.NUMBER: "int8",
-    Kind.TIME: "float8",
-    Kind.OPAQUE: "bytea",
-}
+_TYPES = {Kind.TEXT: "text", Kind.NUMBER: "int8", Kind.TIME: "float8", Kind.OPAQUE: "bytea"}
 _COLUMNS = (*COLUMNS, *SIGNATURE_COLUMNS)
 _COLUMN_TYPES = [_TYPES[KEYS.get(name, Kind.OPAQUE)] for name in _COLUMNS]
 _NAMES = ", ".join(_COLUMNS)
