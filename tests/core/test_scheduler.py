@@ -648,3 +648,17 @@ def test_each_task_of_a_long_batch_is_remembered_also_if_one_ends_again() -> Non
         n: (k.engine_id, k.ok) for n, k in enumerate(news) if (k.engine_id, k.ok) != (3, True)
     }
     assert odd == {1500: (4, False)}
+
+
+def test_an_engine_that_has_started_all_its_tasks_is_not_asked_again() -> None:
+    play = Play(1)
+    play(submit(0))
+    play.finish(0, 0, duration_s=0.001)
+    play(submit_map(1, 3))
+    play(arrive(1))
+    recall_counts = []
+    for _ in range(4):
+        play.now_s += 1.0
+        recall_counts.append(sum(isinstance(a, RecallTasks) for a in play(Tick(), NOBODY)))
+        play(dropped([]), engine_session(0))
+    assert recall_counts == [0, 1, 0, 0]

@@ -7,6 +7,7 @@ from collections import OrderedDict
 from datetime import UTC, datetime, time
 from decimal import Decimal
 from fractions import Fraction
+from itertools import groupby
 from typing import Any
 
 import pytest
@@ -14,9 +15,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
-from parallelz.protocol.slices import ITEM_BYTES_MAX, payload_of
+from parallelz.protocol.slices import ITEM_BYTES_MAX, Pickles, payload_of
 from parallelz.serialize import payload
-from parallelz.serialize.by_value.class_cache import load_head
 from parallelz.serialize.item_loader import are_plain, load_calls, load_items
 from parallelz.serialize.item_pickler import ItemPickler
 from parallelz.serialize.references import Reference
@@ -57,6 +57,31 @@ def unshared(pickled: Any) -> Any:
     return pickled if isinstance(pickled, bytes) else memoryview(b"".join(pickled))
 
 
+def whole(pickler: ItemPickler, item: object) -> Any:
+    """Return an item with its head."""
+    pickled = pickler.dump(item)
+    return pickler.head + pickled if isinstance(pickled, bytes) else unshared(pickled)
+
+
+def series_of(pickler: ItemPickler, items: list[Any]) -> list[tuple[bytes, list[Any]]]:
+    """Return the items in runs that have the same head."""
+    pairs = [(unshared(pickler.dump(item)), pickler.head) for item in items]
+    runs = ([*run] for _, run in groupby(pairs, lambda pair: id(pair[1])))
+    return [(run[0][1], [item for item, _ in run]) for run in runs]
+
+
+def loaded_together(results: list[Any]) -> list[Any]:
+    return [
+        value
+        for head, items in series_of(ItemPickler(has_head=True), results)
+        for value in (
+            load_items(items, head)
+            if all(type(item) is bytes for item in items)
+            else [payload.load(*payload_of(item, head)) for item in items]
+        )
+    ]
+
+
 def shape_of(value: Any, depth: int = 0) -> Any:
     """Return all that is promised about a value that arrives."""
     if isinstance(value, np.ndarray):
@@ -77,24 +102,20 @@ def test_results_load_like_single_ones(different: list[Any], repeats: list[int])
     results = [*different, *(different[place % len(different)] for place in repeats)]
     expected = [shape_of(payload.load(*payload.dump(result))) for result in results]
     pickler = ItemPickler(has_head=True)
-    items = [unshared(pickler.dump(result)) for result in results]
-    alone = [payload.load(*payload_of(item, pickler.head)) for item in items]
-    assert [*map(shape_of, alone)] == expected
+    items = [whole(pickler, result) for result in results]
+    assert [shape_of(payload.load(*payload_of(item))) for item in items] == expected
     # The history keeps a frame as plain data.
-    stored = [pickler.head + item if type(item) is bytes else bytes(item) for item in items]
-    assert [shape_of(payload.load(data)) for data in stored] == expected
-    if all(type(item) is bytes for item in items):
-        _classes = load_head(pickler.head)
-        joined = load_items(items)
-        assert [*map(shape_of, joined)] == expected
-        mutable = [id(value) for value in joined if type(value) in (list, dict, set, Box)]
-        assert len(set(mutable)) == len(mutable)
+    assert [shape_of(payload.load(bytes(item))) for item in items] == expected
+    joined = loaded_together(results)
+    assert [*map(shape_of, joined)] == expected
+    mutable = [id(value) for value in joined if type(value) in (list, dict, set, Box)]
+    assert len(set(mutable)) == len(mutable)
 
 
 def test_an_item_with_objects_is_never_marked_as_plain() -> None:
     for padding in (0, INLINE_BYTES_MAX):
-        item = ItemPickler().dump((payload.PLAIN, (Fraction(1, 3), bytes(padding)), {}))
-        assert not are_plain([bytes(unshared(item))])
+        item = whole(ItemPickler(), (payload.PLAIN, (Fraction(1, 3), bytes(padding)), {}))
+        assert not are_plain([bytes(item)])
 
 
 class Unit:
@@ -115,9 +136,8 @@ class Unit:
     [datetime(2021, 10, 31, 2, 30, tzinfo=UTC, fold=1), time(2, 30, fold=1), Unit(name="m")],
 )
 def test_objects_keep_what_only_newer_protocols_store(value: object) -> None:
-    results, calls = ItemPickler(has_head=True), ItemPickler()
-    loaded = load_items([results.dump(value) for _ in range(4)])
-    items = [calls.dump((payload.PLAIN, (value,), {})) for _ in range(4)]
+    loaded, calls = loaded_together([value] * 4), ItemPickler()
+    items = [whole(calls, (payload.PLAIN, (value,), {})) for _ in range(4)]
     loaded += (args[0] for args in load_calls(items, 0))
     assert [*map(repr, loaded)] == [repr(value)] * 8
 
@@ -125,10 +145,7 @@ def test_objects_keep_what_only_newer_protocols_store(value: object) -> None:
 def test_cycles_survive_in_joined_items() -> None:
     box = Box(set())
     box.content.add(box)
-    pickler = ItemPickler(has_head=True)
-    items = [pickler.dump(box) for _ in range(5)]
-    _classes = load_head(pickler.head)
-    boxes = load_items(items)
+    boxes = loaded_together([box] * 5)
     assert [each.content for each in boxes] == [{each} for each in boxes]
 
 
@@ -139,7 +156,7 @@ def test_a_refused_item_does_not_affect_the_next(refused: object) -> None:
     pickler, before = ItemPickler(has_head=True), [Fraction(1, 2), "text"]
     items = [pickler.dump(item) for item in (before, [before, refused], before)]
     assert items.pop(1) is None
-    assert load_items(items) == [before, before]
+    assert load_items(items, pickler.head) == [before, before]
 
 
 def test_a_class_that_the_receiver_lacks_fails_only_its_own_items(
@@ -147,7 +164,7 @@ def test_a_class_that_the_receiver_lacks_fails_only_its_own_items(
 ) -> None:
     pickler = ItemPickler()
     values = [Fraction(1, 2), Decimal(2), 3, Decimal(4), Fraction(1, 5)]
-    items = [pickler.dump((0, (each,), {})) for each in values]
+    items = [whole(pickler, (0, (each,), {})) for each in values]
     monkeypatch.delattr("fractions.Fraction")
     assert [payload.load(each)[1][0] for each in items[1:4]] == values[1:4]
     for item in (items[0], items[4]):
@@ -160,10 +177,19 @@ def test_a_class_that_the_receiver_lacks_fails_only_its_own_items(
 def test_calls_load_like_single_ones(different: list[Any], repeats: list[int]) -> None:
     arguments = [*different, *(different[place % len(different)] for place in repeats)]
     pickler = ItemPickler()
-    items = [unshared(pickler.dump((payload.PLAIN, (each,), {}))) for each in arguments]
+    items = [whole(pickler, (payload.PLAIN, (each,), {})) for each in arguments]
     calls = [*load_calls(items, 1)]
     for call, item in zip(calls, items[1:], strict=True):
         assert shape_of(call) == shape_of(payload.load(*payload_of(item))[1])
+    behind_heads = []
+    for head, run in series_of(ItemPickler(), [(payload.PLAIN, (k,), {}) for k in arguments]):
+        if all(type(item) is bytes for item in run):
+            pickles = Pickles.of(map(len, run), b"".join(run), head)
+            assert [*pickles[1:]] == [head + item for item in run[1:]]
+            behind_heads += load_calls(pickles, 0)
+        else:
+            behind_heads += load_calls([head + k if type(k) is bytes else k for k in run], 0)
+    assert [*map(shape_of, behind_heads[1:])] == [*map(shape_of, calls)]
 
 
 @pytest.mark.parametrize("padding", [0, 10_000, 100_000])
@@ -171,8 +197,8 @@ def test_a_class_that_only_the_last_item_has_is_noticed(padding: int) -> None:
     def last_call(last: object) -> Any:
         pickler = ItemPickler()
         arguments = [Fraction(1), Fraction(2), Fraction(3), last]
-        items = [pickler.dump((0, (each, bytes(padding)), {})) for each in arguments]
-        return [*load_calls([*map(unshared, items)], 1)][-1]
+        items = [whole(pickler, (0, (each, bytes(padding)), {})) for each in arguments]
+        return [*load_calls(items, 1)][-1]
 
     assert last_call(Reference("x")) is None  # `Runner` resolves it
     assert not last_call([np.zeros(2), Fraction(1)])[0][0].flags.writeable
@@ -193,7 +219,7 @@ def test_stop_iteration_while_unpickling_shifts_no_item(padding: int, place: int
     pickler = ItemPickler()
     pickler.dump((0, (Stopping(),) if place else (), {}))
     calls = [(0, (Stopping() if at == place else at, bytes(padding)), {}) for at in range(6)]
-    items = [*map(pickler.dump, calls)]
+    items = [whole(pickler, call) for call in calls]
     loaded = [*load_calls(items, 0)]
     assert loaded[place] is None
     assert all(each in (None, call[1]) for each, call in zip(loaded, calls, strict=True))

@@ -12,11 +12,12 @@ from parallelz.serialize import payload
 from parallelz.serialize.item_loader import load_calls
 from parallelz.serialize.item_pickler import ItemPickler
 from parallelz.serialize.item_pickler import dump_flat as dump
+from parallelz.serialize.reducers import dataframes
 
 
 def items_of(values, pickler):
     return [
-        pickled if isinstance(pickled, bytes) else memoryview(b"".join(pickled))
+        pickler.head + pickled if isinstance(pickled, bytes) else memoryview(b"".join(pickled))
         for pickled in map(pickler.dump, values)
     ]
 
@@ -77,7 +78,7 @@ def test_only_arrays_with_the_same_layout_fill_a_template() -> None:
         (item,) = items_of(calls_with([other]), pickler)
         assert seen(payload.load(item)[1][0]) == seen(payload.load(*payload.dump(other)))
     seeded = (payload.SEEDED, (first,), {})
-    assert payload.load(ItemPickler().dump(seeded))[0] == payload.SEEDED
+    assert payload.load(*items_of([seeded], ItemPickler()))[0] == payload.SEEDED
     pickler = ItemPickler(watched={id(first)})
     pickler.dump(*calls_with([first]))
     assert pickler.has_watched
@@ -115,8 +116,8 @@ def test_tables_are_loaded_ahead_and_the_code_of_users_is_not(length, monkeypatc
         pickles = Pickles.of(map(len, items), memoryview(b"".join(items)))
         return load_calls(pickles, 2)  # those before it lack the prefix
 
-    loaded, restore = [], pd.Series.__setstate__
-    monkeypatch.setattr(pd.Series, "__setstate__", lambda *a: loaded.append(restore(*a)))
+    loaded, create = [], dataframes._axis
+    monkeypatch.setattr(dataframes, "_axis", lambda *a: loaded.append(a) or create(*a))
     calls = calls_for(tables)
     assert next(calls)[0].equals(tables[2])
     assert len(loaded) == 6
@@ -141,7 +142,7 @@ def test_a_name_that_cannot_be_imported_does_not_refuse_later_items(module, monk
     named, pickler = Named(module), ItemPickler()
     monkeypatch.setattr("__main__.NAMED", named, raising=False)
     calls = calls_with([named, Fraction(1, 2), named, 3])
-    items = [*map(pickler.dump, calls)]
+    items = [item and pickler.head + item for item in map(pickler.dump, calls)]
     assert items[::2] == [None, None]
     assert [*map(payload.load, items[1::2])] == calls[1::2]
 

@@ -280,8 +280,8 @@ class SimEngine(SimProcess):
                 kind, Series(task.start + 1, task.start, task.run, 0.0, HEAD)
             )
             logged = LoggedResults(log, log.series, task.session_id, log.numbers)
-            self._results.begin(logged, self.timeline.now_s)
-        elif not self._results:
+            self._results.begin(logged)
+        if not self._results:
             self._results.since_s = self.timeline.now_s
         log.numbers.append(task.number)
         log.finished.append(result)

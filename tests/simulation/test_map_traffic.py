@@ -10,6 +10,7 @@ from helpers_core import ME, NOBODY, arrive, engine_session
 
 from parallelz.core.events import EndBatch, PlaceBatch, RecallTasks, Tick
 from parallelz.core.scheduler import Scheduler
+from parallelz.engine.engine import RESCUE_PERIOD_S
 from parallelz.engine.tasks.flush_interval import is_worth_a_report, period_s
 from parallelz.ids import SessionId, task_id_of
 from parallelz.protocol.messages import (
@@ -66,7 +67,7 @@ class Engine:
             self.was_idle = not self.waiting
             self.report()
         else:  # the I/O thread, if the next task takes long
-            world.after(left_s + 0.005, self.rescue, self.done[-1])
+            world.after(left_s + RESCUE_PERIOD_S, self.rescue, self.done[-1])
         if self.waiting:
             self.start()
 
@@ -130,7 +131,7 @@ class World:
                 self.after(LATENCY_S, self.engines[action.engine_id].give_back, action.task_ids)
             elif isinstance(action, EndBatch):
                 self.ended_s |= dict.fromkeys(action.task_ids(), self.now_s)
-        self.paused_until_s = self.now_s + self.scheduler.roster.pause_s(self.now_s)
+        self.paused_until_s = self.now_s + self.scheduler.roster.pause_s()
 
     def run(self):
         while self._events and (

@@ -112,7 +112,7 @@ class Snapshot:
         return ends[0] if ends else None
 
     def is_paused(self, engine_id: EngineId, now_s: float) -> bool:
-        """Return whether an engine was kept from some function when it got tasks then."""
+        """Return whether an engine was kept from some tasks when it got tasks then."""
         return (engine_id, now_s) in self.paused
 
     # -- what comes in ---------------------------------------------------------------------
@@ -236,6 +236,14 @@ class WatchedScheduler(Scheduler):
     ) -> None:
         super().__init__(scheme, hwm, draw, first_run)
         self._watch = watch
+        place = self.roster.place
+
+        def watched_place(engine, batch):
+            if engine.is_held:  # only planned tasks may fill a gap in a reservation
+                watch.paused.add((engine.id, self.board.now_s))
+            place(engine, batch)
+
+        self.roster.place = watched_place
 
     def handle(
         self, event: Event, source: SessionId, now_s: float, *, places: bool = True

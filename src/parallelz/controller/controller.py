@@ -200,7 +200,7 @@ class Controller:
         """Let reports gather, unless some are waiting or on their way in pieces."""
         if self._arrived_count >= ARRIVALS_MAX // 2:  # all that a turn takes from TCP
             return
-        until_s = self._turn_s + self._scheduler.roster.pause_s(self._turn_s)
+        until_s = self._turn_s + self._scheduler.roster.pause_s()
         if (left_s := until_s - self._clock()) <= 0 or self._sessions.dirty:
             return
         if not (isinstance(self._router, HostRouter) and self._router.is_streaming()):
@@ -224,7 +224,7 @@ class Controller:
         has_breaks = self._router.poll(max(due_s - self._clock(), 0.0))
         self._membership.begin_turn(has_breaks=has_breaks)
         self._outbox.piece_count = self._arrived_count = 0
-        now_s = self._turn_s = self._clock()
+        now_s = self._turn_s = self._flushed_s = self._clock()
         for arrival in self._router.receive(ARRIVALS_MAX):
             # Read the clock after the arrival; otherwise its deadlines would pass too early.
             now_s = self._clock()

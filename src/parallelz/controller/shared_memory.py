@@ -14,7 +14,7 @@ import msgspec
 from parallelz.ids import SessionId
 from parallelz.protocol.buffers import Gone, SharedBuffer, SharedRef
 from parallelz.protocol.envelope import Buffer, Envelope, WireFrame, with_shared
-from parallelz.protocol.messages import Message
+from parallelz.protocol.messages import BatchFinished, Message
 from parallelz.transport.shared_memory import Leases, Sweeper
 
 SWEEP_PERIOD_S = 1.0
@@ -33,6 +33,8 @@ class SharedMemory:
         self._sweeper = None if directory is None else Sweeper(directory)
         self._leases = None if directory is None else Leases(directory)
         self._sweep_s = 0.0
+        # The next results of an engine are likely to be in the same segment.
+        self._open: dict[SessionId, SharedBuffer | None] = {}
 
     def buffers_of(
         self, envelope: Envelope[Message], frames: Sequence[WireFrame], source: SessionId
@@ -50,7 +52,10 @@ class SharedMemory:
             return frames
         if any(ref.pool != source for _, ref in envelope.shared):
             raise msgspec.ValidationError("it names shared memory that is not its own")
-        return with_shared(frames, envelope.shared, self._hold)
+        buffers = with_shared(frames, envelope.shared, self._hold)
+        if type(envelope.messages[-1] if envelope.messages else None) is BatchFinished:
+            self._open[source] = buffers[-1] if isinstance(buffers[-1], SharedBuffer) else None
+        return buffers
 
     def _hold(self, ref: SharedRef) -> Buffer:
         if self._leases is None:
@@ -61,6 +66,7 @@ class SharedMemory:
         """Remove the memory of dead processes when that is due."""
         if self._sweeper is not None and now_s >= self._sweep_s:
             self._sweep_s = now_s + SWEEP_PERIOD_S
+            self._open.clear()
             self._sweeper.sweep()
 
     def close(self) -> None:

@@ -18,6 +18,7 @@ import math
 PREFETCH_S = 0.005
 CREDIT_MAX_S = 0.4
 SILENCE_MAX_S = 0.2  # an engine with short tasks that is silent for longer counts as stuck
+LATE_FACTOR = 1.5  # or longer than so many times its load; one that is just late is not
 CONTESTED_CREDIT_S = 0.025  # while tasks arrive that should not wait for those placed
 CONTESTED_S = 1.0  # for how long after the last of them
 SHORT_S = SILENCE_MAX_S / 4  # longer tasks gain nothing from more credit
@@ -33,6 +34,7 @@ FOLLOWING_S = 0.1  # for how long a client is believed that has announced more o
 SURPLUS_S = 0.02  # an engine with more work than this shares it with an idle one
 SURPLUS_SHARE = 0.03  # of the time for which engines have been busy; less is not worth recalls
 PAUSE_MAX_S = 0.02
+PAUSE_SHARE = 1 / 8  # of an engine's work
 PAUSE_ENGINE_COUNT_MIN = 8  # fewer send hardly more than one report in a pause
 
 
@@ -54,13 +56,19 @@ def credit_s(
     return max(min(wanted_s, PLACED_COUNT_MAX * task_s), PREFETCH_S)
 
 
-def pause_s(credit_s: float, engine_count: int) -> float:
-    """Return for how long reports may gather while all engines have this credit.
+def pause_s(placed_s: float, engine_count: int) -> float:
+    """Return for how long reports may gather while the engines have so much work together.
 
     Handling ten at a time costs the controller half as much as waking up for each.
     """
-    is_worth_it = engine_count >= PAUSE_ENGINE_COUNT_MIN and credit_s > CONTESTED_CREDIT_S
-    return min(credit_s * LOW_WATER / 4, PAUSE_MAX_S) if is_worth_it else 0.0
+    if engine_count < PAUSE_ENGINE_COUNT_MIN or placed_s <= engine_count * CONTESTED_CREDIT_S:
+        return 0.0
+    return min(placed_s / engine_count * PAUSE_SHARE, PAUSE_MAX_S)
+
+
+def silence_s(load_s: float) -> float:
+    """Return after how long without a report an engine with this load counts as stuck."""
+    return min(load_s * LATE_FACTOR, SILENCE_MAX_S)
 
 
 def surplus_s(busy_s: float) -> float:

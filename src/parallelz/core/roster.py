@@ -71,6 +71,7 @@ class Engine:
         self.may_be_needed = False  # a task was for it; see `EngineLoad`
         self.since_s = 0.0  # when the first task in `placed` moved to that position
         self.task_s = 0.0  # how long each of its latest tasks took, or is expected to
+        self.emptied_number = 0  # `placed_number` when all its waiting tasks were recalled
         self.ended_count = 0
         self.adopted_count = 0  # tasks that it had started before the controller restarted
         self.seen_count = 0  # `ended_count` at the last call of `stuck`
@@ -192,7 +193,7 @@ class Roster:
         self.load_count = 0  # of the tasks on all engines
         self._stocked_by: tuple[SessionId, int] | None = None  # the client and priority
         self._contested_until_s = -math.inf
-        self._credit_s = 0.0  # that was granted last
+        self._stocked_task_s = 0.0  # of the tasks that were granted last, if they were a stock
         self._busy_since_s = 0.0  # when all engines were idle last
         self._following = (0, 0.0)  # tasks that a client has announced, and until when
         self._durations: LRU[Digest, float] = LRU(DURATIONS_COUNT_MAX)
@@ -382,7 +383,7 @@ class Roster:
 
         `is_piped`: other tasks need their results, and should not wait behind a stock of them.
         """
-        self._credit_s = 0.0
+        self._stocked_task_s = 0.0
         if not self.load_count:
             self._busy_since_s = now_s
         task_s = self._durations.get(batch.digest)
@@ -405,7 +406,7 @@ class Roster:
                 is_contested=is_contested,
             )
             if credit_s > credit.CONTESTED_CREDIT_S:
-                self._credit_s = credit_s
+                self._stocked_task_s = task_s
                 self._stocked_by = (batch.session_id, batch.priority)
         room_count = min(
             math.ceil((credit_s - engine.load_s) / task_s),
@@ -424,11 +425,11 @@ class Roster:
         engine.credit_s = credit_s * credit.LOW_WATER if is_stock else credit_s
         return count
 
-    def pause_s(self, now_s: float) -> float:
+    def pause_s(self) -> float:
         """Return for how long no engine will need new tasks, although it may report."""
-        if self.idle_count or not (self.open.queue.count or self._following_count(now_s)):
+        if self.idle_count:
             return 0.0
-        return credit.pause_s(self._credit_s, len(self.open.engines))
+        return credit.pause_s(self.load_count * self._stocked_task_s, len(self.engines))
 
     def overtaken_by(self, batch: Batch, now_s: float) -> list[Engine]:
         """Return engines that should give back their stock of tasks for a new batch.
@@ -555,7 +556,7 @@ class Roster:
         """
         found: list[Engine] = []
         for engine in self.prefetching.values():
-            is_due = now_s - engine.since_s >= min(engine.load_s, credit.SILENCE_MAX_S)
+            is_due = now_s - engine.since_s >= credit.silence_s(engine.load_s)
             if is_due and not engine.recall_count and engine.ended_count == engine.seen_count:
                 found.append(engine)
             engine.seen_count = engine.ended_count

@@ -546,9 +546,10 @@ class Scheduler:
         self._stuck_check_s = board.now_s
         for engine in self.roster.stuck(board.now_s):
             engine.is_late = True
-            if self.roster.idle_count:
+            if self.roster.idle_count and engine.emptied_number != engine.placed_number:
+                engine.emptied_number = engine.placed_number
                 board.recall_waiting(engine)
-            else:  # nobody could run the tasks sooner
+            else:  # nobody could run the tasks sooner, or all have started
                 self.roster.sort(engine)
         for engine, count in self.roster.surpluses(board.now_s):
             board.recall_last(engine, count)

@@ -100,10 +100,11 @@ from parallelz.transport.value_files import ValueFiles
 logger = logging.getLogger(__name__)
 
 TIMERS_PERIOD_S = 0.02  # the main thread does not check its timers after each task
-# How long the main thread may hold results before the I/O thread sends them.
-RESCUE_PERIOD_S = 0.005
+# How long the main thread may hold results that are due before the I/O thread sends them.
+RESCUE_PERIOD_S = 0.025
 # How long the I/O thread keeps polling for such results after the latest ones.
-WATCH_S = 0.05
+WATCH_S = 0.1
+EARLY_S = 0.05  # if the I/O thread is awake anyway, it looks after tasks so much earlier
 ORPHANED = "its supervisor is gone"
 ORPHAN_GRACE_S = 0.3  # to finish what clients sent before they knew
 TASK_GRACE_S = 0.25  # for the running task to end; then the process ends anyway
@@ -569,7 +570,7 @@ class Engine:
             for message, _ in self._control.receive():
                 self._handle_order(message)
             self._interrupts.tick()
-            if time.monotonic() >= self._monitor_s:
+            if time.monotonic() >= self._monitor_s - EARLY_S:
                 self._look_after_tasks()
             if self._results.settle(self._control):
                 self._main_waker.wake()  # it may be waiting for room

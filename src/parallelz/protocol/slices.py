@@ -3,7 +3,8 @@
 Each item is a payload of its own. So the controller can cut a slice anywhere without unpickling
 it, an item that cannot be unpickled fails alone, and no two tasks share an object.
 
-* Small calls are a list of pickles in the message, and so are the results of single tasks.
+* Small calls are a list of pickles in the message, unless many have the same head. So are the
+  results of single tasks.
 * `Pickles` lie one after another, with a table. Large ones, or many small results, are the only
   frame of the message, which their writer has put into shared memory.
 * `Numbers`, and those of a ``range`` (`RangeCalls`), are not pickled at all.
@@ -19,6 +20,7 @@ import struct
 from array import array
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, repeat
+from operator import add, getitem, sub
 from typing import Annotated, Any, Literal, overload
 
 import msgspec
@@ -161,20 +163,23 @@ class Pickles(msgspec.Struct, frozen=True, gc=False, tag=True, omit_defaults=Tru
         Bytes if all items are small. Otherwise the frame, and b"" while that travels.
     are_small
         Whether they are a frame only because they are many.
+    head
+        What each of many small calls begins with; it is not in `data`.
     """
 
     bounds: bytes
     data: Any
     are_small: bool = False
+    head: bytes = b""
 
     def __post_init__(self) -> None:
         """Refuse a table without a beginning, or with a part of a number."""
         _check_column(self.bounds or b" ")
 
     @classmethod
-    def of(cls, sizes: Iterable[int], data: Buffer) -> Pickles:
+    def of(cls, sizes: Iterable[int], data: Buffer, head: bytes = b"") -> Pickles:
         """Return the items that have these sizes."""
-        return cls(array("q", accumulate(sizes, initial=0)).tobytes(), data)
+        return cls(array("q", accumulate(sizes, initial=0)).tobytes(), data, head=head)
 
     @property
     def nbytes(self) -> int:
@@ -187,9 +192,10 @@ class Pickles(msgspec.Struct, frozen=True, gc=False, tag=True, omit_defaults=Tru
 
     def __iter__(self) -> Iterator[Any]:
         bounds = memoryview(self.bounds).cast("q").tolist()
-        ends = [*map(bounds[0].__rsub__, bounds)]
+        ends = [*map(sub, bounds, repeat(bounds[0]))] if bounds[0] else bounds
         if type(self.data) is bytes:
-            return map(self.data.__getitem__, map(slice, ends, ends[1:]))
+            each = map(getitem, repeat(self.data), map(slice, ends, ends[1:]))
+            return map(add, repeat(self.head), each) if self.head else each
         if size_of(self.data) != ends[-1]:  # a placeholder, which explains itself when loaded
             return repeat(self.data, len(self))
         try:
@@ -211,7 +217,7 @@ class Pickles(msgspec.Struct, frozen=True, gc=False, tag=True, omit_defaults=Tru
                 data = SharedBuffer(ref, data.holder)
             else:
                 data = (data if type(data) is bytes else view_of(data))[start:end]
-        part = Pickles(cells, data, self.are_small)
+        part = Pickles(cells, data, self.are_small, self.head)
         return part if isinstance(key, slice) else next(iter(part))
 
 
@@ -276,12 +282,12 @@ Items = list[bytes] | RangeCalls | Numbers | Pickles
 
 
 def inline_bytes(items: Items) -> int:
-    """Return how many bytes items take in their message."""
+    """Return how many bytes the items in a message take, each with its head."""
     match items:
         case list():
             return sum(map(len, items))
         case Pickles():
-            return len(items.data)
+            return len(items.data) + len(items) * len(items.head)
         case Numbers():
             return len(items.rows)
         case _:
@@ -328,7 +334,7 @@ def sizes_of(items: Items) -> list[int]:
     """Return the size of each item, without reading a frame."""
     if isinstance(items, Pickles):
         bounds = memoryview(items.bounds).cast("q")
-        return [*map(int.__sub__, bounds[1:], bounds)]
+        return [len(items.head) + size for size in map(sub, bounds[1:], bounds)]
     return [*map(len, items)]
 
 

@@ -31,7 +31,7 @@ _PREFIX_BYTES_MAX = 4096
 _LIBRARY_NAME = re.compile(
     rb"\x80\x03c((numpy|pandas|scipy|datetime)(\.\w+)*\n\w+"
     rb"|builtins\n(bytearray|complex|frozenset|range|set|slice)"
-    rb"|parallelz\.serialize\.reducers\.arrays\n\w+)\nq.0",
+    rb"|parallelz\.serialize\.reducers\.(arrays|dataframes)\n\w+)\nq.0",
     re.DOTALL,
 )
 
@@ -54,22 +54,26 @@ def are_plain(items: Sequence[bytes]) -> bool:
     return _all_begin_with(PLAIN_START, items)
 
 
-def load_items(items: Sequence[bytes]) -> list[Any]:
-    """Unpickle items that are no frames, as `payload.load` would do one by one."""
+def load_items(items: Sequence[bytes], head: bytes = b"") -> list[Any]:
+    """Unpickle items that are no frames, as `payload.load` would do for each with the head."""
     start, first = _alike(items)
-    values = [*map(payload.load, items[:first])]
+    values = [payload.load(head + each) for each in items[:first]]
     if first < len(items):
-        values += _load_alike(start, items[first:])
+        values += _load_alike(head, start, items[first:])
     if len(values) != len(items):  # `map` has swallowed the error
         raise pickle.UnpicklingError("an object has raised StopIteration")
     return values
 
 
-def _load_alike(start: bytes, items: Sequence[bytes]) -> list[Any]:
+def _load_alike(head: bytes, start: bytes, items: Sequence[bytes]) -> list[Any]:
     """Unpickle items that all begin with `start`."""
-    is_joined = _is_worth_joining(start, items)
-    loaded = pickle.loads(_as_list(start, items)) if is_joined else [*map(pickle.loads, items)]
-    is_final = NUMPY_MARK not in start or not has_bare_array(loaded)
+    whole = head + start
+    if _is_worth_joining(whole, items):
+        bodies = map(itemgetter(slice(len(start), -len(pickle.STOP))), items)
+        loaded = pickle.loads(b"".join([whole, pickle.MARK, *bodies, pickle.LIST, pickle.STOP]))
+    else:
+        loaded = [*map(pickle.loads, map(head.__add__, items))]
+    is_final = NUMPY_MARK not in whole or not has_bare_array(loaded)
     return loaded if is_final else [*map(with_fixed_arrays, loaded)]
 
 
@@ -101,6 +105,9 @@ def only_arguments(items: Items) -> Iterator[Any] | None:
 def _calls(group: Items) -> Iterable[Loaded]:
     if isinstance(group, Numbers):
         return group.values
+    head = b""
+    if isinstance(group, Pickles) and group.head:
+        head, group = group.head, Pickles(group.bounds, group.data)
     if (items := all_bytes(group)) is None:
         ahead: list[Loaded] = []
         if isinstance(group, Pickles) and group.nbytes <= AHEAD_BYTES_MAX:
@@ -109,15 +116,15 @@ def _calls(group: Items) -> Iterable[Loaded]:
         rest = group[len(ahead) :]
         return chain(ahead, _until_failure(map(_call_in, rest), len(rest)))
     start, first = _alike(items)
-    if not first and _names_only_libraries(start[: -len(PLAIN_START)]):
+    if not first and _names_only_libraries(head + start[: -len(PLAIN_START)]):
         with contextlib.suppress(Exception):
-            loaded = _load_alike(start, items)
+            loaded = _load_alike(head, start, items)
             kinds, args, kwargs = zip(*loaded, strict=True)
             is_usual = len(args) == len(items) and not (any(kinds) or any(kwargs))
             return args if is_usual else _until_failure(iter(loaded), len(items))
-    elif not any(map(may_mention_reference, (start, *items[:first]))):
-        others = _until_failure(map(payload.load, items[:first]), first)
-        alike = _each_alike(start, items[first:])
+    elif not any(map(may_mention_reference, (head, start, *items[:first]))):
+        others = _until_failure(map(payload.load, map(head.__add__, items[:first])), first)
+        alike = _each_alike(head, start, items[first:])
         return chain(others, _until_failure(alike, len(items) - first))
     return repeat(None, len(items))
 
@@ -141,16 +148,17 @@ def _names_only_libraries(prefix: bytes) -> bool:
     return not prefix or len(_LIBRARY_NAME.sub(b"", prefix)) == len(prefix_of(()))
 
 
-def _each_alike(start: bytes, items: Sequence[bytes]) -> Iterator[Any]:
+def _each_alike(head: bytes, start: bytes, items: Sequence[bytes]) -> Iterator[Any]:
     """Return an iterator that unpickles each item when it is asked for."""
-    loaded: Iterator[Any] = map(pickle.loads, items)
-    holders = 0
-    if items and _is_worth_joining(start, items):
+    loaded: Iterator[Any] = map(pickle.loads, map(head.__add__, items))
+    whole, holders = head + start, 0
+    if items and _is_worth_joining(whole, items):
         # The prefix stays in the memo of the unpickler, for the items after the first.
-        stream = b"".join([start, *map(itemgetter(slice(len(start), None)), items)])
+        bodies = items if head else map(itemgetter(slice(len(start), None)), items)
+        stream = b"".join([whole, *bodies])
         unpickler = pickle.Unpickler(io.BufferedReader(io.BytesIO(stream), _READ_BYTES))
         loaded, holders = starmap(unpickler.load, repeat((), len(items))), 1
-    return map(with_fixed_arrays, loaded, repeat(holders)) if NUMPY_MARK in start else loaded
+    return map(with_fixed_arrays, loaded, repeat(holders)) if NUMPY_MARK in whole else loaded
 
 
 def _until_failure(calls: Iterator[Any], count: int) -> Iterator[Loaded]:
@@ -167,7 +175,7 @@ def _until_failure(calls: Iterator[Any], count: int) -> Iterator[Loaded]:
 def _alike(items: Sequence[bytes]) -> tuple[bytes, int]:
     """Return what the last items begin with, and the place of the first of these.
 
-    That start names all their classes, so nobody has to search the rest.
+    With their head, that start names all their classes, so nobody has to search the rest.
     """
     start = prefix_in(items[-1]) + PLAIN_START
     # The first ones were pickled before the prefix was complete.
@@ -177,12 +185,6 @@ def _alike(items: Sequence[bytes]) -> tuple[bytes, int]:
 
 def _is_worth_joining(start: bytes, items: Sequence[bytes]) -> bool:
     return len(items[-1]) <= SMALL_BYTES_MAX + _PREFIX_COST * len(start)
-
-
-def _as_list(start: bytes, items: Sequence[bytes]) -> bytes:
-    """Return the pickle of a list of items that all begin with `start`."""
-    bodies = map(itemgetter(slice(len(start), -len(pickle.STOP))), items)
-    return b"".join([start, pickle.MARK, *bodies, pickle.LIST, pickle.STOP])
 
 
 def _all_begin_with(start: bytes, items: Sequence[bytes]) -> bool:

@@ -4,9 +4,10 @@
 up its classes. The items of a map are alike, so both happen once here:
 
 * The classes and functions of earlier items become a *prefix*, which puts them into pickle's
-  memo. Later items begin with a copy of it, and refer to the memo.
-* Small items use protocol 3, which numbers the entries of the memo explicitly. So `item_loader`
-  can load many of them behind one prefix, and they still share nothing but code.
+  memo. Later items refer to the memo, so they must be loaded behind it.
+* Small items use protocol 3, which numbers the entries of the memo explicitly. So their prefix
+  travels once, in their `head`; `item_loader` loads many of them behind it, and they still
+  share nothing but code. Other items begin with a copy of it.
 * Arrays with the same layout differ only in their data, which fills a `_Template`.
 
 Whatever is large or contains code that cannot be imported is left to `payload.dump`.
@@ -38,6 +39,7 @@ from parallelz.serialize.reducers.arrays import (
     reduce_inner_array,
     reducers_of_scalars,
 )
+from parallelz.serialize.reducers.dataframes import reducers_of_dataframes
 from parallelz.serialize.reducers.files import reducers_of_mapped_files
 from parallelz.serialize.reducers.table import reducers, serializers
 from parallelz.serialize.writable_arrays import WRITABLE
@@ -89,17 +91,16 @@ class _Template(NamedTuple):
     layout: tuple[object, ...]  # see `ItemPickler._layout_of`
     before: bytes
     after: bytes
-    is_block: bool
+    head: bytes | None  # see `ItemPickler.head`; None: the item is a block
 
     @classmethod
-    def of(cls, layout: tuple[object, ...], array: Array, made: Pickled) -> _Template | None:
+    def of(
+        cls, layout: tuple[object, ...], array: Array, made: Pickled, head: bytes
+    ) -> _Template | None:
         """Return the template of an item, if it is certain where the data is."""
         if isinstance(made, list):
             is_simple = len(made) == 4 and len(made[2]) == array.nbytes
-            before = b"".join(made[:2]) if is_simple else None
-            return (
-                None if before is None else cls(layout, before, bytes(made[3]), is_block=True)
-            )
+            return cls(layout, b"".join(made[:2]), bytes(made[3]), None) if is_simple else None
         data = array.tobytes()
         length = len(data).to_bytes(1 if len(data) < 256 else 4, "little")
         opcode = pickle.SHORT_BINBYTES if len(data) < 256 else pickle.BINBYTES
@@ -107,7 +108,7 @@ class _Template(NamedTuple):
         if start < 0 or start != made.rfind(opcode + length + data):
             return None
         start += len(opcode + length)
-        return cls(layout, made[:start], made[start + len(data) :], is_block=False)
+        return cls(layout, made[:start], made[start + len(data) :], head)
 
 
 class ItemPickler:
@@ -126,7 +127,8 @@ class ItemPickler:
     classes
         The classes of the program that the items refer to.
     head
-        What to put in front of each item that is no frame, so that it brings these classes.
+        What belongs in front of the last item if that is bytes: its prefix, and the classes of
+        a result. It stays the same object as long as items can be loaded behind one copy.
     has_watched
         Whether any item has contained a watched object.
     """
@@ -148,25 +150,28 @@ class ItemPickler:
         self._discard_written()
         self._rules = _Rules()
         self.classes = self._rules.classes
-        self.head = self._prefix = b""
+        self._prefix = b""
         self._code_count = 0  # in `_rules`, when the prefix was made
-        self._head_count = 0  # of `classes`, when the head was made
+        self._settled_count = -1  # the same, while small items are complete as they are written
+        self._head_of = (0, b"")  # the number of classes in the head, and its prefix
         self._memo: dict[int, tuple[int, object]] = {}
         sink = SimpleNamespace(write=self._parts.append)
         self._pickler = self._rules.pickler(sink, PLAIN_PROTOCOL)
         self._is_for_small = True
         self._template = None if serializers else self._templates.get(self._has_head)
+        self.head = (self._template and self._template.head) or b""
         self._layout: object = None  # of the last array that filled no template
 
-    def dump(self, item: object) -> Pickled | None:  # noqa: C901 - calls would slow each item
+    def dump(self, item: object) -> Pickled | None:
         """Return an item of a slice, or None if it cannot be one. Arrays are not copied."""
-        if (template := self._template) is not None:
+        if self._template is not None:
+            layout, before, after, head = self._template
             array: Array = item if self._has_head else _only_argument(item)
-            if self._layout_of(item, array) == template.layout:
-                if template.is_block:
-                    return [template.before, memoryview(array).cast("B"), template.after]
-                return b"".join((template.before, array, template.after))
-            self._template = None
+            if self._layout_of(item, array) == layout:
+                if head is None:
+                    return [before, memoryview(array).cast("B"), after]
+                return b"".join((before, array, after))
+            self._template, self.head = None, self.head if self._rules.has_objects else b""
         rules, parts, pickler = self._rules, self._parts, self._pickler
         rules.item, rules.is_bare = item, None
         try:
@@ -178,19 +183,43 @@ class ItemPickler:
                 pickler.memo = self._memo
             pickler.dump(item)
             stream = parts.pop() if len(parts) == 1 else self._take_written()
+            if self._watched and not self._watched.isdisjoint(pickler.memo.copy()):
+                self.has_watched = True
+            if len(stream) > SMALL_BYTES_MAX:
+                pickler.memo = {}  # clearing takes as long as for the largest memo so far
+            elif not rules.has_objects or (
+                len(rules.code) == self._settled_count and not rules.is_bare
+            ):
+                return stream
+            return self._completed(item, stream)
         except Exception as error:  # noqa: BLE001 - the user's own __reduce__ may raise anything
             pass_on_signal_error(error)
             self._discard_written()
             return self._dump_as_large(item) if self._is_for_small else None
-        if self._watched and not self._watched.isdisjoint(pickler.memo.copy()):
-            self.has_watched = True
-        if len(stream) > SMALL_BYTES_MAX:
-            pickler.memo = {}  # clearing takes as long as for the largest memo so far
-        elif not rules.has_objects:
-            return stream
-        start = b"" if len(rules.code) == len(self._memo) else OTHER_START
-        made = self._with_objects(b"".join((self._prefix, start, stream)))
-        if rules.is_bare and made is not None and not (start or self.head):
+
+    def _completed(self, item: object, stream: bytes) -> Pickled | None:
+        """Return the item for a pickle that has just been written, and update `head`."""
+        rules, is_small = self._rules, self._is_for_small
+        is_known = 0 < len(rules.code) == len(self._memo)
+        if rules.has_objects and not is_known:
+            stream = OTHER_START + stream
+        if not is_small:
+            stream = self._prefix + stream
+        elif len(rules.code) != self._code_count:
+            self._make_prefix()  # a longer one does the item no harm, and may suit the next
+        self._settled_count = len(rules.code) if is_known and is_small else -1
+        count, prefix = self._has_head * len(self.classes), self._prefix if is_small else b""
+        if (count, prefix) != self._head_of:
+            self._head_of = count, prefix
+            self.head = (head_of(self.classes) if count else b"") + prefix
+        made: Pickled | None = stream
+        if self._buffers:
+            made = payload.block_of(self.head + stream, self._buffers, ITEM_BYTES_MAX)
+            self._buffers.clear()
+        elif len(stream) >= INLINE_BYTES_MAX:
+            is_item = len(self.head) + len(stream) <= ITEM_BYTES_MAX
+            made = [self.head, stream] if is_item else None
+        if rules.is_bare and is_known and made is not None and not count:
             self._learn(item, made)
         return made
 
@@ -221,7 +250,7 @@ class ItemPickler:
         if layout is None or layout != before or not array.flags.c_contiguous:
             return
         if is_numeric(array.dtype) and array.size:
-            self._template = _Template.of(layout, array, made)
+            self._template = _Template.of(layout, array, made, self.head)
             # Other picklers must not inherit the classes that its prefix may name.
             if self._template is not None and len(self._rules.code) == 1:
                 self._templates[self._has_head] = self._template
@@ -251,26 +280,12 @@ class ItemPickler:
 
     def _dump_as_large(self, item: object) -> Pickled | None:
         """Use protocol 5 from now on, because only that has buffers."""
-        self._is_for_small = False
+        self._is_for_small, self._settled_count = False, -1
         if self._file is None:  # it refuses to grow, so that no item is copied in vain
             self._file = mmap.mmap(-1, ITEM_BYTES_MAX, mmap.MAP_PRIVATE)
         self._pickler = self._rules.pickler(self._file, 5, self._buffers.append)
         self._rules.has_objects = True
         return self.dump(item)
-
-    def _with_objects(self, stream: bytes) -> Pickled | None:
-        if self._has_head and self._head_count != len(self.classes):
-            self._head_count, self.head = len(self.classes), head_of(self.classes)
-        if not self._buffers:
-            if self._rules.has_objects and stream.startswith(PLAIN_START):
-                stream = OTHER_START + stream
-            if len(stream) < INLINE_BYTES_MAX:
-                return stream
-            is_item = len(self.head) + len(stream) <= ITEM_BYTES_MAX
-            return [self.head, stream] if is_item else None
-        block = payload.block_of(self.head + stream, self._buffers, ITEM_BYTES_MAX)
-        self._buffers.clear()
-        return block
 
     def _make_prefix(self) -> None:
         code = [each for each, _ in self._rules.code.values()][:_CODE_COUNT_MAX]
@@ -362,7 +377,8 @@ def _reducer_for(kind: type) -> object:
         return _CODE
     if kind in reducers_of_mapped_files():  # whether they are copied depends on the caller
         return _refuse
-    return reducers(is_bare=False).get(kind) or reducers_of_scalars().get(kind)
+    quick = reducers_of_scalars() | reducers_of_dataframes()
+    return reducers(is_bare=False).get(kind) or quick.get(kind)
 
 
 def _refuse(obj: object) -> NoReturn:

@@ -166,9 +166,11 @@ def _text(value: object, depth: int) -> str:
 
 def _thing_text(thing: Thing, depth: int) -> str:
     match thing.name, thing.given:
-        case "_make_array", (_, dtype, tuple(shape), *_):
+        case (("_make_array" | "_make_writable_numpy_array"), (_, dtype, tuple(shape), *_)):
             kind = dtype.given[0] if isinstance(dtype, Thing) and dtype.given else dtype
             return f"<array of {str(kind).lstrip('<|')}, shape {shape}>"
+        case (("_make_dataframe" | "_make_series"), _):
+            return "<Series>" if thing.name == "_make_series" else "<DataFrame>"
         case (("_make_function" | "_make_skeleton_class" | "_builtin_type"), _):
             return "<function or class>"
         case (("_reconstruct" | "__newobj__" | "_reconstructor"), (type() as kind, *_)):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import mmap
 import os
 import re
 import signal
@@ -178,6 +179,15 @@ def sizes_of(pid: int, name: str = "status") -> dict[bytes, int]:
     except OSError:
         return {}
     return {key: int(size) * 1024 for key, size in re.findall(rb"(\w+):\s+(\d+) kB", text)}
+
+
+def private_bytes() -> int:
+    """Return the memory of this process that is no file; much quicker than `sizes_of`."""
+    try:
+        _, resident, shared, *_ = _read("self/statm").split()
+    except OSError:
+        return 0
+    return (int(resident) - int(shared)) * mmap.PAGESIZE
 
 
 def _read(name: str) -> bytes:

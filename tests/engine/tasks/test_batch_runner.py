@@ -21,7 +21,7 @@ from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
 from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.protocol.messages import TaskFinished
-from parallelz.protocol.slices import RangeCalls
+from parallelz.protocol.slices import Pickles, RangeCalls
 from parallelz.serialize import payload
 from parallelz.serialize.functions.cache import DefinitionCache
 from parallelz.serialize.functions.definitions import FunctionTable
@@ -371,7 +371,8 @@ def test_arguments_are_unpickled_while_their_own_task_runs(
 
     monkeypatch.setattr(Watched, "note", note, raising=False)
     batch, pickler = stage.begin(lambda x: x.number, 150), ItemPickler()
-    batch.items = [pickler.dump((payload.PLAIN, (Watched(x),), {})) for x in range(150)]
+    items = [pickler.dump((payload.PLAIN, (Watched(x),), {})) for x in range(150)]
+    batch.items = Pickles.of(map(len, items), b"".join(items), pickler.head)
     assert stage.last_of(batch)[0].task_id == "me-40"
     while batch.left_count:
         assert stage.batch_runner.run(batch, 60.0) is None

@@ -3,6 +3,7 @@
 import operator
 import threading
 import time
+import tracemalloc
 
 import numpy as np
 import pytest
@@ -150,3 +151,14 @@ def test_a_lazy_map_that_is_passed_on_shows_its_output(rc, lv, monkeypatch, caps
     rc.connection.callbacks.call(shown.set)
     assert shown.wait(60)
     assert sorted(capsys.readouterr().out.split()[1::2]) == [*"abcdefghi"]
+
+
+def test_a_blocking_map_does_not_hold_its_results_twice(lv):
+    tracemalloc.start()
+    try:
+        values = lv.map_sync(bytes, [20_000] * 2000)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert values == [bytes(20_000)] * 2000
+    assert peak_bytes < 1.8 * 20_000 * 2000

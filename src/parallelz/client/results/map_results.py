@@ -192,6 +192,11 @@ class AsyncMapResult(AsyncResult):
             return_when=return_when,
         )
 
+    def _get_once(self) -> ResultValue:
+        """As `get_or_cancel`, for a caller that drops this object afterwards."""
+        self._sliced.is_only_reader = True
+        return self.get_or_cancel()
+
     def _stop_at_first_failure(self) -> None:
         """Cancel the other tasks as soon as one of them fails."""
         connection = self._connection

@@ -25,7 +25,6 @@ from parallelz.protocol.messages import EngineInfo, ErrorInfo, TaskOptions
 from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.safe_strings import text_of
 from parallelz.protocol.slices import Numbers, payload_of
-from parallelz.serialize.by_value.class_cache import load_head
 from parallelz.serialize.exceptions import FailedItem, rebuild
 from parallelz.serialize.execute_reply import ExecuteReply
 from parallelz.serialize.item_loader import all_bytes, are_plain, load_items
@@ -190,15 +189,15 @@ def values_of(answer: SliceAnswer) -> list[object]:
     items = answer.items
     if isinstance(items, Numbers):
         return items.values
-    inline = all_bytes(items)
+    inline, head = all_bytes(items), answer.head
     try:
         with collection_paused():
-            if inline and are_plain(inline):
+            if not inline:
+                values = [load(*payload_of(item, head)) for item in items]
+            elif not head and are_plain(inline):
                 return load_items(inline)
-            _classes = load_head(answer.head)  # they are known while this refers to them
-            values = (
-                load_items(inline) if inline else [load(*payload_of(item)) for item in items]
-            )
+            else:
+                values = load_items(inline, head)
     except BaseException as error:  # noqa: BLE001 - code of the user's classes may exit
         _pass_on_interrupt(error)
         return []

@@ -17,12 +17,18 @@ class SliceValues:
     ----------
     submission
         None: the tasks belong to several, and none counts as being in a slice.
+
+    Attributes
+    ----------
+    is_only_reader
+        Whether large results need not stay pickled, too, which would double their memory.
     """
 
     def __init__(self, submission: Submission | None) -> None:
         self._submission = submission
         self._answers = None if submission is None else submission.several
         self._values: dict[int, list[object]] = {}  # by `SliceAnswer.first`
+        self.is_only_reader = False
 
     @property
     def has_loaded(self) -> bool:
@@ -37,6 +43,9 @@ class SliceValues:
         values = self._values.get(answer.first)
         if values is None:
             values = self._values.setdefault(answer.first, values_of(answer))
+            if values and self.is_only_reader and type(answer.items) is list:
+                assert self._submission is not None
+                self._submission.free(range(answer.first, answer.end), is_read=True)
         return (answer.first, values) if values else None
 
     def starting_at(self, index: int) -> list[object] | None:

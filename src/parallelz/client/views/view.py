@@ -577,7 +577,7 @@ class View(ABC):
                 sequences = as_arguments(sequences)
             result = view.map_async(f, *sequences, **how, fail_fast=fail_fast, keep=keep)
             del sequences  # so that each result among them is freed after its task
-            return result.get_or_cancel() if is_blocking else result
+            return result._get_once() if is_blocking else result
         if not is_blocking:
             raise ValueError(
                 "max_outstanding is for maps that block; imap gives results as they come"
@@ -621,7 +621,7 @@ class View(ABC):
             save_as=save_as,
         )
         del sequences  # as in `map`
-        return result if isinstance(result, list) else result.get_or_cancel()
+        return result if isinstance(result, list) else result._get_once()
 
     def imap(
         self,

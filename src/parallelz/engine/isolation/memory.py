@@ -7,11 +7,10 @@ left behind can keep gigabytes on an idle engine.
 from __future__ import annotations
 
 import math
-import os
 import time
 
 from parallelz.system.calls import find_malloc_trim
-from parallelz.system.processes import sizes_of
+from parallelz.system.processes import private_bytes
 
 PERIOD_S = 0.1
 STEADY_PERIOD_S = 1.0  # unless the process grows: the next tasks would need new pages again
@@ -35,7 +34,7 @@ class FreedMemory:
         """Return freed memory if that is due; return when to call this again."""
         if not self._has_run:
             return math.inf
-        if self._next_s <= now_s < self._steady_s and _private_bytes() < self._limit_bytes:
+        if self._next_s <= now_s < self._steady_s and private_bytes() < self._limit_bytes:
             self._next_s = now_s + PERIOD_S
         if now_s < self._next_s:
             return self._next_s
@@ -46,9 +45,5 @@ class FreedMemory:
         ended_s = time.monotonic()
         self._next_s = ended_s + max(PERIOD_S, IDLE_SHARE * (ended_s - began_s))
         self._steady_s = ended_s + STEADY_PERIOD_S
-        self._limit_bytes = _private_bytes() + GROWTH_BYTES
+        self._limit_bytes = private_bytes() + GROWTH_BYTES
         return math.inf
-
-
-def _private_bytes() -> int:
-    return sizes_of(os.getpid()).get(b"RssAnon", 0)

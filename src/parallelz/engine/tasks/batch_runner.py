@@ -167,6 +167,7 @@ class BatchRunner:
         is_due = (
             first is None
             or not self.accepts(first)
+            or self._results.shared_bytes >= flush_interval.SHARED_BYTES_MAX
             or self.period_s(queue) < PERIOD_S
             or (
                 first.left_count == len(first.numbers)
@@ -199,8 +200,9 @@ class BatchRunner:
         function, calls = self._quick_calls(batch, first, period_s) if is_quick else _NOT_LOADED
         run: Callable[..., tuple[int, Outcome | None]] = self._run_each
         is_simple = function is not None and self._kind and not self._runner.after_task
-        if is_simple and (numbers := only_arguments(batch.items[first : first + len(left)])):
-            run, calls = self._run_numbers, numbers
+        origin = slot_of(before_count + 1) - first  # the slot of the batch's first place
+        if is_simple and origin >= 0 and (numbers := only_arguments(batch.items[first:])):
+            run, calls = partial(self._run_numbers, origin), numbers
         self._runner.is_disturbed = False
         self._first_start = before_count + 1
         output.begin(task)
@@ -299,6 +301,7 @@ class BatchRunner:
 
     def _run_numbers(
         self,
+        origin: int,
         batch: QueuedBatch,
         task: QueuedTask,
         period_s: float,
@@ -312,13 +315,13 @@ class BatchRunner:
         """
         runner, log, kind, clock = self._runner, self._started, self._kind, time.time
         after_task, to_interrupt = runner.after_task, runner.to_interrupt
-        counters, cells, times_s = log.counters, log.cells[CODES[kind]], log.completed_s
-        number, began_s = log.count, clock()
+        counters, number, began_s = log.counters, log.count, clock()
+        cells, times_s = log.cells[CODES[kind]][origin:], log.completed_s[origin:]
         series = Series(number + 1, number, batch.run, began_s, code=CODES[kind])
         self._results.begin(LoggedResults(log, series, batch.session_id, self._expected))
         log.begin(series, len(self._expected), 0)
-        started_s, end_s, slot = began_s, began_s + period_s, slot_of(number + 1)
-        for task.number, _, argument in zip(
+        started_s, end_s = began_s, began_s + period_s
+        for task.number, place, argument in zip(
             self._expected, batch.places, arguments, strict=False
         ):
             counters[0] = number = number + 1
@@ -336,7 +339,7 @@ class BatchRunner:
                     ):
                         return number, runner.succeed(task, value, started_s)
                     try:
-                        cells[slot] = value
+                        cells[place] = value
                     except ValueError:  # it is too large
                         return number, runner.succeed(task, value, started_s)
                     runner.running = None
@@ -344,11 +347,10 @@ class BatchRunner:
                     return number, runner.fail(task, error, started_s)
             except BaseException as error:  # noqa: BLE001
                 return number, runner.give_up(task, error, started_s)
-            times_s[slot] = started_s = clock()
+            times_s[place] = started_s = clock()
             series.last = number
             if not began_s <= started_s < end_s:
                 break
-            slot += 1
         return number, None
 
     def _begin(
@@ -359,7 +361,8 @@ class BatchRunner:
         dump: Callable[[Any], Pickled | None] = self._pickler.dump
         kind: Any = type(value) if number == self._first_start and _is_number(value) else None
         self._kind = kind
-        series = Series(number, number - 1, batch.run, started_s, head, kind and CODES[kind])
+        series = Series(number, number - 1, batch.run, started_s, b"" if kind else head)
+        series.code = kind and CODES[kind]
         # Each result that does not fit the rows ends a turn.
         if id(batch.function) != self._irregular_id and (codes := codes_of(value)):
             packer = _row_packer(codes)
@@ -437,7 +440,8 @@ class BatchRunner:
         self, task: QueuedTask, value: object, pickled: Pickled | None, started_s: float
     ) -> Outcome:
         """Return the outcome of a task that has output, or whose result stays here."""
+        head = self._pickler.head
         if pickled is None or codes_of(value):  # it may be a cell or a row
-            pickled = pickle.dumps(value)
+            pickled, head = pickle.dumps(value), b""
         item = pickled if isinstance(pickled, bytes) else memoryview(b"".join(pickled))
-        return self._runner.conclude(task, *payload_of(item, self._pickler.head), started_s)
+        return self._runner.conclude(task, *payload_of(item, head), started_s)

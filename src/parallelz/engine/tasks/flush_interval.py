@@ -10,6 +10,7 @@ from __future__ import annotations
 
 PERIOD_S = 0.002
 LONG_PERIOD_S = 0.12  # so that users see results within about 0.1 s
+SHARED_BYTES_MAX = 4 * 1024 * 1024  # the sooner they leave, the sooner their memory is reused
 SHARE_MIN = 1 / 3  # of its work; the controller would send nothing new for less
 UNACKNOWLEDGED_COUNT = 3  # of reports that are usually on their way
 BEHIND_FACTOR_MAX = 5

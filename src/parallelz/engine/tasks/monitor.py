@@ -65,7 +65,7 @@ class TaskMonitor:
         self._stopped: object = None
         self._ending: list[Process] = []  # they have got SIGTERM
         self._kill_s = math.inf
-        self._may_glance = False  # no turn or program has begun since the last look
+        self._may_glance = False  # nothing is known to have happened since the last look
         self._probes: list[tuple[Callable[[], bytes], bytes]] = []
 
     def install(self, owner: str) -> None:
@@ -90,7 +90,7 @@ class TaskMonitor:
         if function is None or function is not self._function:
             self._function, self._short_count = function, 0
             self.attend()
-        self._may_glance = False
+        self._may_glance = self._may_glance and working_directory() == self._directory
         if self._has_old_peak:
             self._has_old_peak = False
             with contextlib.suppress(OSError), open("/proc/self/clear_refs", "wb", 0) as file:

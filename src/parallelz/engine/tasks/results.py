@@ -23,6 +23,7 @@ from parallelz import settings
 from parallelz.engine.crash_log.log import CrashLog, Series
 from parallelz.engine.tasks.workqueue import QueuedTask, WorkQueue
 from parallelz.ids import SessionId, number_of, session_of
+from parallelz.protocol.buffers import size_of
 from parallelz.protocol.envelope import Buffer, Item
 from parallelz.protocol.messages import (
     BatchFinished,
@@ -166,28 +167,33 @@ class Results:
     ) -> None:
         """Add a result to those in hand."""
         with self._lock:
-            self._close_latest(now_s)
+            self._close_latest()
+            if not self._in_hand:
+                self.since_s = time.monotonic() if now_s is None else now_s
             self._in_hand.append(_Report(task.start, 1, result, buffers))
         if buffers:
             self.hold_buffers = True
 
-    def begin(self, latest: LoggedResults | None, now_s: float | None = None) -> None:
+    def begin(self, latest: LoggedResults | None) -> None:
         """Add results to those in hand that are still to come; None: no more will."""
         with self._lock:
-            self._close_latest(now_s)
+            self._close_latest()
             self._latest = latest
 
-    def _close_latest(self, now_s: float | None) -> None:
+    def _close_latest(self) -> None:
         if self._latest:
             self._in_hand.append(self._latest.take())
         self._latest = None
-        if not self._in_hand:
-            self.since_s = time.monotonic() if now_s is None else now_s
 
     @property
     def held_s(self) -> float:
         """How long results have been waiting to be sent, beyond `extra_s`."""
         return time.monotonic() - self.since_s - self.extra_s
+
+    @property
+    def shared_bytes(self) -> int:
+        """The size of the buffers of the results in hand."""
+        return sum(size_of(each) for report in self._in_hand for each in report.buffers)
 
     @property
     def unacknowledged_count(self) -> int:

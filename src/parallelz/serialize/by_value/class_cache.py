@@ -158,11 +158,6 @@ def head_of(classes: Classes) -> bytes:
     return b"\x80\x05" + file.getvalue()[2:-1]
 
 
-def load_head(head: bytes) -> object:
-    """Load the classes of a prefix, and keep them while the returned object is alive."""
-    return pickle.loads(head + pickle.STOP) if head else None
-
-
 def arrived_class(
     class_id: str, digest: Digest, data: bytes | None, load: Callable[[bytes], type]
 ) -> type:

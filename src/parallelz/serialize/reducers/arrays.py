@@ -129,13 +129,9 @@ def _reduce_copy(array: Array, *, is_bare: bool) -> tuple[object, ...]:
 def _reduce_small(array: Array, *, is_bare: bool) -> tuple[object, ...]:
     """Return how to create an equal array from a copy of its bytes, which is cheaper."""
     order = "F" if array.flags.fnc else "C"
-    data = array.tobytes(order)
-    if is_bare:
-        # Pickling a dtype would double the time. Also, without it the pickle does not mention
-        # numpy, so `payload.load` need not search it for writable arrays.
-        kind = _names_of_types().get(id(array.dtype), array.dtype)
-        return (_make_array, (data, kind, array.shape, order))
-    return (_make_array, (bytearray(data), array.dtype, array.shape, order))
+    kind = _names_of_types().get(id(array.dtype), array.dtype)  # a dtype would double the time
+    make = _make_array if is_bare else _make_writable_numpy_array
+    return (make, (array.tobytes(order), kind, array.shape, order))
 
 
 @functools.cache
@@ -169,6 +165,13 @@ def _make_array(
     buffer: Frame, dtype: Array, shape: tuple[int, ...], order: Literal["C", "F"]
 ) -> Array:
     return _imported_array_type()(shape, dtype, buffer, 0, None, order)
+
+
+def _make_writable_numpy_array(
+    data: bytes, dtype: Array, shape: tuple[int, ...], order: Literal["C", "F"]
+) -> Array:
+    """Its name has `payload.NUMPY_MARK`, so only such pickles are searched for bare arrays."""
+    return _imported_array_type()(shape, dtype, bytearray(data), 0, None, order)
 
 
 @functools.cache

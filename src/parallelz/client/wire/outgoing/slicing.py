@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import operator
 from array import array
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -41,6 +42,8 @@ from parallelz.serialize.item_pickler import ItemPickler, dump_flat
 from parallelz.serialize.payload import PLAIN, Call, Payload, members_of_classes
 
 SLICE_BYTES = 2 * 1024 * 1024  # a slice of this size gets no more items
+OBJECTS_COUNT_MAX = 4096  # in a slice of tiny items that need the pickler
+HEADED_COUNT_MIN = 64  # fewer small calls cost less if each has its own head
 
 
 class Arriving(chain[object]):
@@ -165,30 +168,39 @@ class Slicer:
         if self._pickler is None:
             self._pickler = ItemPickler(watched=self._joint.ids)
             self.classes = self._pickler.classes
-        self._count = SLICE_COUNT_MAX
-        parts: list[Frame] = []
-        sizes: list[int] = []
-        nbytes = 0
-        for item in map(self._pickler.dump, islice(calls, SLICE_COUNT_MAX)):
-            if isinstance(item, bytes):
-                parts.append(item)
-                size = len(item)
-            elif item is None:
+        pickler, nbytes = self._pickler, 0
+        items: list[Any] = []
+        heads: list[bytes] = []
+        for item in map(pickler.dump, calls):
+            if item is None:
                 return None
+            items.append(item)
+            heads.append(pickler.head)
+            if isinstance(item, bytes):
+                nbytes += len(item)
             else:
-                parts += item
-                size = sum(map(len, item))
+                nbytes += (size := sum(map(len, item)))
                 self._framed_bytes += size
-            sizes.append(size)
-            if (nbytes := nbytes + size) >= SLICE_BYTES:
+            if nbytes >= SLICE_BYTES:
                 break
-        may_share, self._pickler.has_watched = self._pickler.has_watched, False
-        taken = calls[: len(sizes)]
+        is_tiny = nbytes * OBJECTS_COUNT_MAX < len(items) * SLICE_BYTES // 4
+        self._count = OBJECTS_COUNT_MAX if is_tiny else SLICE_COUNT_MAX
+        may_share, pickler.has_watched = pickler.has_watched, False
+        taken = calls[: len(items)]
         if (may_share and self._joint.shares(taken)) or self._overlaps_classes(taken):
             return None
-        if len(parts) == len(sizes) and nbytes < len(sizes) * PACKED_BYTES_MIN:
-            return parts  # type: ignore[return-value]
-        return Pickles.of(sizes, self._pack(parts) or memoryview(b"".join(parts)))
+        return self._joined(items, heads, nbytes)
+
+    def _joined(self, items: list[Any], heads: list[bytes], nbytes: int) -> Items:
+        """Return the slice for pickled items; each that is bytes needs its head."""
+        if nbytes >= len(items) * PACKED_BYTES_MIN or list in map(type, items):
+            pairs = zip(heads, items, strict=True)
+            each = [[head, item] if type(item) is bytes else item for head, item in pairs]
+            parts, sizes = [*chain.from_iterable(each)], [sum(map(len, k)) for k in each]
+            return Pickles.of(sizes, self._pack(parts) or memoryview(b"".join(parts)))
+        if len(items) >= HEADED_COUNT_MIN and heads[0] and heads[0] is heads[-1]:
+            return Pickles.of(map(len, items), b"".join(items), heads[0])
+        return [*map(operator.add, heads, items)]
 
     def _overlaps_classes(self, calls: list[Call]) -> bool:
         ids = members_of_classes(self.classes)

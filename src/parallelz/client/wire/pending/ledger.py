@@ -256,8 +256,9 @@ class Ledger:
             elif (submission := self.awaited.map_of(number)) is not None:
                 count = _pending_count(submission, numbers[place:])
                 first, end = number - submission.first_number, place + count
-                times = times_in(ended.started_s, ended.completed_s, place, end)
-                columns = *times, items[place:end]
+                columns = ended.started_s, ended.completed_s, items
+                if count < len(numbers):
+                    columns = *times_in(*columns[:2], place, end), items[place:end]
                 submission.take_slice(
                     SliceAnswer(first, first + count, engine_id, now_s, retries, head, *columns)
                 )

@@ -340,10 +340,13 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
             self._notify_watchers(*indices)
         self.free(indices)
 
-    def free(self, indices: Iterable[int]) -> None:
-        """Drop the large ones of these results that nobody holds, if the map was split."""
+    def free(self, indices: Iterable[int], *, is_read: bool = False) -> None:
+        """Drop the large ones of these results that nobody holds, if the map was split.
+
+        `is_read`: or if its only reader has unpickled them.
+        """
         holds, several = self.holds, self.several
-        if not holds or several is None or holds.get(None) != []:
+        if holds is None or several is None or holds.get(None, [] if is_read else None) != []:
             return
         for index in itertools.filterfalse(holds.get, indices):
             answer = several[index]
@@ -360,7 +363,7 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
 
     def is_freed(self, index: int) -> bool:
         """Return whether `free` has dropped the result of a task."""
-        answer = self.answers[index] if self.holds else None
+        answer = None if self.holds is None else self.answers[index]
         return answer is not None and any(each is FREED for each in answer.buffers)
 
     def failed_inputs(self, index: int) -> list[Hold]:

@@ -1,0 +1,74 @@
+"""DataFrames and Series among the items of a map arrive as pandas' own pickles do."""
+
+import pickle
+
+import pytest
+
+from parallelz.protocol.slices import payload_of
+from parallelz.serialize import payload
+from parallelz.serialize.item_pickler import ItemPickler
+from parallelz.serialize.preview import describe_value
+
+np = pytest.importorskip("numpy")
+pd = pytest.importorskip("pandas")
+
+
+def sent(value):
+    pickler = ItemPickler(has_head=True)
+    item = pickler.dump(value)
+    return pickler.head + item if type(item) is bytes else b"".join(item)
+
+
+def with_attrs(data):
+    data.attrs["unit"] = "m"
+    return data
+
+
+def frames(rows):
+    numbers = np.arange(rows * 3.0).reshape(rows, 3)
+    days = pd.date_range("2020-01-01", periods=rows, tz="UTC", name="day")
+    plain = pd.DataFrame(numbers)
+    return [
+        plain,
+        plain.T,
+        plain.iloc[::-2, ::-1],
+        plain.iloc[:0],
+        plain[[2, 0, 0]],
+        plain > 1,
+        plain.astype("c8").rename_axis(index="row", columns="column"),
+        pd.DataFrame(numbers, days, pd.MultiIndex.from_tuples([(0, "a"), (0, "b"), (1, "a")])),
+        pd.DataFrame(numbers, pd.Index(days.to_pydatetime(), object), [(0, 1, 1), "b", None]),
+        plain.astype({1: "i4"}),
+        plain.astype("Float64"),
+        plain.astype(str),
+        plain.set_flags(allows_duplicate_labels=False),
+        with_attrs(plain.copy()),
+    ]
+
+
+@pytest.mark.parametrize("rows", [4, 3000])
+def test_frames_and_their_columns_arrive_unchanged(rows):
+    for frame in frames(rows):
+        arrived, expected = payload.load(sent(frame)), pickle.loads(pickle.dumps(frame))
+        pd.testing.assert_frame_equal(
+            arrived, expected, check_index_type=True, check_exact=True
+        )
+        assert (arrived.attrs, type(arrived.columns)) == (frame.attrs, type(frame.columns))
+        column = frame.iloc[:, 0]
+        series = payload.load(*payload_of(sent(column)))
+        pd.testing.assert_series_equal(series, column, check_index_type=True, check_exact=True)
+        assert series.attrs == column.attrs
+
+
+@pytest.mark.parametrize("rows", [4, 3000])
+def test_a_frame_is_writable_and_shares_nothing_with_its_copy(rows):
+    frame = pd.DataFrame(np.zeros((rows, 2)))
+    first, again, view = payload.load(sent([frame, frame, frame[:]]))
+    first.iloc[0, 0] = 1
+    assert (first is again, first.iloc[0, 0], view.iloc[0, 0]) == (True, 1, 0)
+
+
+def test_the_history_names_them():
+    assert (
+        describe_value(sent([pd.DataFrame([[1]]), pd.Series([1])])) == "[<DataFrame>, <Series>]"
+    )
