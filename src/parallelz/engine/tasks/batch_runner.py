@@ -294,7 +294,7 @@ class BatchRunner:
                 dump, series, head, kind, cells, append, position, limit = writing
             times_s[slot] = started_s = clock()
             series.last = number
-            if not began_s <= started_s < end_s:
+            if started_s >= end_s or started_s < began_s:
                 break
             slot += 1
         return number, None
@@ -349,7 +349,7 @@ class BatchRunner:
                 return number, runner.give_up(task, error, started_s)
             times_s[place] = started_s = clock()
             series.last = number
-            if not began_s <= started_s < end_s:
+            if started_s >= end_s or started_s < began_s:
                 break
         return number, None
 
