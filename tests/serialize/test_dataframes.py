@@ -68,6 +68,13 @@ def test_a_frame_is_writable_and_shares_nothing_with_its_copy(rows):
     assert (first is again, first.iloc[0, 0], view.iloc[0, 0]) == (True, 1, 0)
 
 
+def test_columns_keep_their_places_if_their_block_has_another_order():
+    internals = pytest.importorskip("pandas.api.internals")
+    blocks = [(np.arange(6.0).reshape(3, 2), np.array([2, 0, 1]))]
+    frame = internals.create_dataframe_from_blocks(blocks, pd.RangeIndex(2), pd.Index([*"abc"]))
+    assert payload.load(sent(frame))["a"].tolist() == [2, 3]
+
+
 def test_the_history_names_them():
     assert (
         describe_value(sent([pd.DataFrame([[1]]), pd.Series([1])])) == "[<DataFrame>, <Series>]"

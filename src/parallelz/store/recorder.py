@@ -360,9 +360,7 @@ class Recorder:
         except StoreError as error:
             self._fail(error, now_s)
         else:
-            # As folding does, it waits for the end of a burst of work.
-            next_s = self._folding.due_s() if self._folding.is_busy else now_s
-            self._cull_s = min(next_s if count else math.inf, now_s + CULL_PERIOD_S)
+            self._cull_s = now_s if count else now_s + CULL_PERIOD_S
 
     # -- answering -------------------------------------------------------------------------
 

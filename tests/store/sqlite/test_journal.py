@@ -308,15 +308,3 @@ def test_however_the_journal_is_folded_the_same_is_found(
                 assert everything(journaling) == everything(plain)
         assert everything(journaling) == everything(plain)
         journaling.close()
-
-
-def test_culling_waits_for_the_end_of_a_burst(path: Path, monkeypatch) -> None:
-    monkeypatch.setattr(SqliteStore, "cull", lambda *_: 1)  # there is always more to delete
-    with closing(Recorder(lambda: SqliteStore(path), RUN, HistoryOptions(max_count=1))) as busy:
-        for number in range(10):
-            tell_large(busy, 1.0, first=4 * number)
-        assert busy.next_deadline_s() == 1.0 + QUIET_S
-        while files_of(path):
-            busy.handle([], 1.0 + QUIET_S)
-        assert busy.next_deadline_s() <= 1.0 + QUIET_S
-        assert len(rows(path)) == 40

@@ -144,11 +144,14 @@ class Results:
         How much longer than usual they may be held back; see `flush_interval`.
     hold_buffers
         Whether `settle` may free buffers, so that it should be called soon.
+    shared_bytes
+        The size of the frames of the series in hand.
     """
 
     def __init__(self, queue: WorkQueue) -> None:
         self.since_s = self.extra_s = 0.0
         self.hold_buffers = False
+        self.shared_bytes = 0
         self._queue = queue
         self._lock = threading.Lock()
         self._in_hand: list[_Report] = []
@@ -182,18 +185,14 @@ class Results:
 
     def _close_latest(self) -> None:
         if self._latest:
-            self._in_hand.append(self._latest.take())
+            self._in_hand.append(report := self._latest.take())
+            self.shared_bytes += sum(map(size_of, report.buffers))
         self._latest = None
 
     @property
     def held_s(self) -> float:
         """How long results have been waiting to be sent, beyond `extra_s`."""
         return time.monotonic() - self.since_s - self.extra_s
-
-    @property
-    def shared_bytes(self) -> int:
-        """The size of the buffers of the results in hand."""
-        return sum(size_of(each) for report in self._in_hand for each in report.buffers)
 
     @property
     def unacknowledged_count(self) -> int:
@@ -210,7 +209,7 @@ class Results:
             reports, self._in_hand = self._in_hand, []
             if len(reports) > 1:
                 reports = list(_joined(reports))
-            self.extra_s = 0.0
+            self.extra_s, self.shared_bytes = 0.0, 0
             if self._latest:
                 reports.append(self._latest.take())
             if not reports:

@@ -1,7 +1,7 @@
 """Pickles the simplest DataFrames and Series as their numbers and their axes.
 
 For a small one, pandas' own pickle takes as long as a typical task does. Only the sender looks
-at a private attribute, so every version of pandas can load these pickles.
+at private attributes, so every version of pandas can load these pickles.
 """
 
 from __future__ import annotations
@@ -38,6 +38,9 @@ def _reduce(data: Pandas) -> object:
         return data.__reduce_ex__(5)
     if values.ndim == 1:
         return _make_series, (values, _short(data.index), data.name)
+    places = blocks[0].mgr_locs  # of the columns in the block
+    if not places.is_slice_like or places.as_slice != slice(0, len(values), 1):
+        return data.__reduce_ex__(5)
     return _make_dataframe, (values, _short(data.index), _short(data.columns))
 
 
