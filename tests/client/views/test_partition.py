@@ -1,8 +1,10 @@
 from __future__ import annotations
 
 import itertools
+import pickle
 from collections import deque
 from collections.abc import Callable
+from dataclasses import make_dataclass
 from typing import Any
 
 import numpy as np
@@ -45,6 +47,40 @@ def test_a_generator_that_changes_its_buffer_only_later_causes_a_warning() -> No
 
     with pytest.warns(UserWarning, match="Yield a copy"):
         list(as_yielded(filled([0])))
+
+
+@pytest.mark.parametrize("kind", ["attribute", "slot", "in a dict", "large", "series", "frame"])
+def test_a_generator_that_changes_another_kind_of_object_causes_a_warning(kind, monkeypatch):
+    pd = pytest.importorskip("pandas")
+    monkeypatch.setattr("parallelz.client.views.partition.WATCHED_BYTES_MAX", 8)
+    point = make_dataclass("Point", ["x"], slots=kind == "slot")(0)
+    others = {"large": np.zeros(5000), "series": pd.Series([0]), "frame": pd.DataFrame([0])}
+    item = others.get(kind, {"point": point} if kind == "in a dict" else point)
+
+    def filled():
+        for number in range(3):
+            if kind in others:
+                item[:] = number
+            point.x = number
+            yield item
+
+    with pytest.warns(UserWarning, match="Yield a copy"):
+        list(as_yielded(filled()))
+
+
+@pytest.mark.filterwarnings("error")
+def test_reading_what_a_generator_has_yielded_causes_no_warning() -> None:
+    pd = pytest.importorskip("pandas")
+    table = pd.DataFrame({"key": [*"aabc"], "x": [np.nan, 1, 2, 3]}, index=[5, 3, 9, 1])
+    for generator in (
+        ((table, table.loc[label, "x"]) for label in table.index),
+        (part for _, part in table.groupby("key")),
+        (row for row in table.iterrows()),
+        (table[table.key == key] for key in "abc"),
+    ):
+        for item in as_yielded(generator):
+            pickle.dumps(item)
+            repr(item)
 
 
 def test_what_a_generator_repeats_unchanged_is_not_copied() -> None:
