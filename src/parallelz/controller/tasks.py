@@ -152,11 +152,7 @@ class Tasks:
         return is_recorded
 
     def submit(
-        self,
-        session: Session,
-        message: SubmitMessage,
-        buffers: Sequence[Buffer],
-        now_s: float,
+        self, session: Session, message: SubmitMessage, buffers: Sequence[Buffer], now_s: float
     ) -> None:
         """Accept new tasks of a client. Ignore those that are known already.
 

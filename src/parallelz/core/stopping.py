@@ -8,13 +8,8 @@ from collections.abc import Container
 from parallelz.core.alarms import Alarm
 from parallelz.core.batch import Batch
 from parallelz.core.board import Board
-from parallelz.core.events import (
-    KillEngine,
-    StopTask,
-)
-from parallelz.core.roster import (
-    Engine,
-)
+from parallelz.core.events import KillEngine, StopTask
+from parallelz.core.roster import Engine
 from parallelz.core.task import ENDED, Stop
 from parallelz.ids import (
     EngineId,
@@ -25,10 +20,7 @@ from parallelz.ids import (
     session_of,
     task_id_of,
 )
-from parallelz.protocol.messages import (
-    AbortTasks,
-    CancelTasks,
-)
+from parallelz.protocol.messages import AbortTasks, CancelTasks
 
 INTERRUPT_GRACE_S = 2.0  # from interrupting a task that ran too long to killing its engine
 CANCEL_GRACE_MAX_S = 3600.0

@@ -80,9 +80,7 @@ def queue_status(
         queue += _ids_of(engine.direct.batches()) + bound.get(engine_id, [])
         free = _ids_of(batch for batch in engine.placed if batch.engine_ids is None)
         queues[engine_id] = EngineQueue(
-            queue if verbose else len(queue),
-            engine.ended_count,
-            free if verbose else len(free),
+            queue if verbose else len(queue), engine.ended_count, free if verbose else len(free)
         )
     unassigned = [
         batch
@@ -461,11 +459,7 @@ def dump(scheduler: Scheduler, now_s: float) -> dict[str, object]:
             engine.id: _engine_state(engine, now_s) for engine in roster.engines.values()
         },
         "lanes": [
-            {
-                "needs": str(lane.needs),
-                "tasks": lane.queue.count,
-                "engines": len(lane.engines),
-            }
+            {"needs": str(lane.needs), "tasks": lane.queue.count, "engines": len(lane.engines)}
             for lane in roster.lanes.values()
         ],
         "story": [

@@ -28,13 +28,7 @@ from parallelz.store.restored import (
     frames_in,
     task_from,
 )
-from parallelz.store.rows import (
-    ENDED_KEYS,
-    INT_MAX,
-    PENDING,
-    RESTORED_KEYS,
-    TASK_BYTES,
-)
+from parallelz.store.rows import ENDED_KEYS, INT_MAX, PENDING, RESTORED_KEYS, TASK_BYTES
 from parallelz.store.slices import restored_slice, write
 from parallelz.store.tables import Tables, listed
 

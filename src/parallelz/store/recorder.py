@@ -42,13 +42,7 @@ from parallelz.errors import SerializationError
 from parallelz.moved_modules import PICKLE_VERSION
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer, is_gone, size_of
 from parallelz.protocol.envelope import DECODE_ERRORS
-from parallelz.protocol.messages import (
-    AskHistory,
-    ErrorInfo,
-    Reply,
-    StoreRecords,
-    StoreTrouble,
-)
+from parallelz.protocol.messages import AskHistory, ErrorInfo, Reply, StoreRecords, StoreTrouble
 from parallelz.store import record
 from parallelz.store.choice import NO_LIMITS, HistoryOptions
 from parallelz.store.folding import (
@@ -60,13 +54,7 @@ from parallelz.store.folding import (
     URGENT_BYTES_MAX,
     Folding,
 )
-from parallelz.store.interface import (
-    DamageError,
-    RecordError,
-    Run,
-    Store,
-    StoreError,
-)
+from parallelz.store.interface import DamageError, RecordError, Run, Store, StoreError
 from parallelz.store.query import QueryError
 from parallelz.store.record import Record
 from parallelz.store.time_limit import TimeLimit

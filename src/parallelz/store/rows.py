@@ -17,11 +17,7 @@ from typing import Any, assert_never
 import msgspec
 
 from parallelz.ids import TaskId, session_of, task_id_of
-from parallelz.protocol.messages import (
-    SubmitMap,
-    SubmitTask,
-    TaskOptions,
-)
+from parallelz.protocol.messages import SubmitMap, SubmitTask, TaskOptions
 from parallelz.protocol.slices import times_at
 from parallelz.store.record import (
     AbsenceRecord,

@@ -25,12 +25,7 @@ from parallelz import settings
 from parallelz.errors import ClusterError, ConnectionFileError
 from parallelz.protocol.connection import ConnectionInfo, Heartbeat
 from parallelz.protocol.envelope import DECODE_ERRORS
-from parallelz.transport.addresses import (
-    THIS_HOST,
-    Listening,
-    NetworkOptions,
-    listening,
-)
+from parallelz.transport.addresses import THIS_HOST, Listening, NetworkOptions, listening
 from parallelz.transport.sockets import host_id
 from parallelz.transport.unix import is_supported
 

@@ -32,13 +32,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from parallelz.options.values import size_text
-from parallelz.protocol.buffers import (
-    Buffer,
-    Gone,
-    SharedBuffer,
-    SharedRef,
-    view_of,
-)
+from parallelz.protocol.buffers import Buffer, Gone, SharedBuffer, SharedRef, view_of
 from parallelz.protocol.held import Marker, is_key, marker_in, markers_for
 from parallelz.transport.pool import WRITE_BYTES
 from parallelz.transport.shared_memory import (

@@ -12,13 +12,7 @@ from parallelz.client.results.task_group import Numbered, Place
 from parallelz.client.wire.pending.submission import Answer
 from parallelz.protocol.messages import ErrorInfo
 from parallelz.protocol.safe_strings import clip, counted
-from parallelz.protocol.states import (
-    ABORTED,
-    FAILED,
-    cause_of,
-    group_failures,
-    is_failure,
-)
+from parallelz.protocol.states import ABORTED, FAILED, cause_of, group_failures, is_failure
 
 ERROR_LENGTH_MAX = 300  # characters of an error in a table
 NUMBERS_SHOWN_MAX = 10

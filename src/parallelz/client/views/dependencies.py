@@ -118,18 +118,12 @@ class Dependency(set[str]):
         """Return whether it is met, given the ids of tasks that succeeded and failed."""
         if not self:
             return True
-        counting = {
-            *(completed if self.success else ()),
-            *(failed if self.failure else ()),
-        }
+        counting = {*(completed if self.success else ()), *(failed if self.failure else ())}
         return self <= counting if self.all else bool(self & counting)
 
     def unreachable(self, completed: Collection[str], failed: Collection[str] = ()) -> bool:
         """Return whether it can no longer be met."""
-        unwanted = {
-            *(() if self.success else completed),
-            *(() if self.failure else failed),
-        }
+        unwanted = {*(() if self.success else completed), *(() if self.failure else failed)}
         return bool(self & unwanted) if self.all else bool(self) and self <= unwanted
 
     def as_dict(self) -> dict[str, object]:

@@ -165,11 +165,7 @@ class Connection:
     """
 
     def __init__(
-        self,
-        info: ConnectionInfo,
-        timeout_s: float,
-        origin: str,
-        tunnel: Tunnel | None = None,
+        self, info: ConnectionInfo, timeout_s: float, origin: str, tunnel: Tunnel | None = None
     ) -> None:
         fill_standard_streams()
         self.info, self.origin = info, origin

@@ -127,11 +127,7 @@ class PendingAcks:
             self._until_ended.setdefault(task_id, []).append(hold)
 
     def until_delivered(
-        self,
-        engine: Link,
-        client: Link,
-        record: RecordItem | None,
-        task_ids: Sequence[TaskId],
+        self, engine: Link, client: Link, record: RecordItem | None, task_ids: Sequence[TaskId]
     ) -> None:
         """Hold an engine's envelope until the client has the message that was just added.
 

@@ -25,12 +25,7 @@ from parallelz.controller.links.sessions import Definition, Link, Session, Sessi
 from parallelz.controller.membership import Membership
 from parallelz.controller.restart.losses import Losses
 from parallelz.controller.tasks import Tasks, ids_of
-from parallelz.core.events import (
-    ClientReturned,
-    ClientReturns,
-    EndsKnown,
-    ResultKept,
-)
+from parallelz.core.events import ClientReturned, ClientReturns, EndsKnown, ResultKept
 from parallelz.core.recovery import NumberRanges
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import (
@@ -289,12 +284,7 @@ class Rejoining:
         board = self._scheduler.board
         return task_id in board.tasks or board.has_ended(task_id)
 
-    def submitted(
-        self,
-        client: SessionId,
-        message: SubmitMessage,
-        now_s: float,
-    ) -> None:
+    def submitted(self, client: SessionId, message: SubmitMessage, now_s: float) -> None:
         """Match strays with tasks that have just arrived."""
         strays = self._strays.get(client)
         if not strays:

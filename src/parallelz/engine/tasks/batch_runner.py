@@ -26,13 +26,7 @@ from parallelz.engine.tasks.results import LoggedResults, Results
 from parallelz.engine.tasks.runner import Outcome, Runner
 from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer
-from parallelz.protocol.slices import (
-    CODES,
-    PACKED_BYTES_MIN,
-    Pickles,
-    codes_of,
-    payload_of,
-)
+from parallelz.protocol.slices import CODES, PACKED_BYTES_MIN, Pickles, codes_of, payload_of
 from parallelz.serialize.item_loader import GROUP_COUNT, Loaded, load_calls, only_arguments
 from parallelz.serialize.item_pickler import ItemPickler, Pickled
 from parallelz.serialize.payload import PLAIN, SEEDED

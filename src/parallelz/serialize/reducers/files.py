@@ -73,13 +73,7 @@ def _address(array: Array) -> int:
     return address
 
 
-def _map_again(
-    filename: str,
-    inode: int,
-    start: int,
-    length: int,
-    *layout: Array,
-) -> Array:
+def _map_again(filename: str, inode: int, start: int, length: int, *layout: Array) -> Array:
     import numpy
 
     try:
