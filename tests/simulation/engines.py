@@ -275,17 +275,14 @@ class SimEngine(SimProcess):
         """Keep a result as `BatchRunner` does: without the head of its batch, or as a frame."""
         kind = (task.session_id, task.run, is_frame)
         log = self._list
-        if log is None or (log.kind, log.series.last) != (kind, task.start):
-            log = self._list = _Log(
-                kind, Series(task.start + 1, task.start, task.run, 0.0, HEAD)
-            )
+        if log is None or (log.kind, log.last_completed()) != (kind, task.start):
+            log = self._list = _Log(kind, Series(task.start + 1, task.run, 0.0, HEAD))
             logged = LoggedResults(log, log.series, task.session_id, log.numbers)
             self._results.begin(logged)
         if not self._results:
             self._results.since_s = self.timeline.now_s
         log.numbers.append(task.number)
         log.finished.append(result)
-        log.series.last += 1
 
     def _results_are_due(self) -> bool:
         return self.timeline.now_s - self._results.since_s >= RESULTS_PERIOD_S
@@ -350,7 +347,8 @@ class SimEngine(SimProcess):
         return None
 
     def _introduce(self, _: int) -> list[Item]:
-        task_ids, runs = self._queue.begin(self.control.controller_id)
+        task_ids, runs, count = self._queue.begin(self.control.controller_id)
+        assert count == self.started_count
         self.timeline.note(self.name, "comes back", ", ".join(task_ids))
         returned: Item = (EngineReturned(task_ids, runs, self.started_count), ())
         return [returned, *self._results.unacknowledged("bulk")]
@@ -383,6 +381,9 @@ class _Log:
         self.kind, self.series = kind, series
         self.numbers: list[int] = []
         self.finished: list[TaskFinished] = []
+
+    def last_completed(self, first=0, last=0) -> int:
+        return self.series.first - 1 + len(self.finished)
 
     def results(self, series: Series, first: int, last: int):
         each, is_frame = (

@@ -588,8 +588,8 @@ class Engine:
 
     def _introduce(self, _: int) -> list[Item]:
         """Return what a new controller must know about this engine."""
-        task_ids, runs = self._queue.begin(self._control.controller_id)
-        count = -1 if self._parent is None else self._started.count
+        task_ids, runs, count = self._queue.begin(self._control.controller_id)
+        count = -1 if self._parent is None else count
         returned: Item = (EngineReturned(task_ids, runs, count), ())
         changed: list[Item] = [(message, ()) for message in relay.unanswered()]
         return [returned, *self._results.unacknowledged("bulk"), *changed]

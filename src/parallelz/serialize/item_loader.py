@@ -7,6 +7,7 @@ import functools
 import io
 import pickle
 import re
+import struct
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, repeat, starmap, takewhile
 from operator import itemgetter
@@ -93,13 +94,13 @@ def load_calls(items: Items, first: int, group_count: int = GROUP_COUNT) -> Iter
     return chain.from_iterable(_calls(items[start : start + group_count]) for start in starts)
 
 
-def only_arguments(items: Items) -> Iterator[Any] | None:
-    """Return the argument of each call if it has only one, and that is not pickled."""
+def number_arguments(items: Numbers | RangeCalls) -> tuple[Iterator[Any], bool]:
+    """Return the only argument of each call and True, or its arguments and False."""
     if isinstance(items, RangeCalls):
-        return iter(items.numbers)
-    if isinstance(items, Numbers) and len(items.codes) == 1 and items.shape == "arguments":
-        return iter(memoryview(items.rows).cast(items.codes))  # type: ignore[call-overload,no-any-return]
-    return None
+        return iter(items.numbers), True
+    if len(items.codes) == 1 and items.shape == "arguments":
+        return iter(memoryview(items.rows).cast(items.codes)), True  # type: ignore[call-overload]
+    return struct.iter_unpack(f"={items.codes}", items.rows), items.shape == "tuple"
 
 
 def _calls(group: Items) -> Iterable[Loaded]:

@@ -173,7 +173,7 @@ def test_whatever_a_crashing_process_has_written_over_can_be_read(
     run(started, 1, b"", b"buffer")
     started.expect(SessionId("a"), [2])
     started.counters[0] = 3
-    series = Series(3, 3, 1, 1.0, is_large=True)
+    series = Series(3, 1, 1.0, is_large=True)
     started.begin(series, 1, 5)
     started.cells["q"][2], started.completed_s[2] = started.append(b"plain"), 2.0
     assert len(started.finished(pytest.fail)) == 3
@@ -220,7 +220,7 @@ def test_each_result_is_read_with_its_head_while_chunks_are_reused(
         for number, (head, size, open_count) in enumerate(steps):
             data = b"\x80" + bytes([number]) * (size - 1)
             start = started.add(SessionId("a"), number)
-            started.begin(Series(start, start - 1, 1, 1.0, head, is_large=True), 1, size)
+            started.begin(Series(start, 1, 1.0, head, is_large=True), 1, size)
             started.cells["q"][slot_of(start)] = started.append([data])
             started.completed_s[slot_of(start)] = 2.0
             expected.append(head + data if size == 1 else data)  # large ones have their own
@@ -234,6 +234,6 @@ def test_expected_tasks_count_only_once_they_start(started: CrashLog) -> None:
     started.settle(SLOTS_COUNT - 2)
     assert started.expect(SessionId("a"), [7, 9, 11]) == 2  # the slots wrap around
     assert started.open() == []
-    started.counters[0] += 1
+    started.begin_turn(2)
     started.add(SessionId("b"), 0)  # it runs inside the first one
     assert started.open() == ["a-7", "b-0"]

@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 from helpers_queue import batch_of
 
+from parallelz.client.wire.outgoing.slicing import number_slices
 from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.tasks.batch_runner import BatchRunner
@@ -281,6 +282,41 @@ def test_a_kill_among_numbers_is_charged_to_the_running_task(stage, monkeypatch)
     monkeypatch.setattr(Watched, "note", note, raising=False)
     assert len([*over_a_range(stage, lambda x: Watched.note(x), 6)]) == 2
     assert seen == [(f"me-{x}", [*range(x)]) for x in range(6)]
+
+
+@pytest.mark.parametrize("usual", [7, (7, 0.5), "text"])
+def test_a_kill_at_any_line_is_charged_to_the_running_task_or_the_next(
+    stage, usual, monkeypatch
+):
+    called, seen = [], set()
+    note = staticmethod(lambda x: called.append(x) or (usual if x != 4 else [x]))
+    monkeypatch.setattr(Watched, "note", note, raising=False)
+
+    def look(frame, event, arg):
+        seen.add(stage.started.count - len(called))
+        assert stage.plain() == values[: len(stage.plain())]
+        return look
+
+    def trace(frame, event, arg):
+        return look if frame.f_code.co_filename.endswith(("log.py", "runner.py")) else None
+
+    values, before = [*[usual] * 4, [4], *[usual] * 3], sys.gettrace()
+    sys.settrace(trace)
+    try:
+        for _ in over_a_range(stage, lambda x: Watched.note(x), 8):
+            assert stage.started.count == len(called)
+    finally:
+        sys.settrace(before)
+    assert (seen, stage.plain()) == ({0, 1}, values)
+
+
+def test_calls_with_several_numbers_have_rows_as_results(stage):
+    batch = stage.begin(divmod, 600)
+    (batch.items,) = number_slices(payload.PLAIN, [range(600), [7.0] * 600])
+    while batch.left_count:
+        assert stage.batch_runner.run(batch, 60.0) is None
+    assert repr(stage.plain()) == repr([divmod(x, 7.0) for x in range(600)])
+    assert stage.results._in_hand[-1].message.data.values[-1] == divmod(599, 7.0)
 
 
 KINDS = [

@@ -79,7 +79,7 @@ def test_what_has_started_again_is_open_until_the_result_of_that_run_is_there() 
         queue.start_next()
     assert open_ids(queue) == [B, A]
     queue.close(0, 1)
-    assert queue.begin("another") == ([B, A], [1, 2])
+    assert queue.begin("another") == ([B, A], [1, 2], 3)
     queue.close(1, 2)
     assert open_ids(queue) == []
 

@@ -16,9 +16,10 @@ import mmap
 import os
 import struct
 from array import array
+from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from operator import sub
+from operator import not_, sub
 from typing import Any
 
 import msgspec
@@ -51,7 +52,7 @@ OPEN_COUNT_MAX = SLOTS_COUNT - 16_384
 RESULT_BYTES_MAX = CHUNKS_COUNT * CHUNK_BYTES // 4
 """A larger result is lost with its engine, unless it is in the host's shared memory."""
 
-_STARTED, _SETTLED, _PHASE = range(3)  # the counters at the beginning of the memory
+_STARTED, _SETTLED, _PHASE, _TURN_END = range(4)  # the counters at the beginning of the memory
 _NAME_BYTES = 64
 _NAME = struct.Struct(f"={_NAME_BYTES}s")
 # Then the sessions of tasks, one more whenever it changes.
@@ -103,8 +104,8 @@ class Series:
 
     Attributes
     ----------
-    first, last
-        The numbers of their starts. The writer raises `last` after each result.
+    first
+        The number of the first start.
     started_s
         When the first task started.
     head
@@ -113,7 +114,7 @@ class Series:
         Their type if they are numbers, which then stand in `CrashLog.cells`. Otherwise the
         cells have the position after each pickle.
     row
-        The codes if they are tuples of numbers, which then are rows instead of pickles.
+        The codes if they are tuples of numbers, which then are rows, and need no cells.
     is_large
         Whether the pickles travel as a frame.
     placed
@@ -123,7 +124,6 @@ class Series:
     """
 
     first: int
-    last: int
     run: int
     started_s: float
     head: bytes = b""
@@ -152,8 +152,6 @@ class CrashLog:
     ----------
     fd
         File descriptor of the memory, for a child process to inherit.
-    counters
-        See `expect`.
     completed_s, cells, write
         See `begin`. The columns are indexed by `slot_of` a start.
     """
@@ -188,8 +186,15 @@ class CrashLog:
 
     @property
     def count(self) -> int:
-        """How many tasks the engine has ever started."""
-        return self.counters[_STARTED]
+        """How many tasks the engine has ever started; see `begin_turn`."""
+        count, end = self.counters[_STARTED], self.counters[_TURN_END]
+        return count if count >= end else min(self.last_completed(count + 1, end) + 1, end)
+
+    def last_completed(self, first: int, last: int) -> int:
+        """Return the last of some starts of a turn that has its time; `first - 1` if none."""
+        slot = slot_of(first)
+        times_s = self.completed_s[slot : slot + last + 1 - first]
+        return first - 1 + bisect_left(times_s, 1, key=not_)
 
     @property
     def phase(self) -> Phase:
@@ -207,6 +212,8 @@ class CrashLog:
 
     def add(self, session_id: SessionId, number: int) -> int:
         """Record a task before it starts; return the number of the start, for `finish`."""
+        if self.counters[_TURN_END]:  # it runs inside a task of a turn
+            self.end_turn(self.count)
         count = self.counters[_STARTED]
         slot = count % SLOTS_COUNT
         self._names[slot] = self._place_of(session_id)
@@ -225,10 +232,7 @@ class CrashLog:
         return place
 
     def expect(self, session_id: SessionId, numbers: Sequence[int]) -> int:
-        """Prepare for the next starts; return for how many of them there are slots.
-
-        To start one of these tasks, add 1 to the first of the `counters`.
-        """
+        """Prepare for the next starts; return for how many of them there are slots."""
         started_count = self.counters[_STARTED]
         slot = started_count % SLOTS_COUNT
         open_count = started_count - self.counters[_SETTLED]
@@ -243,6 +247,21 @@ class CrashLog:
         self._places[slot : slot + count] = zeros.cast("q")
         self.completed_s[slot : slot + count] = zeros.cast("d")
         return count
+
+    def begin_turn(self, count: int) -> None:
+        """Start the first of `count` expected tasks, and each next one when a task ends.
+
+        That saves a write for each. If the engine dies just before `end_turn`, one task counts
+        as started although it has not, as if the engine had died a moment later.
+        """
+        self.counters[_TURN_END] = self.counters[_STARTED] + count
+
+    def end_turn(self, number: int) -> None:
+        """Record the last start of the turn, unless `add` has done so."""
+        if self.counters[_TURN_END]:
+            self.counters[_TURN_END] = number  # first, so that `count` is right at any moment
+            self.counters[_STARTED] = number
+            self.counters[_TURN_END] = 0
 
     def begin(self, series: Series, count: int, nbytes: int) -> int:
         """Begin a series of at most `count` expected starts, with room for `nbytes`.
@@ -300,13 +319,15 @@ class CrashLog:
         cells = self.cells["q"][slot:end]
         if series.code:
             return *times, Numbers(series.code, bytes(cells))
+        if width := CELL_BYTES * len(series.row):
+            start = series.start + width * (first - series.first)
+            rows = self._memory[start : start + width * len(cells)]
+            return *times, Numbers(series.row, rows, "result tuple")
         data: Buffer
         if series.placed is not None:
             data = series.placed.buffer(start, cells[-1])
         else:
             data = os.pread(self.fd, cells[-1] - start, start)
-            if series.row:
-                return *times, Numbers(series.row, data, "result tuple")
             data = memoryview(data) if series.is_large else data
         return *times, Pickles(struct.pack("=q", start) + cells, data)
 
@@ -450,6 +471,7 @@ class CrashLog:
         rest = os.pread(self.fd, head_size + ref_size, place + len(entry))
         ref = _decode_ref(rest[head_size:]) if ref_size else None
         start = place + len(entry) + len(rest) if ref is None else ref.offset
+        row_start = start + CELL_BYTES * head_size * (number + first)
         if number != -first:
             if not self._places[before] == self._places[slot_of(-first)] == place:
                 return None
@@ -459,11 +481,11 @@ class CrashLog:
         head = rest[:head_size]
         if code not in (_NO_CODE, _ROW_CODE):
             item = Numbers("d" if code == b"d" else "q", bytes(ends[slot : slot + 1]))[0]
+        elif code == _ROW_CODE:
+            row = os.pread(self.fd, min(CELL_BYTES * head_size, CHUNK_BYTES), row_start)
+            item, head = Numbers(head.decode(), row, "result tuple")[0], b""
         elif not 0 < size <= RESULT_BYTES_MAX:
             return None
-        elif code == _ROW_CODE:
-            row = os.pread(self.fd, size, start)
-            item, head = Numbers(head.decode(), row, "result tuple")[0], b""
         elif ref is None:
             item = item_of(os.pread(self.fd, size, start))
         else:

@@ -26,8 +26,16 @@ from parallelz.engine.tasks.results import LoggedResults, Results
 from parallelz.engine.tasks.runner import Outcome, Runner
 from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer
-from parallelz.protocol.slices import CODES, PACKED_BYTES_MIN, Pickles, codes_of, payload_of
-from parallelz.serialize.item_loader import GROUP_COUNT, Loaded, load_calls, only_arguments
+from parallelz.protocol.slices import (
+    CODES,
+    PACKED_BYTES_MIN,
+    Numbers,
+    Pickles,
+    RangeCalls,
+    codes_of,
+    payload_of,
+)
+from parallelz.serialize.item_loader import GROUP_COUNT, Loaded, load_calls, number_arguments
 from parallelz.serialize.item_pickler import ItemPickler, Pickled
 from parallelz.serialize.payload import PLAIN, SEEDED
 from parallelz.serialize.writable_arrays import WRITABLE, writable_arguments
@@ -55,22 +63,6 @@ def _is_number(value: Any) -> bool:  # noqa: ANN401 - any result
     return type(value) is float or (type(value) is int and value.bit_length() < 64)
 
 
-def _row_packer(codes: str) -> Callable[[Any], bytes | None]:
-    """Return what makes a row of a tuple with these codes, and None of any other value."""
-    types = [int if code == CODES[int] else float for code in codes]
-    pack = struct.Struct(f"={codes}").pack
-
-    def packed(value: Any) -> bytes | None:  # noqa: ANN401 - any result
-        if type(value) is not tuple or [*map(type, value)] != types:
-            return None
-        try:
-            return pack(*value)
-        except struct.error:  # an integer is too large
-            return None
-
-    return packed
-
-
 def _no_room(pickled: Pickled) -> int:
     return 0
 
@@ -78,8 +70,6 @@ def _no_room(pickled: Pickled) -> int:
 class _Writing(NamedTuple):
     """How the next results get into a series."""
 
-    dump: Callable[[Any], Pickled | None]
-    series: Any = None
     head: bytes | None = None
     kind: Any = None  # of its numbers
     cells: Any = None
@@ -131,12 +121,11 @@ class BatchRunner:
         self._pickler = ItemPickler(has_head=True)
         self._reset_s = 0.0  # when the pickler was reset
         self._ended: tuple[object, ...] = ()  # the last turn: client, function, last start
-        self._irregular_id = 0  # of a function whose results have not all been plain
-        self._kind: Any = None  # of the numbers in the last series
+        self._sample: Any = None  # the last turn's first result, if that has only numbers
         self.is_prepared = False
         self._count = 0  # of the tasks of the last turn
         self._expected: Sequence[int] = ()  # the numbers of the tasks of this turn
-        self._first_start = 0  # and the number of its first start
+        self._first = self._origin = 0  # its first place, and the start number of place 0
         self._task_s = 0.0  # how long each task of the last turn took
 
     def accepts(self, batch: QueuedBatch) -> bool:
@@ -192,17 +181,14 @@ class BatchRunner:
         self._prepare_pickler(goes_on=goes_on)
         is_quick = goes_on and self.is_prepared
         function, calls = self._quick_calls(batch, first, period_s) if is_quick else _NOT_LOADED
-        run: Callable[..., tuple[int, Outcome | None]] = self._run_each
-        is_simple = function is not None and self._kind and not self._runner.after_task
-        origin = slot_of(before_count + 1) - first  # the slot of the batch's first place
-        if is_simple and origin >= 0 and (numbers := only_arguments(batch.items[first:])):
-            run, calls = partial(self._run_numbers, origin), numbers
         self._runner.is_disturbed = False
-        self._first_start = before_count + 1
+        self._first, self._origin = first, before_count + 1 - first
         output.begin(task)
         output.is_touched = output.is_used
         began_s = time.monotonic()
-        number, outcome = run(batch, task, period_s, function, calls)
+        ran = function is not None and self._run_numbers(batch, task, period_s, function)
+        place, outcome = ran or self._run_each(batch, task, period_s, function, calls)
+        self._started.end_turn(number := self._origin + place)
         self._results.begin(None)  # so that the series holds no shared memory
         end_streams()
         self._pickler.release()
@@ -213,7 +199,6 @@ class BatchRunner:
         if outcome is None:
             output.pause()
             return None
-        self._irregular_id = id(batch.function)
         task.start += self._count - 1
         return LastTask(task, number, outcome)
 
@@ -236,18 +221,18 @@ class BatchRunner:
         function: Any,  # noqa: ANN401 - with `calls`, from `_quick_calls`
         calls: Iterator[Loaded],
     ) -> tuple[int, Outcome | None]:
-        """Return the number of the last start, and its outcome unless that is in a series."""
+        """Return the place that started last, and its outcome unless that is in a series."""
         runner, pickler, log, clock = self._runner, self._pickler, self._started, time.time
-        counters, write, times_s = log.counters, log.write, log.completed_s
+        dump, write, times_s = pickler.dump, log.write, log.completed_s
         after_task, to_interrupt = runner.after_task, runner.to_interrupt
         is_kept = self._is_kept
-        dump, series, head, kind, cells, append, position, limit = _Writing(pickler.dump)
-        number, slot = log.count, slot_of(log.count + 1)
+        head, kind, cells, append, position, limit = _Writing()
+        place, slot = self._first - 1, slot_of(self._origin + self._first)
         began_s = started_s = clock()
         end_s = began_s + period_s
         data: Any
+        log.begin_turn(len(self._expected))
         for task.number, place in zip(self._expected, batch.places, strict=False):
-            counters[0] = number = number + 1
             try:
                 try:
                     runner.running = task
@@ -258,11 +243,11 @@ class BatchRunner:
                     else:
                         value = self._call(batch, task, place, function, loaded)
                     if runner.is_disturbed:
-                        return number, runner.succeed(task, value, started_s)
+                        return place, runner.succeed(task, value, started_s)
                     if type(value) is kind and (kind is float or value.bit_length() < 64):
                         data = None
                     elif (data := dump(value)) is None:
-                        return number, runner.succeed(task, value, started_s)
+                        return place, runner.succeed(task, value, started_s)
                     elif pickler.head is not head:
                         append, limit = _no_room, 0
                     if after_task:
@@ -270,11 +255,11 @@ class BatchRunner:
                             each()
                     runner.running = None
                 except BaseException as error:  # noqa: BLE001 - the user's code may raise SystemExit
-                    return number, runner.fail(task, error, started_s)
+                    return place, runner.fail(task, error, started_s)
             except BaseException as error:  # noqa: BLE001 - an interrupt hit our own code
-                return number, runner.give_up(task, error, started_s)
+                return place, runner.give_up(task, error, started_s)
             if output.is_touched or runner.is_disturbed or (is_kept and _is_large(data)):
-                return number, self._concluded(task, value, data, started_s)
+                return place, self._concluded(task, value, data, started_s)
             if data is None:
                 cells[slot] = value
             elif position < limit and type(data) is bytes and len(data) < PACKED_BYTES_MIN:
@@ -282,95 +267,102 @@ class BatchRunner:
             elif end := append(data):
                 cells[slot] = end
             else:
-                if series is None and function is None:
+                if place == self._first and function is None:
                     function, calls = self._quick_calls(batch, place + 1, period_s)
-                writing = self._begin(batch, number, started_s, value, data)
-                dump, series, head, kind, cells, append, position, limit = writing
+                writing = self._begin(batch, place, started_s, value, data)
+                head, kind, cells, append, position, limit = writing
             times_s[slot] = started_s = clock()
-            series.last = number
             if started_s >= end_s or started_s < began_s:
                 break
             slot += 1
-        return number, None
+        return place, None
 
-    def _run_numbers(
+    def _run_numbers(  # noqa: C901 - as `_run_each`
         self,
-        origin: int,
         batch: QueuedBatch,
         task: QueuedTask,
         period_s: float,
-        function: Any,  # noqa: ANN401 - as in `_run_each`
-        arguments: Iterator[Any],
-    ) -> tuple[int, Outcome | None]:
-        """Run tasks as `_run_each` does, while each turns one number into one of `_kind`.
+        function: Callable[..., Any],
+    ) -> tuple[int, Outcome | None] | None:
+        """Run tasks as `_run_each` does, while each turns numbers into a result like `_sample`.
 
         It repeats that loop without the checks for other calls and results, which saves such
-        tasks about 30 % of their time. A change to how a task starts or ends belongs in both.
+        tasks a third of their time. A change to how a task starts or ends belongs in both.
+        Return None if it cannot run these tasks.
         """
-        runner, log, kind, clock = self._runner, self._started, self._kind, time.time
-        after_task, to_interrupt = runner.after_task, runner.to_interrupt
-        counters, number, began_s = log.counters, log.count, clock()
-        cells, times_s = log.cells[CODES[kind]][origin:], log.completed_s[origin:]
-        series = Series(number + 1, number, batch.run, began_s, code=CODES[kind])
+        runner, log, clock, kind = self._runner, self._started, time.time, type(self._sample)
+        after_task, to_interrupt, write = runner.after_task, runner.to_interrupt, log.write
+        first, count = self._first, len(self._expected)
+        origin = slot_of(self._origin + first) - first  # the slot of place 0
+        is_simple = isinstance(batch.items, Numbers | RangeCalls) and self._sample is not None
+        if not is_simple or after_task or origin < 0:
+            return None
+        arguments, is_single = number_arguments(batch.items[first:])  # type: ignore[arg-type]
+        began_s, code, codes = clock(), CODES.get(kind), codes_of(self._sample)
+        series = Series(self._origin + first, batch.run, began_s, code=code, row=codes)
+        row, types = struct.Struct(f"={codes}"), [*map(type, self._sample)] if codes else None
+        if not log.begin(series, count, count * row.size):
+            return None
         self._results.begin(LoggedResults(log, series, batch.session_id, self._expected))
-        log.begin(series, len(self._expected), 0)
-        started_s, end_s = began_s, began_s + period_s
+        cells, times_s, pack = (
+            log.cells[code or "q"][origin:],
+            log.completed_s[origin:],
+            row.pack,
+        )
+        place, started_s, end_s = first - 1, began_s, began_s + period_s
+        log.begin_turn(count)
         for task.number, place, argument in zip(
             self._expected, batch.places, arguments, strict=False
         ):
-            counters[0] = number = number + 1
             try:
                 try:
                     runner.running = task
                     if to_interrupt:
                         runner.obey_interrupt(task)
-                    value = function(argument)
+                    value = function(argument) if is_single else function(*argument)
                     if (
                         type(value) is not kind
                         or after_task
                         or output.is_touched
                         or runner.is_disturbed
                     ):
-                        return number, runner.succeed(task, value, started_s)
+                        return place, runner.succeed(task, value, started_s)
                     try:
-                        cells[place] = value
-                    except ValueError:  # it is too large
-                        return number, runner.succeed(task, value, started_s)
+                        if types is None:
+                            cells[place] = value
+                        elif [*map(type, value)] == types:
+                            write(pack(*value))
+                        else:
+                            return place, runner.succeed(task, value, started_s)
+                    except (ValueError, struct.error):  # an integer is too large
+                        return place, runner.succeed(task, value, started_s)
                     runner.running = None
                 except BaseException as error:  # noqa: BLE001 - as in `_run_each`
-                    return number, runner.fail(task, error, started_s)
+                    return place, runner.fail(task, error, started_s)
             except BaseException as error:  # noqa: BLE001
-                return number, runner.give_up(task, error, started_s)
+                return place, runner.give_up(task, error, started_s)
             times_s[place] = started_s = clock()
-            series.last = number
             if started_s >= end_s or started_s < began_s:
                 break
-        return number, None
+        return place, None
 
     def _begin(
-        self, batch: QueuedBatch, number: int, started_s: float, value: object, data: Pickled
+        self, batch: QueuedBatch, place: int, started_s: float, value: object, data: Pickled
     ) -> _Writing:
         """Begin a series with a result. Only the first of a turn may be one of numbers."""
-        log, head = self._started, self._pickler.head
-        dump: Callable[[Any], Pickled | None] = self._pickler.dump
-        kind: Any = type(value) if number == self._first_start and _is_number(value) else None
-        self._kind = kind
-        series = Series(number, number - 1, batch.run, started_s, b"" if kind else head)
-        series.code = kind and CODES[kind]
-        # Each result that does not fit the rows ends a turn.
-        if id(batch.function) != self._irregular_id and (codes := codes_of(value)):
-            packer = _row_packer(codes)
-            if (row := packer(value)) is not None:
-                dump, data, series.row, series.head = packer, row, codes, b""
+        log, head, number = self._started, self._pickler.head, self._origin + place
+        kind: Any = type(value) if place == self._first and _is_number(value) else None
+        self._sample = value if kind or (place == self._first and codes_of(value)) else None
+        series = Series(number, batch.run, started_s, b"" if kind else head, CODES.get(kind))
         parts = [data] if isinstance(data, bytes) else data
-        nbytes, numbers = sum(map(len, parts)), self._expected[number - self._first_start :]
+        nbytes, numbers = sum(map(len, parts)), self._expected[place - self._first :]
         self._results.begin(LoggedResults(log, series, batch.session_id, numbers, self._pack))
         if nbytes >= PACKED_BYTES_MIN or parts is data:
             series.is_large = self._results.hold_buffers = True
             series.placed = self._room_for(nbytes)
         limit = log.begin(series, len(numbers), nbytes + 2 * PACKED_BYTES_MIN)
         cells, slot = log.cells[series.code or "q"], slot_of(number)
-        writing = partial(_Writing, dump, series, head, kind, cells)
+        writing = partial(_Writing, head, kind, cells)
         if kind:
             cells[slot] = value
             return writing()
@@ -435,7 +427,7 @@ class BatchRunner:
     ) -> Outcome:
         """Return the outcome of a task that has output, or whose result stays here."""
         head = self._pickler.head
-        if pickled is None or codes_of(value):  # it may be a cell or a row
+        if pickled is None:  # it would have been a cell
             pickled, head = pickle.dumps(value), b""
         item = pickled if isinstance(pickled, bytes) else memoryview(b"".join(pickled))
         return self._runner.conclude(task, *payload_of(item, head), started_s)

@@ -72,11 +72,15 @@ class LoggedResults:
         self._next = series.first  # the first start that was not taken out
 
     def __bool__(self) -> bool:
-        return self._series.last >= self._next
+        return self._last >= self._next
+
+    @property
+    def _last(self) -> int:
+        return self._log.last_completed(self._next, self._series.first + len(self._numbers) - 1)
 
     def take(self) -> _Report:
         """Take out all results, of which there must be some."""
-        series, first, last = self._series, self._next, self._series.last
+        series, first, last = self._series, self._next, self._last
         self._next = last + 1
         numbers = self._numbers[first - series.first : self._next - series.first]
         started_s, completed_s, items = self._log.results(series, first, last)

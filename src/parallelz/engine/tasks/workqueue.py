@@ -225,13 +225,11 @@ class WorkQueue:
             del self._revoked[key]  # earlier runs have arrived, and each arrives only once
         return last_run >= run
 
-    def begin(self, controller_id: str) -> tuple[list[TaskId], list[int]]:
+    def begin(self, controller_id: str) -> tuple[list[TaskId], list[int], int]:
         """Accept tasks from this controller only, and drop waiting tasks from others.
 
-        Returns
-        -------
-        tuple of two lists
-            The open tasks in the order of their starts, and their runs.
+        Return the open tasks in the order of their starts, their runs, and how many tasks have
+        ever started.
         """
         with self._lock:
             self._controller_id = controller_id
@@ -240,7 +238,7 @@ class WorkQueue:
                 self._waiting.clear()
                 self._revoked.clear()
             runs = self._open_runs()
-            return list(runs), list(runs.values())
+            return list(runs), list(runs.values()), self._noted_count
 
     def close(self, start: int, count: int) -> None:
         """Record that the controller has the results of `count` starts, from `start` on."""
