@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import copyreg
+import dataclasses
+import io
+import pickle
 from fractions import Fraction
 
 import pytest
@@ -91,6 +95,74 @@ def test_a_template_carries_no_class_into_another_map(length: int) -> None:
     items_of(calls_with([Fraction(1), *arrays]), ItemPickler())
     for item in items_of(calls_with(arrays), ItemPickler()):
         assert b"Fraction" not in bytes(item)
+
+
+@dataclasses.dataclass(frozen=True)
+class Point:
+    x: object = 1
+    y: object = "a"
+
+
+class Empty:
+    pass
+
+
+class Doubled(Point):
+    def __setstate__(self, state):
+        vars(self).update(state, x=2 * state["x"])
+
+
+class Hidden(Point):
+    def __getstate__(self):
+        return {"x": "hidden"}
+
+
+class Slotted(Point):
+    __slots__ = ("z",)
+
+    def __init__(self):
+        object.__setattr__(self, "z", 5)
+
+
+class Listed(list, Point):
+    def __init__(self):
+        self.append(5)
+
+
+class Reduced(Point):
+    def __reduce__(self):
+        return Point, ("reduced",)
+
+
+class Registered(Point):
+    pass
+
+
+@pytest.mark.parametrize(
+    "kind", [Point, Empty, Doubled, Hidden, Slotted, Listed, Reduced, Registered, io.StringIO]
+)
+def test_objects_arrive_as_pickle_would_make_them(kind, monkeypatch):
+    def described(call):
+        (obj,) = call[1]
+        return type(obj), obj.__reduce_ex__(4)[2:3], vars(obj), isinstance(obj, list) and [*obj]
+
+    monkeypatch.setitem(copyreg.dispatch_table, Registered, lambda _: (Point, ("registered",)))
+    calls, pickler = calls_with([kind() for _ in range(4)]), ItemPickler()
+    items, flat = items_of(calls, pickler), dump(calls, pickler)
+    assert (flat is not None) == (kind in (Point, Empty, Doubled))
+    items += [pickler.head + each for each in flat or ()]
+    expected = described(pickle.loads(pickle.dumps(calls[0])))
+    assert [described(payload.load(each)) for each in items] == [expected] * len(items)
+
+
+def test_only_objects_of_known_classes_with_simple_attributes_are_flat():
+    watched = Point()
+    pickler = ItemPickler(watched={id(watched)})
+    items_of(calls_with([Point(), Point()]), pickler)
+    assert dump(calls_with([Point(), Point(0.5, None)]), pickler) is not None
+    for odd in (Point([]), Point("x" * 100_000), Point(Point()), Empty(), watched, 5):
+        assert dump(calls_with([Point(), odd]), pickler) is None
+    assert dump([(payload.PLAIN, (Point(),) * 2, {})], pickler) is None
 
 
 def test_a_tuple_that_a_call_has_twice_needs_a_memo():

@@ -15,14 +15,16 @@ Whatever is large or contains code that cannot be imported is left to `payload.d
 
 from __future__ import annotations
 
+import copyreg
 import io
 import mmap
 import pickle
-from collections import deque
+import re
+from collections import ChainMap, deque
 from collections.abc import Callable, Sequence, Set
 from itertools import chain
 from operator import itemgetter, length_hint
-from types import FunctionType, SimpleNamespace
+from types import FunctionType, GetSetDescriptorType, SimpleNamespace
 from typing import Any, ClassVar, NamedTuple, NoReturn
 
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Frame
@@ -45,6 +47,7 @@ from parallelz.serialize.reducers.table import reducers, serializers
 from parallelz.serialize.writable_arrays import WRITABLE
 from parallelz.system.signal_errors import pass_on_signal_error
 
+_HOOKS = re.compile(r"__(reduce\w*|getstate|getnewargs\w*|getattr\w*|new|slots|class)__")
 _CODE_COUNT_MAX = 64  # in a prefix
 _FLAT_LENGTH_MAX = 512 * 1024  # of all tuples, and of all strings, in a slice
 SMALL_BYTES_MAX = 2048  # copying a larger item takes longer than loading it alone
@@ -58,17 +61,30 @@ Pickled = bytes | list[Frame]
 """An item that fits into a message, or the parts of a larger one, which include its head."""
 
 
-def dump_flat(calls: Sequence[Call]) -> list[bytes] | None:
+def dump_flat(calls: Sequence[Call], earlier: ItemPickler | None = None) -> list[bytes] | None:
     """Pickle calls with only numbers and short strings, or tuples of these; otherwise None.
 
     Such values are immutable and have no cycles, so they need neither a memo nor any rules.
     The exception is a tuple that occurs twice in one call, which must stay one object.
+
+    With the pickler of `earlier` calls, each must have one object with such attributes instead,
+    as a set of parameters does. Then the items need the head of that pickler.
     """
+    items: list[bytes] = []
+    pickler = pickle.Pickler(SimpleNamespace(write=items.append), PLAIN_PROTOCOL)
+    pickler.fast = True
     if any(map(itemgetter(2), calls)):
         return None
     values: list[Any] = [*chain.from_iterable(map(itemgetter(1), calls))]
     types = set(map(type, values))
-    if types == {tuple} and sum(map(len, values)) <= _FLAT_LENGTH_MAX:
+    if earlier is not None:
+        if len(values) != len(calls) or (memo := earlier.memo_for(values, types)) is None:
+            return None
+        pickler.memo, pickler.dispatch_table = memo, dict.fromkeys(types, _reduce_ordinary)
+        states: list[Any] = [*map(vars, values)]
+        values = [*chain.from_iterable(chain(states, map(dict.values, states)))]
+        types = set(map(type, values)) if len(values) <= _FLAT_LENGTH_MAX else {object}
+    elif types == {tuple} and sum(map(len, values)) <= _FLAT_LENGTH_MAX:
         if len(values) != len(calls) and any(len({*map(id, a)}) < len(a) for _, a, _ in calls):
             return None
         values = [*chain.from_iterable(values)]
@@ -77,9 +93,6 @@ def dump_flat(calls: Sequence[Call]) -> list[bytes] | None:
         return None
     if str in types and sum(map(length_hint, values)) > _FLAT_LENGTH_MAX:
         return None
-    items: list[bytes] = []
-    pickler = pickle.Pickler(SimpleNamespace(write=items.append), PLAIN_PROTOCOL)
-    pickler.fast = True
     deque(map(pickler.dump, calls), maxlen=0)
     is_small = len(items) == len(calls) and max(map(len, items)) < INLINE_BYTES_MAX
     return items if is_small else None
@@ -197,6 +210,14 @@ class ItemPickler:
             self._discard_written()
             return self._dump_as_large(item) if self._is_for_small else None
 
+    def memo_for(self, objects: list[Any], types: set[type]) -> dict[int, Any] | None:
+        """Return the memo behind `head` if these objects are all ordinary, and not watched."""
+        is_known = self._settled_count == len(self._rules.code) and self._template is None
+        if not is_known or any(self._rules.types.get(k) is not _reduce_ordinary for k in types):
+            return None
+        ids = map(id, chain(objects, map(vars, objects))) if self._watched else ()
+        return self._memo if self._watched.isdisjoint(ids) else None
+
     def _completed(self, item: object, stream: bytes) -> Pickled | None:
         """Return the item for a pickle that has just been written, and update `head`."""
         rules, is_small = self._rules, self._is_for_small
@@ -311,7 +332,7 @@ class _Rules:
         self.classes: Classes = {}
         # By id: each class and function, so that its id is not reused, and its reduction.
         self.code: dict[int, tuple[object, object]] = {}
-        self._types: dict[type, Any] = {}  # how to reduce objects of each; None: as they say
+        self.types: dict[type, Any] = {}  # how to reduce objects of each; None: as they say
 
     def pickler(
         self,
@@ -335,10 +356,10 @@ class _Rules:
 
     def _reduce(self, obj: object) -> Any:  # noqa: ANN401 - as pickle wants it
         try:
-            reduce = self._types[type(obj)]
+            reduce = self.types[type(obj)]
         except KeyError:
             self.has_objects = True
-            reduce = self._types[type(obj)] = _reducer_for(type(obj))
+            reduce = self.types[type(obj)] = _reducer_for(type(obj))
         if reduce is _CODE:
             if id(obj) not in self.code:
                 self.code[id(obj)] = (obj, self._reduce_code(obj))
@@ -378,7 +399,23 @@ def _reducer_for(kind: type) -> object:
     if kind in reducers_of_mapped_files():  # whether they are copied depends on the caller
         return _refuse
     quick = reducers_of_scalars() | reducers_of_dataframes()
-    return reducers(is_bare=False).get(kind) or quick.get(kind)
+    found = reducers(is_bare=False).get(kind) or quick.get(kind)
+    return found or (_reduce_ordinary if _is_ordinary(kind) else None)
+
+
+def _is_ordinary(kind: type) -> bool:
+    """Return whether pickle would take nothing but the `__dict__` of a class's objects."""
+    members: ChainMap[str, object] = ChainMap(*map(vars, kind.__mro__[:-1]))  # type: ignore[arg-type]
+    return (
+        kind.__basicsize__ == _Rules.__basicsize__  # it has no fields in C
+        and type(members.get("__dict__")) is GetSetDescriptorType
+        and not any(map(_HOOKS.fullmatch, map(str, members)))
+    )
+
+
+def _reduce_ordinary(obj: object) -> tuple[Any, ...]:
+    """Return what `__reduce_ex__` would, without its search for hooks."""
+    return copyreg.__newobj__, (type(obj),), obj.__dict__ or None  # type: ignore[attr-defined]
 
 
 def _refuse(obj: object) -> NoReturn:

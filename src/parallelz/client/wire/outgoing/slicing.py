@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import operator
-from array import array
+import struct
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice, repeat
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 from parallelz.client.wire.outgoing import arguments
 from parallelz.client.wire.outgoing.call_pickler import CallPickler
@@ -21,7 +21,6 @@ from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import SubmitMap, TaskOptions
 from parallelz.protocol.slices import (
     CELL_BYTES,
-    CODES,
     FLAT_COUNT_MAX,
     PACKED_BYTES_MIN,
     SLICE_COUNT_MAX,
@@ -29,7 +28,6 @@ from parallelz.protocol.slices import (
     Numbers,
     Pickles,
     RangeCalls,
-    Shape,
     codes_of,
     fits,
     for_message,
@@ -42,6 +40,7 @@ from parallelz.serialize.item_pickler import ItemPickler, dump_flat
 from parallelz.serialize.payload import PLAIN, Call, Payload, members_of_classes
 
 SLICE_BYTES = 2 * 1024 * 1024  # a slice of this size gets no more items
+SLICE_BYTES_MAX = 6 * 1024 * 1024  # the same later in a map, when the engines have work
 OBJECTS_COUNT_MAX = 4096  # in a slice of tiny items that need the pickler
 HEADED_COUNT_MIN = 64  # fewer small calls cost less if each has its own head
 
@@ -89,23 +88,22 @@ def number_slices(kind: int, sequences: Sequence[Any]) -> Iterator[RangeCalls | 
 
 def _numbers_of(columns: list[Sequence[Any]]) -> Numbers | None:
     """Return calls whose arguments are numbers, or one tuple of numbers; otherwise None."""
-    shape: Shape = "arguments"
-    if len(columns) == 1 and (width := len(codes_of(columns[0][0]))):
-        rows, shape = columns[0], "tuple"
-        if set(map(type, rows)) != {tuple} or set(map(len, rows)) != {width}:
-            return None
-        flat = [*chain.from_iterable(rows)]
-        columns = [flat[place::width] for place in range(width)]
-    codes = [CODES.get(type(column[0])) for column in columns]
-    if None in codes or any(len(set(map(type, column))) > 1 for column in columns):
+    is_tuple = len(columns) == 1 and type(columns[0][0]) is tuple
+    first = columns[0][0] if is_tuple else tuple(column[0] for column in columns)
+    flat, count = columns[0], len(columns[0])
+    if not (codes := codes_of(first)):
         return None
-    cells = memoryview(bytearray(CELL_BYTES * len(columns) * len(columns[0])))
-    for place, (code, column) in enumerate(zip(cast("list[Any]", codes), columns, strict=True)):
-        try:
-            cells.cast(code)[place :: len(columns)] = array(code, column)
-        except OverflowError:
-            return None
-    return Numbers("".join(map(str, codes)), bytes(cells), shape)
+    if is_tuple and (set(map(type, flat)) != {tuple} or set(map(len, flat)) != {len(first)}):
+        return None
+    if is_tuple or len(columns) > 1:
+        flat = [*chain.from_iterable(flat if is_tuple else zip(*columns, strict=True))]
+    if [*map(type, flat)] != [*map(type, first)] * count:
+        return None
+    try:
+        rows = struct.Struct(f"={codes * count}").pack(*flat)  # five times as fast as `array`
+    except struct.error:  # an integer is too large
+        return None
+    return Numbers(codes, rows, "tuple" if is_tuple else "arguments")
 
 
 class Slicer:
@@ -136,7 +134,7 @@ class Slicer:
         self._pack = pack
         self._joint = joint
         self._pickler: ItemPickler | None = None
-        self._framed_bytes = 0
+        self._framed_bytes, self._bytes_max = 0, SLICE_BYTES
         self._count = SLICE_COUNT_MAX  # of the calls that are read at once
         self.calls: list[Call] = []
         self.classes: Classes = {}
@@ -168,9 +166,13 @@ class Slicer:
         if self._pickler is None:
             self._pickler = ItemPickler(watched=self._joint.ids)
             self.classes = self._pickler.classes
+        elif (flat := dump_flat(calls, self._pickler)) is not None:
+            heads = [self._pickler.head] * len(flat)
+            is_apart = not self._overlaps_classes(calls)
+            return self._joined(flat, heads, sum(map(len, flat))) if is_apart else None
         pickler, nbytes = self._pickler, 0
         items: list[Any] = []
-        heads: list[bytes] = []
+        heads = []
         for item in map(pickler.dump, calls):
             if item is None:
                 return None
@@ -181,8 +183,9 @@ class Slicer:
             else:
                 nbytes += (size := sum(map(len, item)))
                 self._framed_bytes += size
-            if nbytes >= SLICE_BYTES:
+            if nbytes >= self._bytes_max:
                 break
+        self._bytes_max = min(self._bytes_max + nbytes // 2, SLICE_BYTES_MAX)
         is_tiny = nbytes * OBJECTS_COUNT_MAX < len(items) * SLICE_BYTES // 4
         self._count = OBJECTS_COUNT_MAX if is_tiny else SLICE_COUNT_MAX
         may_share, pickler.has_watched = pickler.has_watched, False
