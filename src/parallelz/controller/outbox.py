@@ -9,7 +9,7 @@ from parallelz.transport.host_router import MessageRouter
 from parallelz.transport.link import ACK_DELAY_S, UNSENT_ACKS_MAX
 
 PIECES_MAX = 256  # of large buffers in one turn; a single envelope may have more
-ACK_CHECK_PERIOD_S = 0.005  # rarely enough to cost nothing per task
+ACK_CHECK_PERIOD_S = 0.002  # for each link that is checked, so that it costs next to nothing
 
 
 class Outbox:
@@ -49,7 +49,7 @@ class Outbox:
         if not self.ack_by_s:
             self.ack_by_s = now_s + ACK_DELAY_S
         if now_s >= self._ack_check_s or now_s >= self.ack_by_s:
-            self._ack_check_s = now_s + ACK_CHECK_PERIOD_S
+            self._ack_check_s = now_s + ACK_CHECK_PERIOD_S * len(self._to_ack)
             self._send_acks(now_s)
 
     def _send_acks(self, now_s: float) -> None:

@@ -272,7 +272,8 @@ class Pool:
         if self._is_closed:
             return None
         self._collect()
-        fitting = [each for each in self._idle if nbytes <= each.nbytes <= 2 * nbytes]
+        # The latest first, so that spare ones stay idle until they are removed.
+        fitting = [each for each in self._idle[::-1] if nbytes <= each.nbytes <= 2 * nbytes]
         for segment in sorted(fitting, key=lambda each: each.nbytes):
             if lock(segment.fd):
                 self._idle.remove(segment)

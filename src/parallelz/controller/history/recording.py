@@ -67,7 +67,7 @@ from parallelz.store.rows import TASK_BYTES
 
 logger = logging.getLogger(__name__)
 
-RECORD_PERIOD_S = 0.02
+RECORD_PERIOD_S = 0.04
 RECORDS_COUNT_MAX = 1000
 PROCESS_CHECK_PERIOD_S = 0.5
 # Less than `settings.STOP_GRACE_S`, after which the controller is killed.
