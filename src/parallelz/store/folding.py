@@ -4,6 +4,10 @@ Writing a row costs five times as much as appending to the journal, and ten time
 task ends later. So records stay in the journal during bursts of work, until nothing has arrived
 for `QUIET_S`, the oldest record is `AGE_S` old, or there are too many. Under heavy load, they
 may become `BUSY_AGE_S` old, because writing their rows would slow down the tasks.
+
+Maps can return large items faster than any database takes them. Once the journal has more than
+the history may keep, its oldest items would be removed as soon as they are rows, so they are
+left out. If the history may keep more than `FRAMES_BYTES_MAX`, tasks wait for the database.
 """
 
 from __future__ import annotations
@@ -21,7 +25,7 @@ BUSY_AGE_S = 60.0
 BUSY_BYTES_MIN = 1024 * 1024  # of the journal; the rows of so many tiny tasks take 0.2 s
 JOURNAL_COUNT_MAX = 200_000  # records
 JOURNAL_BYTES_MAX = 32 * 1024 * 1024  # a record may be of hundreds of tasks
-FRAMES_BYTES_MAX = 512 * 1024 * 1024  # of large items, which need no memory to be folded
+FRAMES_BYTES_MAX = 1024**3  # of large items, which need no memory to be folded
 ENTRY_BYTES_MAX = 1024 * 1024
 # More than one entry of records that are larger on average is written as rows immediately,
 # unless they are of slices.

@@ -229,6 +229,11 @@ class Store(ABC):
         """Append the records to the journal as one entry, or fail without a change."""
         raise NotImplementedError(f"{type(self).__name__} has no journal")
 
+    def absent_clients(self) -> set[str]:
+        """Return the clients that have not received all their results."""
+        with self._tables() as tables:
+            return {each for (each,) in tables.execute("SELECT * FROM absent_clients")}
+
     def journaled(self, count_max: int, bytes_max: int = 2**63) -> Journaled | None:
         """Return the first entries of the journal, or None if it is empty.
 

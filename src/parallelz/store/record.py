@@ -13,7 +13,7 @@ be much larger (`ended_unclaimed`).
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from itertools import accumulate, islice, pairwise
 from typing import Any, NamedTuple
 
@@ -21,7 +21,7 @@ import msgspec
 from msgspec.structs import replace
 
 from parallelz.errors import SerializationError
-from parallelz.ids import Digest, SessionId
+from parallelz.ids import Digest, SessionId, task_id_of
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer, Frame, size_of, view_of
 from parallelz.protocol.envelope import DECODE_ERRORS, Item
 from parallelz.protocol.messages import (
@@ -41,6 +41,7 @@ from parallelz.protocol.slices import (
     inline_bytes,
     item_of,
     sizes_of,
+    times_at,
 )
 from parallelz.settings import PAYLOAD_BYTES_MAX, UNCLAIMED_BYTES_MAX
 
@@ -52,6 +53,7 @@ those records in `sqlite.store`. The stored files in tests/releases notice such 
 """
 
 RECORD_BYTES_MAX = 16 * 1024 * 1024
+SLICED_BYTES_MAX = 8 * 1024  # of the arguments or the result of a task in a stored slice
 
 
 class BaseRecord(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
@@ -182,6 +184,31 @@ def unpacked(
     return records
 
 
+def without_large_items(
+    records: Sequence[tuple[Record, Sequence[Buffer]]], absent: Container[str]
+) -> Iterator[tuple[Record, Sequence[Buffer]]]:
+    """Yield records with their frames; leave out large items that no client needs any more."""
+    ends = (each for each, _ in records if isinstance(each, BatchEndRecord))
+    ended = {(each.client, number) for each in ends for number in each.message.each_number}
+    for each, frames in records:
+        match each:
+            case _ if not frames or getattr(each, "client", "") in absent:
+                yield each, frames
+            case BatchEndRecord(client, end) if min(sizes_of(end.data)) > SLICED_BYTES_MAX:
+                for place, size in enumerate(sizes_of(end.data)):
+                    task_id = task_id_of(client, end.each_number[place])
+                    times_s = times_at(end.started_s, end.completed_s, place)
+                    one = TaskEnded(task_id, "ok", end.engine_id, *times_s, retries=end.retries)
+                    yield EndRecord(one, each.engine_uuid, each.ended_s, size=size), ()
+            case SubmissionRecord(client, SubmitMap(first, items=items) as message) if all(
+                (client, number) in ended for number in range(first, first + len(items))
+            ):
+                message = replace(message, items=[b""] * len(items), frame_count=0)
+                yield replace(each, message=message, sizes=sizes_of(items)), ()
+            case _:
+                yield each, frames
+
+
 def _listed(items: Items, frames: Sequence[Buffer], *, as_views: bool) -> list[Any]:
     if not frames:
         return [*items]
@@ -236,6 +263,13 @@ def slice_in(raw: msgspec.Raw) -> SubmitMap | BatchEnded | None:
 
 _encode = msgspec.msgpack.Encoder().encode
 decode: Callable[[Frame | msgspec.Raw], Record] = msgspec.msgpack.Decoder(Record).decode
+
+
+def absent_in(raws: Sequence[msgspec.Raw]) -> list[SessionId]:
+    """Return the clients whose absence some records report, without decoding the others."""
+    start = _encode(AbsenceRecord(SessionId("")))[:-1]
+    found = (raw for raw in raws if memoryview(raw)[: len(start)] == start)
+    return [msgspec.msgpack.decode(raw, type=AbsenceRecord).client for raw in found]
 
 
 def encode(record: Record) -> msgspec.Raw:

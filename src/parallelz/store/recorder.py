@@ -71,6 +71,7 @@ ANSWER_S = 20.0
 BOUNDED = ("query", "page", "history", "runs", "engine_changes", "status")
 
 Unwritten = msgspec.Raw | record.WithFrames
+Absent = set[str] | None  # only these clients need their large items; None: all do
 Answer = tuple[Reply | StoreTrouble, tuple[bytes, ...]]  # and its frames
 
 
@@ -107,7 +108,7 @@ class Recorder:
         self._store: Store | None = None
         self._kept: list[Unwritten] = []
         self._rest_s = math.inf  # when to let the store rest
-        self._is_overrun = False  # until then: more frames have come than the journal takes
+        self._absent: set[str] = set()  # clients; see `record.AbsenceRecord`
         self._folding = Folding()
         self._trouble: str | None = None  # the current error of the database
         self._retry_s = float("-inf")
@@ -148,6 +149,7 @@ class Recorder:
         for message in messages:
             if isinstance(message, StoreRecords):
                 raws = message.records
+                self._absent.update(record.absent_in(raws))
                 self._kept += (
                     record.with_their_frames(raws, frames) if message.frame_count else raws
                 )
@@ -205,12 +207,13 @@ class Recorder:
                 count = _fitting_count(self._kept, WRITTEN_BYTES_MAX)
                 self._keep(self._store, self._kept[:count], now_s)
                 del self._kept[:count]
+                self._make_room(self._store, now_s)
             if as_rows:
                 self._catch_up(self._store, now_s)
             elif now_s >= self._folding.due_s():
                 self._fold_some(self._store, now_s)
             elif now_s >= self._rest_s:
-                self._rest_s, self._is_overrun = math.inf, False
+                self._rest_s = math.inf
                 self._store.rest()
         except StoreError as error:
             self._fail(error, now_s)
@@ -242,12 +245,18 @@ class Recorder:
             are_large and not any(record.slice_in(_raw_of(each)) for each in records)
         ):
             return False
-        if frames := _frames_of(records):
-            room = min(FRAMES_BYTES_MAX, (self._limits.bytes_max or math.inf) / 2)
-            # Then all will be folded while tasks run, so writing it twice gains nothing.
-            self._is_overrun |= self._folding.frames_bytes + sum(map(size_of, frames)) > room
-            return store.journals_frames and not (self._is_overrun or any(map(is_gone, frames)))
-        return True
+        frames = _frames_of(records)
+        return not frames or (store.journals_frames and not any(map(is_gone, frames)))
+
+    def _make_room(self, store: Store, now_s: float) -> None:
+        """Fold the oldest entries while the journal has too many large items; see `folding`."""
+        kept_bytes = self._limits.bytes_max or math.inf
+        absent = self._absent if kept_bytes <= FRAMES_BYTES_MAX else None
+        room = min(kept_bytes, FRAMES_BYTES_MAX)
+        step = int(min(room / 4, WRITTEN_BYTES_MAX))  # most tasks in it also end in it
+        while self._folding.frames_bytes > room + step:
+            self._hurry(store, now_s)
+            self._fold(store, step, absent)
 
     def _catch_up(self, store: Store, now_s: float) -> None:
         """Turn the whole journal into rows for a question that is waiting."""
@@ -269,10 +278,12 @@ class Recorder:
         while self._folding and self._fold(store, URGENT_BYTES_MAX):
             pass
 
-    def _fold(self, store: Store, bytes_max: int = FOLDED_BYTES_MAX) -> bool:
+    def _fold(
+        self, store: Store, bytes_max: int = FOLDED_BYTES_MAX, absent: Absent = None
+    ) -> bool:
         """Turn the first entries of the journal into rows; return whether there were any."""
         bad: list[Exception] = []
-        entry_count = _fold_first(store, bad, bytes_max)
+        entry_count = _fold_first(store, bad, bytes_max, absent)
         if not entry_count:
             self._folding.clear()
             return False
@@ -290,6 +301,7 @@ class Recorder:
                 pass
             count = store.begin_run(self._run, self._wall_clock())
             limits = store.settle_limits(self._limits)
+            self._absent |= store.absent_clients() if store.has_journal else set()
             if store.pickle_version() > PICKLE_VERSION:
                 logger.warning(
                     "! a newer parallelz has recorded tasks in this history; update parallelz"
@@ -405,7 +417,9 @@ def fold_journal(store: Store) -> None:
         logger.warning("! tasks are missing, because %d records are lost: %s", len(bad), bad[0])
 
 
-def _fold_first(store: Store, bad: list[Exception], bytes_max: int = FOLDED_BYTES_MAX) -> int:
+def _fold_first(
+    store: Store, bad: list[Exception], bytes_max: int = FOLDED_BYTES_MAX, absent: Absent = None
+) -> int:
     """Fold some entries and return their number; add errors of invalid records to `bad`."""
     journaled = store.journaled(FOLDED_COUNT_MAX, bytes_max)
     if journaled is None:
@@ -413,7 +427,7 @@ def _fold_first(store: Store, bad: list[Exception], bytes_max: int = FOLDED_BYTE
     raws: Iterable[Unwritten] = journaled.records
     if journaled.frames:
         raws = record.with_their_frames(journaled.records, iter(journaled.frames))
-    records = _decoded(raws, bad, as_views=store.accepts_views)
+    records = _decoded(raws, bad, absent, as_views=store.accepts_views)
     try:
         store.fold(journaled, records)
     except RecordError:
@@ -442,14 +456,18 @@ def _fitting_count(raws: Sequence[Unwritten], bytes_max: int) -> int:
 
 
 def _decoded(
-    raws: Iterable[Unwritten], bad: list[Exception], *, as_views: bool = False
+    raws: Iterable[Unwritten], bad: list[Exception], absent: Absent = None, *, as_views: bool
 ) -> list[Record]:
     """Decode records; append the errors of invalid ones to `bad`."""
-    records = []
+    pairs, records = [], []
     for raw in raws:
         try:
-            decoded = record.decode(_raw_of(raw))
-            records += record.unpacked(decoded, _frames_of([raw]), as_views=as_views)
+            pairs.append((record.decode(_raw_of(raw)), _frames_of([raw])))
+        except DECODE_ERRORS as error:
+            bad.append(error)
+    for pair in pairs if absent is None else record.without_large_items(pairs, absent):
+        try:
+            records += record.unpacked(*pair, as_views=as_views)
         except (SerializationError, *DECODE_ERRORS) as error:
             bad.append(error)
     return records

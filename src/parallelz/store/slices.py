@@ -25,11 +25,16 @@ from parallelz.protocol.messages import BatchEnded, SubmitMap
 from parallelz.protocol.slices import SLICE_COUNT_MAX, RangeCalls
 from parallelz.store import shared_values
 from parallelz.store.query import Compare, Condition, Every, Some
-from parallelz.store.record import BatchEndRecord, EndRecord, Record, SubmissionRecord
+from parallelz.store.record import (
+    SLICED_BYTES_MAX,
+    BatchEndRecord,
+    EndRecord,
+    Record,
+    SubmissionRecord,
+)
 from parallelz.store.rows import INT_MAX, PENDING, Row, TableRows, shared_by_tasks
 
 COUNT_MIN = 4  # fewer tasks cost less as rows
-TASK_BYTES_MAX = 8 * 1024  # of the arguments or the result of a task in a slice
 SLICE_BYTES = 64 * 1024  # reading the payload of one task takes as long as reading this
 ROWS_COUNT_MAX = 40_000  # in memory at once
 
@@ -346,7 +351,7 @@ def is_slice(record: Record) -> bool:
         and 0 <= message.first_number < INT_MAX // 2
         and not (message.times_s or message.each_options)
         and len(options) <= shared_values.INLINE_BYTES_MAX
-        and (isinstance(items, RangeCalls) or max(map(len, items)) <= TASK_BYTES_MAX)
+        and (isinstance(items, RangeCalls) or max(map(len, items)) <= SLICED_BYTES_MAX)
     )
 
 
@@ -400,7 +405,7 @@ def _possible_ids(condition: Condition) -> list[str] | None:
 
 def _fits_slice(ended: BatchEnded) -> bool:
     return (
-        max(map(len, ended.data), default=0) <= TASK_BYTES_MAX
+        max(map(len, ended.data), default=0) <= SLICED_BYTES_MAX
         and math.isfinite(sum(cast("list[float]", ended.started_s)) + sum(ended.completed_s))
         and min(ended.engine_id, ended.retries) >= 0
         and max(ended.engine_id, ended.retries) <= INT_MAX

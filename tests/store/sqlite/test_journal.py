@@ -30,7 +30,14 @@ from parallelz.protocol.slices import Pickles
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.folding import AGE_S, ENTRY_BYTES_MAX, QUIET_S
 from parallelz.store.interface import Journaled, RecordError, Run
-from parallelz.store.record import BatchEndRecord, EndRecord, Record, SubmissionRecord, encode
+from parallelz.store.record import (
+    AbsenceRecord,
+    BatchEndRecord,
+    EndRecord,
+    Record,
+    SubmissionRecord,
+    encode,
+)
 from parallelz.store.recorder import Recorder
 from parallelz.store.sqlite.journal_files import files_of
 from parallelz.store.sqlite.reader import up_to_date
@@ -179,7 +186,7 @@ def test_a_reader_is_told_of_items_that_are_gone(
         assert "tasks are missing" in caplog.text
 
 
-@pytest.mark.parametrize("damage", [Path.unlink, lambda file: os.truncate(file, 100_000)])
+@pytest.mark.parametrize("damage", [Path.unlink, lambda file: os.truncate(file, 50_000)])
 def test_items_that_are_gone_are_reported_and_never_wrong(
     path: Path, recorder: Recorder, damage: Any
 ) -> None:
@@ -190,12 +197,59 @@ def test_items_that_are_gone_are_reported_and_never_wrong(
     assert payloads(path) == []
 
 
-def test_the_files_of_the_journal_take_at_most_half_of_the_limit(path: Path) -> None:
-    recorder = Recorder(lambda: SqliteStore(path), RUN, HistoryOptions(max_bytes=700_000))
-    for number, count in enumerate([0, 0, 12, 16]):
+def limited(path: Path) -> Recorder:
+    """Return a recorder whose history keeps the items of five maps from `tell_large`."""
+    return Recorder(lambda: SqliteStore(path), RUN, HistoryOptions(max_bytes=800_000))
+
+
+def test_a_full_journal_leaves_out_the_items_that_the_history_would_remove(path: Path) -> None:
+    recorder = limited(path)
+    for number in range(20):
         tell_large(recorder, 1.0, first=4 * number)
-        assert len(rows(path)) == count
+        assert len(rows(path)) == 4 * max(number - 5, 0)
+    assert payloads(path) == [(None, None)] * 56
+    with closing(sqlite3.connect(path)) as db:
+        sizes = db.execute("SELECT DISTINCT status, payload_bytes, data_bytes FROM records")
+        assert sizes.fetchall() == [("ok", 20_000, 20_000)]
     recorder.close()
+    assert payloads(path)[56:] == [(each, each) for each in LARGE] * 6
+
+
+def test_a_full_journal_keeps_the_arguments_of_unfinished_tasks(path: Path) -> None:
+    recorder = limited(path)
+    sent = SubmitMap(1000, F, 1.0, Pickles.of(map(len, LARGE), b""), frame_count=1)
+    records = StoreRecords([encode(SubmissionRecord("me", sent, "f", 1.0))], 1)
+    recorder.handle([records], 1.0, [b"".join(LARGE)])
+    for number in range(8):
+        tell_large(recorder, 1.0, first=4 * number)
+    assert payloads(path)[:5] == [*((each, None) for each in LARGE), (None, None)]
+    recorder.close()
+
+
+@pytest.mark.parametrize("when", ["to an earlier recorder", "before", "after"])
+def test_a_full_journal_keeps_results_that_nobody_has_received(
+    path: Path, monkeypatch: pytest.MonkeyPatch, when: str
+) -> None:
+    monkeypatch.setattr(SqliteStore, "cull", lambda *_: 0)
+    recorder = limited(path)
+    for number in range(8):
+        if number == (3 if when == "after" else 0):
+            tell(recorder, 1.0, AbsenceRecord("me"))
+        tell_large(recorder, 1.0, first=4 * number)
+        if not number and when == "to an earlier recorder":
+            recorder.close()
+            recorder = limited(path)
+    assert payloads(path) == [(each, each) for each in LARGE] * 2
+    recorder.close()
+
+
+def test_a_history_that_keeps_more_than_the_journal_gets_all_items(
+    path: Path, recorder: Recorder, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("parallelz.store.recorder.FRAMES_BYTES_MAX", 800_000)
+    for number in range(8):
+        tell_large(recorder, 1.0, first=4 * number)
+    assert payloads(path) == [(each, each) for each in LARGE] * 2
 
 
 def test_a_stop_ends_what_is_in_the_journal(path: Path, recorder: Recorder) -> None:

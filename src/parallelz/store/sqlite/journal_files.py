@@ -13,12 +13,21 @@ import contextlib
 import os
 import time
 from collections.abc import Collection, Sequence
-from itertools import accumulate, pairwise
+from itertools import accumulate
 from pathlib import Path
 
 import msgspec
 
-from parallelz.protocol.buffers import Buffer, MappedFile, SharedBuffer, size_of, view_of
+from parallelz.errors import SerializationError
+from parallelz.protocol.buffers import (
+    Buffer,
+    MappedFile,
+    SharedBuffer,
+    SharedRef,
+    size_of,
+    view_of,
+)
+from parallelz.store.interface import StoreError
 
 FILE_BYTES = 64 * 1024 * 1024  # a larger file gets no more
 
@@ -40,7 +49,7 @@ def files_of(database: Path) -> dict[int, Path]:
 
 
 class JournalFiles:
-    """Writes, reads and removes the files of a database. All methods may raise OSError."""
+    """Writes, reads and removes the files of a database. Changes may raise OSError."""
 
     def __init__(self, database: Path) -> None:
         self._database = database.resolve()
@@ -63,14 +72,25 @@ class JournalFiles:
             self._number, self._end = number, file.tell()
         return Extent(number, start, [*map(size_of, frames)])
 
-    def read(self, extent: Extent) -> list[memoryview] | None:
-        """Return frames; None if they are gone, as from a copy of the database alone."""
-        ends = [*accumulate(extent.sizes, initial=0)]
-        with contextlib.suppress(FileNotFoundError), self._path(extent.file).open("rb") as file:
-            if _is_written(file.fileno(), extent.start, extent.start + ends[-1]):
-                data = memoryview(os.pread(file.fileno(), ends[-1], extent.start))
-                return [data[start:end] for start, end in pairwise(ends)]
-        return None
+    def frames_in(self, extent: Extent) -> list[Buffer]:
+        """Return frames that are only read when they are needed."""
+        spans = zip(accumulate(extent.sizes, initial=extent.start), extent.sizes, strict=False)
+        return [SharedBuffer(SharedRef("", extent.file, 0, *span), self) for span in spans]
+
+    def view(self, ref: SharedRef) -> memoryview:
+        """Read a frame; it may be gone, as from a copy of the database alone."""
+        path = self._path(ref.segment)
+        try:
+            with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
+                if _is_written(file.fileno(), ref.offset, ref.offset + ref.nbytes):
+                    return memoryview(os.pread(file.fileno(), ref.nbytes, ref.offset))
+        except OSError as error:
+            raise StoreError(f"{path}: {error}") from error
+        raise SerializationError(f"{ref.nbytes} bytes are missing from {path}")
+
+    def own_views(self, refs: Sequence[SharedRef]) -> list[memoryview]:
+        """See `MemoryHolder`."""
+        return [memoryview(bytearray(self.view(ref))) for ref in refs]
 
     def keep_only(self, numbers: Collection[int]) -> None:
         """Remove all other files."""

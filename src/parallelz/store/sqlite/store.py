@@ -23,7 +23,7 @@ from pathlib import Path
 
 import msgspec
 
-from parallelz.protocol.buffers import Buffer, Gone, SharedBuffer, SharedRef
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.envelope import DECODE_ERRORS
 from parallelz.protocol.messages import TaskOptions
 from parallelz.store import record, shared_values
@@ -275,7 +275,7 @@ class SqliteStore(Store):
                 raws = _records_of(data)
                 records += raws if version == record.VERSION else map(_upgraded, raws)
                 if extent is not None:
-                    frames += self._files.read(extent) or map(_lost_frame, extent.sizes)
+                    frames += self._files.frames_in(extent)
         return Journaled(run, last, entry_count, records, frames) if entry_count else None
 
     def fold(self, journaled: Journaled, records: Sequence[Record]) -> None:
@@ -364,12 +364,6 @@ def _unused(path: Path, stamp: str) -> Path:
         count += 1
         name = f"{path.name}.damaged-{stamp}-{count}"
     return path.with_name(name)
-
-
-def _lost_frame(nbytes: int) -> Buffer:
-    return SharedBuffer(
-        SharedRef("", 0, 0, 0, nbytes), Gone("their file of the journal is gone")
-    )
 
 
 def _records_of(data: bytes) -> list[msgspec.Raw]:
