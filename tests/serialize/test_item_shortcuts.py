@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import copyreg
 import dataclasses
 import io
@@ -163,6 +164,13 @@ def test_only_objects_of_known_classes_with_simple_attributes_are_flat():
     for odd in (Point([]), Point("x" * 100_000), Point(Point()), Empty(), watched, 5):
         assert dump(calls_with([Point(), odd]), pickler) is None
     assert dump([(payload.PLAIN, (Point(),) * 2, {})], pickler) is None
+
+
+def test_an_object_whose_attributes_are_in_a_special_dictionary_is_not_flat():
+    odd, pickler = Empty(), ItemPickler()
+    odd.__dict__ = collections.defaultdict(lambda: 0, x=1)
+    items_of(calls_with([Empty(), Empty()]), pickler)
+    assert dump(calls_with([Empty(), odd]), pickler) is None
 
 
 def test_a_tuple_that_a_call_has_twice_needs_a_memo():

@@ -83,7 +83,8 @@ def dump_flat(calls: Sequence[Call], earlier: ItemPickler | None = None) -> list
         pickler.memo, pickler.dispatch_table = memo, dict.fromkeys(types, _reduce_ordinary)
         states: list[Any] = [*map(vars, values)]
         values = [*chain.from_iterable(chain(states, map(dict.values, states)))]
-        types = set(map(type, values)) if len(values) <= _FLAT_LENGTH_MAX else {object}
+        is_usual = len(values) <= _FLAT_LENGTH_MAX and set(map(type, states)) == {dict}
+        types = set(map(type, values)) if is_usual else {object}
     elif types == {tuple} and sum(map(len, values)) <= _FLAT_LENGTH_MAX:
         if len(values) != len(calls) and any(len({*map(id, a)}) < len(a) for _, a, _ in calls):
             return None
