@@ -78,6 +78,11 @@ class Folding:
             self._bytes -= entry.nbytes
             self.frames_bytes -= entry.frames_bytes
 
+    def frames_bytes_after(self, step: int) -> int:
+        """Return how many bytes of large items are sure to outlast a fold of `step` bytes."""
+        first_bytes = self._entries[0].frames_bytes if self._entries else 0  # it is never cut
+        return self.frames_bytes - max(step, first_bytes)
+
     def clear(self) -> None:
         """Record that the journal is empty."""
         self.folded(len(self._entries))

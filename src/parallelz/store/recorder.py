@@ -254,7 +254,7 @@ class Recorder:
         absent = self._absent if kept_bytes <= FRAMES_BYTES_MAX else None
         room = min(kept_bytes, FRAMES_BYTES_MAX)
         step = int(min(room / 4, WRITTEN_BYTES_MAX))  # most tasks in it also end in it
-        while self._folding.frames_bytes > room + step:
+        while self._folding.frames_bytes_after(step) > room:
             self._hurry(store, now_s)
             self._fold(store, step, absent)
 

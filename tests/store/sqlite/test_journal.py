@@ -215,6 +215,16 @@ def test_a_full_journal_leaves_out_the_items_that_the_history_would_remove(path:
     assert payloads(path)[56:] == [(each, each) for each in LARGE] * 6
 
 
+@pytest.mark.parametrize("max_bytes", [100_000, 200_000])
+def test_a_full_journal_keeps_as_much_as_a_small_history(path: Path, max_bytes: int) -> None:
+    recorder = Recorder(lambda: SqliteStore(path), RUN, HistoryOptions(max_bytes=max_bytes))
+    for number in range(4):
+        tell_large(recorder, 1.0, first=4 * number)
+    recorder.close()
+    kept = [each for row in payloads(path) for each in row if each]
+    assert max_bytes <= sum(map(len, kept)) < max_bytes + 160_000
+
+
 def test_a_full_journal_keeps_the_arguments_of_unfinished_tasks(path: Path) -> None:
     recorder = limited(path)
     sent = SubmitMap(1000, F, 1.0, Pickles.of(map(len, LARGE), b""), frame_count=1)
