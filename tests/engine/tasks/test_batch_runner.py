@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import random
 import sys
@@ -117,6 +118,20 @@ def test_usual_tasks_run_to_the_end_of_the_batch(stage: Stage) -> None:
     assert stage.plain() == [[x] if x % 2 else x for x in range(20)]
     assert stage.started.count == 20
     assert stage.runner.running is None
+
+
+@pytest.mark.parametrize("stopped_count", [0, 5, 30])
+def test_results_are_reported_if_a_task_stops_the_clock_at_zero(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch, stopped_count: int
+) -> None:
+    times_s = itertools.chain(range(1, 1 + stopped_count), itertools.repeat(0))
+    clocks = SimpleNamespace(time=lambda: next(times_s) / 1e4, monotonic=time.monotonic)
+    monkeypatch.setattr("parallelz.engine.tasks.batch_runner.time", clocks)
+    batch = stage.begin(abs, 40)
+    batch.items = RangeCalls.of(range(40))
+    while batch.left_count:
+        assert stage.batch_runner.run(batch, 1e-3) is None
+    assert stage.plain() == [*range(40)]
 
 
 def test_the_engine_gets_its_turn_after_a_long_task(stage: Stage) -> None:

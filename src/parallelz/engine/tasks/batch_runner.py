@@ -42,6 +42,7 @@ from parallelz.serialize.writable_arrays import WRITABLE, writable_arguments
 from parallelz.transport.pool import Placed
 
 TURN_COUNT_MIN = 256  # a turn prepares for so many tasks, or for more after a long one
+EPOCH_S = 1e-6  # if a task has stopped the clock at 0, which marks a task as unfinished
 PICKLER_AGE_S = 1.0  # then it forgets classes that later results may not need
 
 
@@ -228,7 +229,7 @@ class BatchRunner:
         is_kept = self._is_kept
         head, kind, cells, append, position, limit = _Writing()
         place, slot = self._first - 1, slot_of(self._origin + self._first)
-        began_s = started_s = clock()
+        began_s = started_s = clock() or EPOCH_S
         end_s = began_s + period_s
         data: Any
         log.begin_turn(len(self._expected))
@@ -273,6 +274,7 @@ class BatchRunner:
                 head, kind, cells, append, position, limit = writing
             times_s[slot] = started_s = clock()
             if started_s >= end_s or started_s < began_s:
+                times_s[slot] = started_s or EPOCH_S
                 break
             slot += 1
         return place, None
@@ -298,7 +300,7 @@ class BatchRunner:
         if not is_simple or after_task or origin < 0:
             return None
         arguments, is_single = number_arguments(batch.items[first:])  # type: ignore[arg-type]
-        began_s, code, codes = clock(), CODES.get(kind), codes_of(self._sample)
+        began_s, code, codes = clock() or EPOCH_S, CODES.get(kind), codes_of(self._sample)
         series = Series(self._origin + first, batch.run, began_s, code=code, row=codes)
         row, types = struct.Struct(f"={codes}"), [*map(type, self._sample)] if codes else None
         if not log.begin(series, count, count * row.size):
@@ -343,6 +345,7 @@ class BatchRunner:
                 return place, runner.give_up(task, error, started_s)
             times_s[place] = started_s = clock()
             if started_s >= end_s or started_s < began_s:
+                times_s[place] = started_s or EPOCH_S
                 break
         return place, None
 
