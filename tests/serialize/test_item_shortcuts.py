@@ -173,6 +173,15 @@ def test_an_object_whose_attributes_are_in_a_special_dictionary_is_not_flat():
     assert dump(calls_with([Empty(), odd]), pickler) is None
 
 
+@pytest.mark.parametrize(
+    "hook", [{"__getstate__": lambda: {"x": 2}}, {"__reduce_ex__": lambda _: (Point, (2,))}]
+)
+def test_a_hook_of_a_single_object_is_called(hook):
+    vars(odd := Empty()).update(hook, x=1)
+    items = items_of(calls_with([Empty(), odd]), ItemPickler())
+    assert payload.load(items[-1])[1][0].x == 2
+
+
 def test_a_tuple_that_a_call_has_twice_needs_a_memo():
     points = [(x, x + 1) for x in range(3)]
     assert dump([(payload.PLAIN, (each, each), {}) for each in points]) is None

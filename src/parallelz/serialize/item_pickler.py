@@ -414,9 +414,11 @@ def _is_ordinary(kind: type) -> bool:
     )
 
 
-def _reduce_ordinary(obj: object) -> tuple[Any, ...]:
-    """Return what `__reduce_ex__` would, without its search for hooks."""
-    return copyreg.__newobj__, (type(obj),), obj.__dict__ or None  # type: ignore[attr-defined]
+def _reduce_ordinary(obj: object) -> object:
+    """Return what `__reduce_ex__` would, without its search for hooks of the class."""
+    if "__getstate__" in (state := obj.__dict__) or "__reduce_ex__" in state:
+        return obj.__reduce_ex__(4)
+    return copyreg.__newobj__, (type(obj),), state or None  # type: ignore[attr-defined]
 
 
 def _refuse(obj: object) -> NoReturn:
