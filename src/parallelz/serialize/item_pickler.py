@@ -414,7 +414,7 @@ def _is_ordinary(kind: type) -> bool:
     )
 
 
-def _reduce_ordinary(obj: object) -> object:
+def _reduce_ordinary(obj: object) -> str | tuple[Any, ...]:
     """Return what `__reduce_ex__` would, without its search for hooks of the class."""
     if "__getstate__" in (state := obj.__dict__) or "__reduce_ex__" in state:
         return obj.__reduce_ex__(4)
