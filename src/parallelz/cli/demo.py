@@ -18,13 +18,15 @@ import statistics
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing
 from datetime import datetime, timedelta
 from importlib.metadata import version
 from importlib.util import find_spec
 from pathlib import Path
 from tempfile import TemporaryDirectory
+
+from tqdm import tqdm
 
 from parallelz import settings
 from parallelz.cli import common
@@ -128,7 +130,8 @@ def map_files(rc: Client, root: Path, files: Sequence[str]) -> list[FileCounts]:
     counts = pending.get()
     parallel_s = time.perf_counter() - started_s
     started_s = time.perf_counter()
-    expected = [count_file(str(root), file) for file in _progress(files, "serial")]
+    shown = tqdm(files, desc="serial", unit="file", disable=not sys.stderr.isatty())
+    expected = [count_file(str(root), file) for file in shown]
     serial_s = time.perf_counter() - started_s
     _check("the counts", counts == expected)
     for name in COUNTED:
@@ -302,9 +305,3 @@ def _watch(result: AsyncResult) -> None:
         result.wait_interactive()
     else:
         result.wait()
-
-
-def _progress(files: Sequence[str], name: str) -> Iterable[str]:
-    from tqdm import tqdm
-
-    return tqdm(files, desc=name, unit="file", disable=not sys.stderr.isatty())

@@ -99,13 +99,11 @@ def _run_launched(args: argparse.Namespace, profile_dir: Path) -> int:
     from parallelz.launch import cluster_file
 
     which = {"socket_dir": args.socket_dir, "owner_pid": args.parent_pid}
-    has_crashed = True
+    status, has_crashed = common.DONE, True
     try:
         if args.parent_pid in (None, os.getppid()):
             cluster_file.join_launched(profile_dir, args.cluster_id, **which)
             status = _serve(args, profile_dir, args.options)
-        else:
-            status = common.DONE
         has_crashed = False
         return status
     finally:

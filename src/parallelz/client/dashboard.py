@@ -61,11 +61,9 @@ class Dashboard:
         with contextlib.suppress(BrokenPipeError):
             process.stdin.write(msgspec.json.encode(order) + b"\n")
             process.stdin.flush()
-        answer = process.stdout.readline()
-        if not answer:
-            self.close()
-            raise ClusterError("the dashboard ended at once; its error is above")
-        opened = msgspec.json.decode(answer, type=Opened)
+        opened = Opened("", 0, "the dashboard ended at once; its error is above")
+        if answer := process.stdout.readline():
+            opened = msgspec.json.decode(answer, type=Opened)
         if opened.error:
             self.close()
             raise ClusterError(opened.error)

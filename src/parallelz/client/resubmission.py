@@ -30,7 +30,7 @@ from parallelz.errors import NotRecorded
 from parallelz.ids import Digest, EngineId, TaskId
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import Payload
-from parallelz.store.restored import PAGE_BYTES_MAX, REFUSAL, RestoredFunction
+from parallelz.store.restored import PAGE_BYTES_MAX, REFUSAL, RestoredFunction, frames_in
 
 FUNCTIONS_COUNT_MAX = 100  # ids per request
 
@@ -127,8 +127,7 @@ def _payloads_of(
                     " were too large to be recorded, alone or with the other items of its map;"
                     " call its function again instead"
                 )
-            buffers: list[bytes] = msgspec.msgpack.decode(frames) if frames else []
-            payloads[task_id] = Payload(data, tuple(buffers))
+            payloads[task_id] = Payload(data, tuple(frames_in(frames)))
     return payloads
 
 

@@ -476,14 +476,12 @@ def write(path: Path, facts: ClusterFacts, *, is_new: bool = False) -> None:
 
 def _overwrite(path: Path, content: bytes) -> bool:
     """Write into the existing blocks of a file; return whether the content fits."""
-    try:
-        with path.open("r+b") as file:
-            size = os.fstat(file.fileno()).st_size
-            if len(content) <= size:
-                file.write(content.ljust(size))
-                return True
-    except OSError:  # no such file, or a file system that cannot write in place
-        pass
+    # There may be no such file, or a file system that cannot write in place.
+    with contextlib.suppress(OSError), path.open("r+b") as file:
+        size = os.fstat(file.fileno()).st_size
+        if len(content) <= size:
+            file.write(content.ljust(size))
+            return True
     return False
 
 

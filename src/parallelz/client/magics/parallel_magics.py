@@ -245,12 +245,11 @@ class ParallelMagics:
     def autopx(self, line: str = "") -> None:
         """Send all cells to the engines from now on, until the next ``%autopx``."""
         transforms = self._shell.input_transformers_cleanup
-        is_enabled = not self._is_automatic()
-        if is_enabled:
-            transforms.append(self._auto)
-        else:
+        if self._is_automatic():
             transforms.remove(self._auto)
-        state = "enabled" if is_enabled else "disabled"
+        else:
+            transforms.append(self._auto)
+        state = "enabled" if self._is_automatic() else "disabled"
         sys.stdout.write(f"%autopx{self._suffix} {state}\n")
 
 

@@ -421,9 +421,7 @@ class AsyncResult(Future[Any]):
             Whether to write the output of the tasks to `sys.stdout` and `sys.stderr`.
         """
         try:
-            if not shows_output:
-                return self.get(return_exceptions=return_exceptions)
-            with self._bars_of_tasks():
+            with self._bars_of_tasks() if shows_output else contextlib.nullcontext():
                 return self.get(return_exceptions=return_exceptions)
         except BaseException as error:
             # This result keeps the error, and the traceback of the error keeps this result.

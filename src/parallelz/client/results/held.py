@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
 
 from parallelz.client.results.outcomes import engine_of
 from parallelz.client.results.slice_values import SliceValues
-from parallelz.client.results.task_group import Place
+from parallelz.client.results.task_group import Numbered, Place
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.held_result import HeldResult
 from parallelz.client.wire.pending.submission import Answer, Submission
@@ -19,8 +18,6 @@ from parallelz.system.warn_user import warn_user
 
 HOSTS_COUNT_MAX = 3  # that a text names
 STALL_S = 5.0  # a copy stalls while its host is unreachable, or its task waits to run again
-
-Numbered = Iterable[tuple[int, Place]]
 
 # Why a result among the arguments of a call cannot stay on its host.
 NO_INPUTS = (

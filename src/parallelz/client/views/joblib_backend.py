@@ -132,12 +132,10 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         assert self._executor is not None  # with the configuration of joblib
         # Send it as arguments, because engines would keep a function with all its data. Use its
         # parts, so that data that batches share is sent once.
-        make, parts = (
-            func.__reduce__()[:2] if isinstance(func, BatchedCalls) else (_same, [func])
-        )
-        call = (
-            _named(distinct_name(func.items[0][0])) if isinstance(func, BatchedCalls) else _call
-        )
+        call, make, parts = _call, _same, [func]
+        if isinstance(func, BatchedCalls):
+            make, parts = func.__reduce__()[:2]
+            call = _named(distinct_name(func.items[0][0]))
         future = self._executor.submit(call, self.inner_max_num_threads, make, *parts)
         self._futures[future] = None
         if self._is_aborted:  # by another thread, since joblib has checked that

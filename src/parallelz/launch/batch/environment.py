@@ -71,10 +71,9 @@ def public_variables(environ: Mapping[str, str], also: Iterable[str] = ()) -> di
     }
 
 
-def chosen_variables(environ: Mapping[str, str], patterns: Iterable[str]) -> dict[str, str]:
+def chosen_variables(environ: Mapping[str, str], patterns: Sequence[str]) -> dict[str, str]:
     """Return the variables whose names match one of `patterns`, such as ``AWS_*``."""
-    chosen = tuple(patterns)
-    return {name: text for name, text in environ.items() if _matches(name, chosen)}
+    return {name: text for name, text in environ.items() if _matches(name, patterns)}
 
 
 def without_variables(environ: Mapping[str, str], patterns: Sequence[str]) -> dict[str, str]:

@@ -105,7 +105,7 @@ class ControllerKeeper:
     def run(self) -> int:
         """Log in, again if necessary, until the controller ends; return the exit status."""
         backoff = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S, STEADY_S)
-        while True:
+        while not self._is_ending:
             started_s = time.monotonic()
             try:
                 process = self._log_in()
@@ -130,8 +130,7 @@ class ControllerKeeper:
             until_s = time.monotonic() + pause_s
             while not self._is_ending and (left_s := until_s - time.monotonic()) > 0:
                 self._wait(left_s)
-            if self._is_ending:
-                return 0
+        return 0
 
     def _log_in(self) -> subprocess.Popen[bytes]:
         server = server_of(self._options, self._options.host)

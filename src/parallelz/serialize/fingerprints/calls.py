@@ -28,7 +28,7 @@ from parallelz.serialize.fingerprints.agreement import (
     parts_behind,
 )
 from parallelz.serialize.fingerprints.environment import state_of_file
-from parallelz.serialize.fingerprints.functions import Fingerprint
+from parallelz.serialize.fingerprints.functions import READ_ENVIRONMENT, Fingerprint
 from parallelz.serialize.fingerprints.uses import Use, working_directory
 from parallelz.serialize.fingerprints.values import (
     DIGEST_BYTES,
@@ -48,7 +48,6 @@ TEXTS_MAX = 2000  # strings of a function, for which engines look whether they n
 
 _MARKS_OF_UNIQUE = (b"_class_of", b"by_value.class_states", b"reducers.sentinels")
 _ROW_TYPES = (dict, tuple, list)
-_READ_ENVIRONMENT = frozenset(["environ", "getenv", "expandvars"])
 _READ_DIRECTORY = frozenset(["getcwd", "cwd", "abspath", "realpath", "resolve", "absolute"])
 
 _are_plain = PLAIN_TYPES.issuperset
@@ -109,7 +108,7 @@ class CallKeys:
         if not is_former:
             self.digest = DIGEST_START + self.digest[len(DIGEST_START) :]
         self.context = _context_of(found, self.digest)
-        self.reads_environment = function is os.getenv or bool(_READ_ENVIRONMENT & found.words)
+        self.reads_environment = function is os.getenv or bool(READ_ENVIRONMENT & found.words)
         self._hasher = ValueHasher(self._name_of, found.hasher.seen, is_former=is_former)
         self._others: dict[object, tuple[str, Context, object]] = {}  # code in arguments
         self._met: list[Context] = []  # of the code in the latest call

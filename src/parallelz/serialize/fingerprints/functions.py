@@ -53,7 +53,7 @@ _READ_ANY_NAME = frozenset(["eval", "exec", "globals"])
 _READ_ANY_ATTRIBUTE = frozenset(["getattr", "attrgetter", "vars", "__dict__"])
 _IMPORT_ANY_NAME = frozenset(["import_module", "__import__", "spec_from_file_location"])
 _READ_ARGUMENTS = frozenset(["argv", "parse_args", "parse_known_args"])
-_READ_ENVIRONMENT = frozenset(["environ", "getenv", "expandvars"])
+READ_ENVIRONMENT = frozenset(["environ", "getenv", "expandvars"])
 _EXPANDED_NAME = re.compile(r"\$\{?(\w+)")
 _READ_DOCSTRINGS = frozenset(["__doc__", "getdoc"])
 _IMPORT_ERRORS = frozenset(["ImportError", "ModuleNotFoundError"])
@@ -127,7 +127,8 @@ class Fingerprint:
     def __init__(
         self, root: object, words: Iterable[str] = (), *, is_former: bool = False
     ) -> None:
-        self.parts: dict[str, bytes] = {"the version of Python": _digest(_python())}
+        python = f"{sys.implementation.name} {platform.python_version()}"
+        self.parts: dict[str, bytes] = {"the version of Python": _digest(python)}
         self._is_former = is_former
         self.program_names: dict[str, str] = {}
         self.missing: set[str] = set()
@@ -400,7 +401,7 @@ class Fingerprint:
                 self._put(f"a setting of {name}", value)
         if not _READ_ARGUMENTS.isdisjoint(self.words):
             self._put("the command line", sys.argv[1:])
-        if not _READ_ENVIRONMENT.isdisjoint(self.words):
+        if not READ_ENVIRONMENT.isdisjoint(self.words):
             named = {*self.texts, *_EXPANDED_NAME.findall(" ".join(self.texts))}
             for name in sorted((named | self.hasher.texts).intersection(os.environ)):
                 self._put(f"the environment variable {name}", os.environ[name])
@@ -468,10 +469,6 @@ def _compiled_file(name: str) -> str | None:
         return None
     spec = importlib.machinery.PathFinder.find_spec(name, [os.path.dirname(parent.filename)])
     return None if spec is None else spec.origin
-
-
-def _python() -> str:
-    return f"{sys.implementation.name} {platform.python_version()}"
 
 
 def _digest(*values: object) -> bytes:

@@ -166,12 +166,14 @@ class ValueHasher:
                 self._add_container(value)
             elif not self._add_array(value):
                 self._add_object(value)
-            if kind.__hash__ not in (None, object.__hash__) and not self._has_identity(value):
+            if kind.__hash__ not in (None, object.__hash__) and not self._has_identity(kind):
                 del self.seen[id(value)]  # nobody can tell it from an equal copy
 
-    def _has_identity(self, value: object) -> bool:
-        is_special = not self._is_former and has_identity(type(value))
-        return is_special or _has_attributes(value)
+    def _has_identity(self, kind: Any) -> bool:  # noqa: ANN401 - any class
+        """Return whether equal objects can change or differ in effect, despite their hash."""
+        if not self._is_former and "uncertainties.AffineScalarFunc" in _bases_of(kind):
+            return True  # only one is correlated
+        return bool(kind.__dictoffset__) and kind.__setattr__ is object.__setattr__
 
     def _mark(self, *marks: object) -> None:
         self._write(b"!" + plain_bytes(marks))
@@ -296,12 +298,6 @@ class ValueHasher:
         ]
 
 
-def _has_attributes(value: object) -> bool:
-    """Return whether an object can change, although its class defines a hash."""
-    kind = type(value)
-    return bool(kind.__dictoffset__) and kind.__setattr__ is object.__setattr__
-
-
 def _parts_of_compiled(compiled: Any) -> list[object]:  # noqa: ANN401 - a function of numba
     """Return its source and options; its pickle has a random id and machine code."""
     dispatcher = getattr(compiled, "_dispatcher", compiled)
@@ -375,11 +371,6 @@ def steady_state(kind: Any, state: Any) -> object:  # noqa: ANN401 - any class a
             except (AttributeError, KeyError, TypeError):  # of another version
                 break
     return state
-
-
-def has_identity(kind: Any) -> bool:  # noqa: ANN401 - any class
-    """Return whether equal objects of a class differ in effect, although they cannot change."""
-    return "uncertainties.AffineScalarFunc" in _bases_of(kind)  # only one is correlated
 
 
 def is_generated_hash(function: Any) -> bool:  # noqa: ANN401 - any object
