@@ -644,11 +644,6 @@ class Cluster:
         """Register this process as the watcher, which only restarts a dead controller.
 
         The watcher must end with the cluster, because `stop_cluster` waits for it.
-
-        Parameters
-        ----------
-        log
-            The log file of this process.
         """
         with self._changing_facts() as facts:
             me = cluster_file.ProcessId.current()
@@ -684,12 +679,7 @@ class Cluster:
         waiting.wait_for_changes(self._client, self.engine_timeout)
 
     def restart_engine_sync(self, engine_id: int) -> int:
-        """Replace one engine, and wait until the new one has joined.
-
-        Returns
-        -------
-        int
-            The id of the new engine.
+        """Replace one engine, wait until the new one has joined, and return its id.
 
         Raises
         ------

@@ -240,15 +240,7 @@ def _processes(facts: ClusterFacts) -> dict[str, LaunchedFacts | None]:
 
 
 def history_line(recorder: Mapping[str, object], facts: ClusterFacts) -> str:
-    """Describe where the history is stored, and whether that works.
-
-    Parameters
-    ----------
-    recorder
-        The state of the recorder, according to the controller.
-    facts
-        The content of the cluster file.
-    """
+    """Describe where the history is stored, and whether the controller says that it works."""
     where = facts.store
     if where == "sqlite":
         where = f"sqlite  {settings.database_file(Path(facts.profile_dir), facts.cluster_id)}"

@@ -67,13 +67,7 @@ def graph_jobs(
 
 
 def check_sizes(graph: networkx.DiGraph, sizes: Mapping[str, NodeSize]) -> None:
-    """Check the results of the nodes against the whole graph.
-
-    Raises
-    ------
-    ValueError
-        If a sum is wrong. The message names the node.
-    """
+    """Check the nodes' results against the graph; raise ValueError that names a wrong one."""
     for node in graph:
         ancestors = networkx.ancestors(graph, node)
         expected = sizes[node].own + sum(sizes[each].own for each in ancestors)

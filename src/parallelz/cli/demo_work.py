@@ -36,8 +36,6 @@ class FileCounts(NamedTuple):
         Number of functions, methods and classes. 0 if the file cannot be parsed.
     names
         Number of different names. 0 if the file cannot be parsed.
-    lines
-        Number of lines.
     imports
         Full names of everything that the module imports. The last part of a name may be an
         object inside a module.

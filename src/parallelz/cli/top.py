@@ -44,8 +44,6 @@ class Sampler(sampling.Sampler):
 
     Parameters
     ----------
-    client
-        A client of the cluster.
     path
         Its cluster file, which shows whether it exists while the controller does not answer.
     """
@@ -55,13 +53,7 @@ class Sampler(sampling.Sampler):
         self._path = path
 
     def refresh(self) -> None:
-        """Take a new sample.
-
-        Raises
-        ------
-        ClusterEnded
-            If the cluster has ended.
-        """
+        """Take a new sample; raise ClusterEnded if the cluster has ended."""
         try:
             # Drop the warning about an absent controller, because the screen shows that.
             with warnings.catch_warnings(action="ignore"):

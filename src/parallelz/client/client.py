@@ -1275,24 +1275,7 @@ class Client:
         history.purge(self.connection, jobs, targets)
 
     def purge_hub_results(self, jobs: Jobs = None, targets: Targets = None) -> None:
-        """Delete finished tasks from the history; see `purge_results`.
-
-        Parameters
-        ----------
-        jobs
-            The tasks, which may belong to any client. ``"all"``: all finished tasks.
-        targets
-            Only delete tasks that ended on these engines, which may have left.
-
-        Raises
-        ------
-        ValueError
-            If neither `jobs` nor `targets` is given.
-        KeyError
-            If a string is not a task id.
-        RuntimeError
-            If a task has not ended. Then nothing is deleted.
-        """
+        """Delete finished tasks from the history; all else is as in `purge_results`."""
         history.purge_recorded(self.connection, jobs, targets)
 
     def purge_local_results(self, jobs: Jobs = None, targets: Targets = None) -> None:

@@ -112,13 +112,7 @@ def listed(connection: Connection, targets: int | str | Sequence[int] | None) ->
 def check_present(
     connection: Connection, targets: int | str | Sequence[int] | None
 ) -> list[EngineId]:
-    """Return the ids of the engines for a call, and check that all of them are present.
-
-    Parameters
-    ----------
-    targets
-        The targets of a view: ids from the time of its creation. None or ``"all"``: all
-        engines.
+    """Return the `listed` engines for a call, and check that all of them are present.
 
     Raises
     ------
@@ -161,15 +155,7 @@ def present_or_past(
 def wait_until_there(
     connection: Connection, n: int, timeout_s: float | None, *, interactive: bool | None
 ) -> None:
-    """Wait until there are `n` engines; see `Client.wait_for_engines`.
-
-    Raises
-    ------
-    ClusterError
-        If this process started engines, and all of them have ended.
-    TimeoutError
-        If there are fewer engines after `timeout_s`.
-    """
+    """Wait until there are `n` engines; for the errors, see `Client.wait_for_engines`."""
     if interactive is None:
         moment_s = BAR_DELAY_S if timeout_s is None else min(timeout_s, BAR_DELAY_S)
         interactive = is_notebook() and not _has_count(connection, n, moment_s)
@@ -239,13 +225,7 @@ def order(
 def shutdown(
     connection: Connection, targets: Targets, *, restart: bool, hub: bool, waits: bool
 ) -> None:
-    """End engines, even if they are running tasks; see `Client.shutdown`.
-
-    Parameters
-    ----------
-    waits
-        Whether to wait until their processes have ended.
-    """
+    """End engines, even if they are running tasks; `waits` is `block` of `Client.shutdown`."""
     if hub or (isinstance(targets, str) and not present_ids(connection)):
         engine_ids = [EngineId(engine_id) for engine_id in present_ids(connection)]
     else:

@@ -30,8 +30,6 @@ class LastTasks(msgspec.Struct):
 
     Parameters
     ----------
-    connections
-        The connections of these clients.
     may_get_engines
         Returns whether engines may still join the cluster, given how many are present.
     """

@@ -54,8 +54,6 @@ class TaskStream:
 
     Parameters
     ----------
-    run
-        Number of the run.
     read
         Returns tasks that have ended since its last call, with `COLUMNS`.
     read_changes

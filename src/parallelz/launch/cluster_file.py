@@ -212,8 +212,6 @@ def establish(
 
     Parameters
     ----------
-    profile_dir, cluster_id
-        Which cluster.
     options
         Where the controller listens, and whether to reuse existing connection files.
     writes_files
@@ -525,8 +523,6 @@ def claim(
 
     Parameters
     ----------
-    profile_dir, cluster_id, socket_dir
-        Which cluster.
     keeps_files
         Whether existing connection files stay for later clusters.
 
@@ -585,10 +581,7 @@ def release(
 ) -> None:
     """Remove the files of a cluster that has ended, unless another one owns them now.
 
-    Parameters
-    ----------
-    profile_dir, cluster_id, socket_dir, owner_pid
-        Which cluster; see `ClusterFacts.is_that_of`.
+    The arguments identify it as in `ClusterFacts.is_that_of`.
     """
     with contextlib.suppress(FileNotFoundError), locked(profile_dir, cluster_id):
         facts = read(settings.cluster_file(profile_dir, cluster_id))

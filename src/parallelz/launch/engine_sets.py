@@ -26,11 +26,6 @@ class EngineSets:
     """Starts and stops sets of engines, and notes them in the cluster file.
 
     Several threads may use it, such as that of `Autoscaler`.
-
-    Parameters
-    ----------
-    changing_facts
-        Opens the cluster file for a change.
     """
 
     def __init__(self, changing_facts: ChangingFacts) -> None:

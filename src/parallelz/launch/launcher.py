@@ -315,13 +315,7 @@ class EngineSet(Launcher):
 
 
 def engine_launcher(name: str) -> type[EngineSet]:
-    """Return the class for a short name such as ``local``.
-
-    Raises
-    ------
-    ClusterError
-        If there is no such launcher. The message lists the names.
-    """
+    """Return the class for a short name such as ``local``; see `to_engine_launcher`."""
     launcher: type[EngineSet] = pkgutil.resolve_name(ENGINE_LAUNCHERS[to_engine_launcher(name)])
     return launcher
 

@@ -36,10 +36,6 @@ class Autoscaler:
 
     Parameters
     ----------
-    demand
-        Decides how many engines are needed.
-    engine_sets
-        The engine sets of the cluster.
     connect
         Returns a new client.
     start_engines

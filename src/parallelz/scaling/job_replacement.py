@@ -29,11 +29,6 @@ class JobReplacer:
     """Monitors the jobs of one cluster, in a separate thread.
 
     It connects to the controller only when a job has ended.
-
-    Parameters
-    ----------
-    connect
-        Returns a new client.
     """
 
     def __init__(

@@ -245,13 +245,7 @@ class Store(ABC):
         return None
 
     def fold(self, journaled: Journaled, records: Sequence[Record]) -> None:
-        """Apply records to the run of `journaled` and delete its entries, in one transaction.
-
-        Parameters
-        ----------
-        records
-            The decoded records of `journaled`.
-        """
+        """Apply the records of `journaled` to its run and delete it, in one transaction."""
         raise NotImplementedError(f"{type(self).__name__} has no journal")
 
     def hurry(self) -> None:  # noqa: B027 - most stores have nothing to put off

@@ -38,13 +38,7 @@ _finder = _Finder()
 
 
 def call_after_import(name: str, function: Callable[[], object]) -> None:
-    """Call a function after each import of a module. It replaces the previous function.
-
-    Parameters
-    ----------
-    name
-        Its full name.
-    """
+    """Call a function after each import of this dotted name, instead of the earlier one."""
     _calls[name] = function
     if _finder not in sys.meta_path:
         sys.meta_path.insert(0, _finder)

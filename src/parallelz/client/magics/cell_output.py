@@ -92,8 +92,6 @@ class CellOutput(ABC):
     ----------
     readers
         The readers of the tasks whose output to show. May be empty.
-    count
-        The number of tasks.
     bar_after_s
         When a progress bar of the engines appears. Negative: never.
     """
@@ -121,8 +119,6 @@ class CellOutput(ABC):
 
         Parameters
         ----------
-        ended_count
-            How many tasks have ended.
         is_last
             Whether something else will be written next, so that nothing may be held back.
         """

@@ -32,13 +32,7 @@ class Interrupted(KeyboardInterrupt):
 
 
 class CellWatch:
-    """Waits for the tasks of one cell.
-
-    Parameters
-    ----------
-    view
-        The engines that run the cell.
-    """
+    """Waits for the tasks of one cell on the engines of a view."""
 
     def __init__(self, result: AsyncResult, view: DirectView, options: CellOptions) -> None:
         self._result = result
@@ -87,13 +81,7 @@ class CellWatch:
             self._result.get()
 
     def _wait(self) -> bool:
-        """Wait until all engines have finished, or the user gives up.
-
-        Returns
-        -------
-        bool
-            Whether the user has interrupted the cell.
-        """
+        """Wait until all engines finish or the user gives up; return whether interrupted."""
         interrupts_count = handled_count = 0
         while True:
             try:

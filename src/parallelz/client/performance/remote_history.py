@@ -65,13 +65,7 @@ class RemoteHistory:
 
 
 class RemoteEndedTasks:
-    """Reads each task of a run once, after it has ended.
-
-    Parameters
-    ----------
-    history, run, columns, count_max
-        See `store.sqlite.reader.EndedTasks`.
-    """
+    """Reads each task of a run once, after its end; see `store.sqlite.reader.EndedTasks`."""
 
     def __init__(
         self, history: RemoteHistory, run: RecordedRun, columns: Sequence[str], count_max: int

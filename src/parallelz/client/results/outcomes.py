@@ -149,13 +149,7 @@ def _failed_argument(ledger: Ledger, submission: Submission, index: int) -> Fail
 
 
 def value_of(ledger: Ledger, submission: Submission, index: int, method: str = "") -> object:
-    """Return the value of a task that succeeded; see `outcome_of`.
-
-    Raises
-    ------
-    Exception
-        What the task raised, or why it has no value.
-    """
+    """Return the value of a task, or raise why it has none; see `outcome_of`."""
     answer = submission.answers[index]
     assert answer is not None
     method = method or submission.name

@@ -41,13 +41,7 @@ def predecessors_of(graph: Graph[N]) -> dict[N, list[N]]:
 
 
 def order_of(predecessors: Mapping[N, Sequence[N]]) -> list[N]:
-    """Return the nodes so that each follows its predecessors.
-
-    Raises
-    ------
-    graphlib.CycleError
-        If there is a cycle. The error names its nodes.
-    """
+    """Return the nodes, each after its predecessors; a CycleError names a cycle's nodes."""
     try:
         return list(TopologicalSorter(predecessors).static_order())
     except CycleError as error:

@@ -191,8 +191,6 @@ class LazyMapIterator(ResultIterator):
 
     Parameters
     ----------
-    feed
-        The input.
     limit
         Returns how many tasks may be unfinished or have unread results, given how many are
         submitted together.

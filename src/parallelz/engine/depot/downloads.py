@@ -38,11 +38,6 @@ class Fetching(Download):
 class Downloads:
     """All downloads of a depot. The oldest orders go first, so depots cannot block each other.
 
-    Parameters
-    ----------
-    to_controller
-        Sends a message to the controller.
-
     Attributes
     ----------
     by_key

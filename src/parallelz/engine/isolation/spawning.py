@@ -25,13 +25,7 @@ _received: list[tuple[Modules, bytes, list[bytes]]] = []
 
 
 class MainName(str):
-    """The name of the engine's main module; when pickled, it carries the module's content.
-
-    Parameters
-    ----------
-    names
-        The dictionary of the module.
-    """
+    """The name of the engine's main module; when pickled, it carries the module's content."""
 
     __slots__ = ("_names",)
     _names: dict[str, object]

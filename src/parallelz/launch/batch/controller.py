@@ -61,13 +61,7 @@ class ControllerInJob(LaunchedController, BatchJobs):
     # -- starting --------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Submit the job, without waiting until it starts.
-
-        Raises
-        ------
-        ClusterError
-            If it is refused.
-        """
+        """Submit the job; see `BatchJobs.start`."""
         super().start()
         if self._place.parent_pid is not None:
             self._send_heartbeat()

@@ -49,8 +49,6 @@ class OwnerFile:
 
     Parameters
     ----------
-    path
-        The file that the owner touches.
     silence_s
         The owner counts as gone if the file does not change for this long.
     now_s

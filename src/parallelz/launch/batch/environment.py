@@ -55,8 +55,6 @@ def public_variables(environ: Mapping[str, str], also: Iterable[str] = ()) -> di
 
     Parameters
     ----------
-    environ
-        All variables of this process.
     also
         Names of further variables, which the batch system does not show to others.
     """

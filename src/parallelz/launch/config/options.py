@@ -52,8 +52,6 @@ def with_arguments(
 
     Parameters
     ----------
-    configuration
-        From `read_configuration`.
     arguments
         By keyword of `Cluster`; names that are not options are ignored.
 

@@ -89,13 +89,7 @@ class LocalController(LaunchedController, LocalProcess):
         )
 
     def wait_ready(self, timeout_s: float = settings.START_TIMEOUT_S) -> None:
-        """Wait until the controller is ready. Only then is it restarted if it dies.
-
-        Raises
-        ------
-        ClusterError
-            If it ended or takes longer than `timeout_s`. The message has the end of its log.
-        """
+        """Wait as the base class says. Only a controller that was ready is restarted."""
         if self._ready_fd is None:
             return
         poller = select.poll()

@@ -189,12 +189,7 @@ class LocalProcess(Launcher):
     def _replace(self, changing: ChangingFacts, how: str) -> bool:
         """Start a replacement as soon as the system can; return False if none is wanted.
 
-        Parameters
-        ----------
-        changing
-            For recording the new process.
-        how
-            This one has ended.
+        `how` says how this process has ended.
         """
         backoff = Backoff(RETRY_PAUSE_MIN_S, RETRY_PAUSE_MAX_S)
         before = self.pid, self._started

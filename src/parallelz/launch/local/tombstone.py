@@ -30,15 +30,7 @@ _decode_greeting = msgspec.msgpack.Decoder(Envelope[Hello]).decode
 
 
 class Tombstone:
-    """Tells every peer that reconnects why the controller is gone, in a separate thread.
-
-    Parameters
-    ----------
-    secrets
-        The secrets of the controller, which include its addresses.
-    reason
-        The message for the peers.
-    """
+    """Tells every peer that reconnects why the controller is gone, in a separate thread."""
 
     def __init__(self, secrets: ClusterSecrets, reason: str) -> None:
         self._secrets = secrets

@@ -57,13 +57,7 @@ class SSHController(LocalController):
 
     @classmethod
     def check(cls, launcher_options: Mapping[str, Any]) -> SSHControllerOptions:
-        """Check the options as far as possible on this host, and return them.
-
-        Raises
-        ------
-        ClusterError
-            If an option is invalid, or the host is missing.
-        """
+        """Do as `Launcher.check`, as far as possible from here; the host is required."""
         options = to_options(SSHControllerOptions, launcher_options, "ssh of a controller")
         if not options.host:
             raise ClusterError(

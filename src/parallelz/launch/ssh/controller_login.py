@@ -79,12 +79,7 @@ def seen_from_here(cluster: ClusterSecrets, socket_path: str) -> ClusterSecrets:
 class ControllerKeeper:
     """Keeps one controller running on another host, with one login after another.
 
-    Parameters
-    ----------
-    options
-        The host, and how to start the controller there.
-    args
-        From `controller_parser`.
+    `args` come from `controller_parser`.
     """
 
     def __init__(self, options: SSHControllerOptions, args: argparse.Namespace) -> None:

@@ -233,13 +233,7 @@ class SSHEngines(LocalEngines):
 
     @classmethod
     def check(cls, launcher_options: Mapping[str, Any]) -> SSHOptions:
-        """Return the options, checked as far as that is possible from here.
-
-        Raises
-        ------
-        ClusterError
-            If an option is invalid, or there is no host.
-        """
+        """Do as `Launcher.check`, as far as possible from here; a host is required."""
         options = to_options(SSHOptions, launcher_options, "ssh")
         if not options.hosts:
             raise ClusterError(
