@@ -21,7 +21,7 @@ import msgspec
 from msgspec.structs import replace
 
 from parallelz.errors import SerializationError
-from parallelz.ids import Digest, SessionId, task_id_of
+from parallelz.ids import Digest, SessionId
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer, Frame, size_of, view_of
 from parallelz.protocol.envelope import DECODE_ERRORS, Item
 from parallelz.protocol.messages import (
@@ -41,7 +41,6 @@ from parallelz.protocol.slices import (
     inline_bytes,
     item_of,
     sizes_of,
-    times_at,
 )
 from parallelz.settings import PAYLOAD_BYTES_MAX, UNCLAIMED_BYTES_MAX
 
@@ -53,7 +52,6 @@ those records in `sqlite.store`. The stored files in tests/releases notice such 
 """
 
 RECORD_BYTES_MAX = 16 * 1024 * 1024
-SLICED_BYTES_MAX = 8 * 1024  # of the arguments or the result of a task in a stored slice
 
 
 class BaseRecord(msgspec.Struct, frozen=True, array_like=True, tag=True, gc=False):
@@ -88,6 +86,7 @@ class BatchEndRecord(BaseRecord, frozen=True):
     message: BatchEnded
     engine_uuid: SessionId
     ended_s: float  # Unix time, by the controller's clock
+    sizes: list[int] = []  # of each result, if these are omitted
 
 
 class EngineRecord(BaseRecord, frozen=True):
@@ -194,12 +193,9 @@ def without_large_items(
         match each:
             case _ if not frames or getattr(each, "client", "") in absent:
                 yield each, frames
-            case BatchEndRecord(client, end) if min(sizes_of(end.data)) > SLICED_BYTES_MAX:
-                for place, size in enumerate(sizes_of(end.data)):
-                    task_id = task_id_of(client, end.each_number[place])
-                    times_s = times_at(end.started_s, end.completed_s, place)
-                    one = TaskEnded(task_id, "ok", end.engine_id, *times_s, retries=end.retries)
-                    yield EndRecord(one, each.engine_uuid, each.ended_s, size=size), ()
+            case BatchEndRecord(_, end):
+                emptied = replace(end, data=[b""] * len(end.data), head=b"", frame_count=0)
+                yield replace(each, message=emptied, sizes=sizes_of(end.data)), ()
             case SubmissionRecord(client, SubmitMap(first, items=items) as message) if all(
                 (client, number) in ended for number in range(first, first + len(items))
             ):

@@ -240,7 +240,7 @@ class TableRows:
             if task_id not in self.ends:
                 times_s = _times(*times_at(ended.started_s, ended.completed_s, place), ended_s)
                 data = ended.head + ended.data[place] if ended.head else ended.data[place]
-                payload = (retries, data, None, len(data))
+                payload = (retries, *_payload(data, b"", record.sizes[place : place + 1]))
                 self._put_end(task_id, (*head, *times_s, *payload, *_NO_ERROR, *_NO_OUTPUTS))
 
     def _put_end(self, task_id: TaskId, end: Row) -> None:

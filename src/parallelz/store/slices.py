@@ -25,16 +25,11 @@ from parallelz.protocol.messages import BatchEnded, SubmitMap
 from parallelz.protocol.slices import SLICE_COUNT_MAX, RangeCalls
 from parallelz.store import shared_values
 from parallelz.store.query import Compare, Condition, Every, Some
-from parallelz.store.record import (
-    SLICED_BYTES_MAX,
-    BatchEndRecord,
-    EndRecord,
-    Record,
-    SubmissionRecord,
-)
+from parallelz.store.record import BatchEndRecord, EndRecord, Record, SubmissionRecord
 from parallelz.store.rows import INT_MAX, PENDING, Row, TableRows, shared_by_tasks
 
 COUNT_MIN = 4  # fewer tasks cost less as rows
+TASK_BYTES_MAX = 8 * 1024  # of the arguments or the result of a task in a slice
 SLICE_BYTES = 64 * 1024  # reading the payload of one task takes as long as reading this
 ROWS_COUNT_MAX = 40_000  # in memory at once
 
@@ -114,15 +109,18 @@ class Part:
         self._sizes = whole.sizes[start:end]
         self._end = _PENDING
         self._times_s: list[Iterable[object]] = []
+        self._lengths: list[int] = []  # of the results
         if isinstance(fate, _Success):
             record, places = fate.record, slice(start + fate.shift, end + fate.shift)
             ended = record.message
-            self.results, self.head = cast("list[bytes]", ended.data[places]), ended.head
+            results, self.head = cast("list[bytes]", ended.data[places]), ended.head
+            self.results = None if record.sizes else results
+            self._lengths = record.sizes[places] or [*map(len, results)]
             self._times_s = [
                 cast("list[float]", ended.started_s)[places],
                 ended.completed_s[places],
             ]
-            nbytes = sum(map(len, self.results)) + len(self.head)
+            nbytes = sum(self._lengths) + len(self.head)
             where = (ended.engine_id, record.engine_uuid or None, record.ended_s)
             self._end = ("ok", *where, ended.retries, nbytes, "", "")
 
@@ -139,9 +137,8 @@ class Part:
         """Return the values of `SLICE_COLUMNS`, unless the part is alone."""
         columns: list[Iterable[object]] = []
         head = results = start = step = arguments = None
-        if self.results is not None:
-            head, results = self.head, b"".join(self.results)
-            lengths = [*map(len, self.results)]
+        if lengths := self._lengths:
+            head, results = self.head, None if self.results is None else b"".join(self.results)
             columns = [*self._times_s, accumulate(lengths, initial=0), lengths]
         if isinstance(self.arguments, RangeCalls):
             start, step = self.arguments.start, self.arguments.step
@@ -351,7 +348,7 @@ def is_slice(record: Record) -> bool:
         and 0 <= message.first_number < INT_MAX // 2
         and not (message.times_s or message.each_options)
         and len(options) <= shared_values.INLINE_BYTES_MAX
-        and (isinstance(items, RangeCalls) or max(map(len, items)) <= SLICED_BYTES_MAX)
+        and (isinstance(items, RangeCalls) or max(map(len, items)) <= TASK_BYTES_MAX)
     )
 
 
@@ -405,7 +402,7 @@ def _possible_ids(condition: Condition) -> list[str] | None:
 
 def _fits_slice(ended: BatchEnded) -> bool:
     return (
-        max(map(len, ended.data), default=0) <= SLICED_BYTES_MAX
+        max(map(len, ended.data), default=0) <= TASK_BYTES_MAX
         and math.isfinite(sum(cast("list[float]", ended.started_s)) + sum(ended.completed_s))
         and min(ended.engine_id, ended.retries) >= 0
         and max(ended.engine_id, ended.retries) <= INT_MAX

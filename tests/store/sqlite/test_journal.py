@@ -211,6 +211,7 @@ def test_a_full_journal_leaves_out_the_items_that_the_history_would_remove(path:
     with closing(sqlite3.connect(path)) as db:
         sizes = db.execute("SELECT DISTINCT status, payload_bytes, data_bytes FROM records")
         assert sizes.fetchall() == [("ok", 20_000, 20_000)]
+        assert db.execute("SELECT count(*) FROM task_rows").fetchone() == (14,)  # slices
     recorder.close()
     assert payloads(path)[56:] == [(each, each) for each in LARGE] * 6
 
@@ -233,6 +234,13 @@ def test_a_full_journal_keeps_the_arguments_of_unfinished_tasks(path: Path) -> N
     for number in range(8):
         tell_large(recorder, 1.0, first=4 * number)
     assert payloads(path)[:5] == [*((each, None) for each in LARGE), (None, None)]
+    ended = BatchEnded(1000, 0, [1.0] * 4, [1.0] * 4, sent.items, frame_count=1)
+    records = StoreRecords([encode(BatchEndRecord("me", ended, "e", 2.0))], 1)
+    recorder.handle([records], 1.0, [b"".join(LARGE)])
+    for number in range(8, 16):
+        tell_large(recorder, 1.0, first=4 * number)
+    assert rows(path)[:4] == ["ok"] * 4
+    assert [data for _, data in payloads(path)[:4]] == [None] * 4
     recorder.close()
 
 
