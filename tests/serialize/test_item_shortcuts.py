@@ -182,6 +182,19 @@ def test_a_hook_of_a_single_object_is_called(hook):
     assert payload.load(items[-1])[1][0].x == 2
 
 
+class LibraryMeta(type):
+    """As that of pydantic's models."""
+
+
+def test_a_class_with_the_metaclass_of_a_library_travels_once_and_is_never_stale():
+    kind, sent = LibraryMeta("Model", (), {"__module__": "__main__"}), []
+    for kind.size in (1, 1, 2):
+        pickler = ItemPickler()
+        assert pickler.dump((payload.PLAIN, (kind(),), {})) is not None
+        sent += [each.data for each in pickler.classes.values()]
+    assert sent[0] == sent[1] != sent[2]
+
+
 def test_a_tuple_that_a_call_has_twice_needs_a_memo():
     points = [(x, x + 1) for x in range(3)]
     assert dump([(payload.PLAIN, (each, each), {}) for each in points]) is None

@@ -10,17 +10,15 @@ compared. Array data is compared in place, because a copy takes ten times as lon
 from __future__ import annotations
 
 import abc
-import enum
 import functools
 import gc
 import io
 import operator
 import pickle
 import sys
-import typing
 from collections.abc import Callable, Iterable
 from types import FunctionType, ModuleType
-from typing import Any, Protocol
+from typing import Any
 
 from parallelz.serialize.by_value.captured import Survey
 from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX, DataPickler
@@ -42,7 +40,6 @@ from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.reducers.table import MAIN_MODULES, by_name
 from parallelz.system.signal_errors import pass_on_signal_error
 
-_METACLASSES = (type, abc.ABCMeta, enum.EnumMeta, type(Protocol), typing._TypedDictMeta)  # type: ignore[attr-defined]
 _CHANGING_WRAPPERS = (CACHED, functools.cached_property, functools.partial)
 _REFERENCE_BYTES = 8
 _UNUSED = 2  # references to an object that nothing else needs
@@ -128,7 +125,7 @@ class Snapshot:
             if not is_root:
                 self._add_parts(_code_and_parts, found)
         elif issubclass(kind, type) and is_sent_by_value(found):
-            self.is_complete &= kind in _METACLASSES
+            self.is_complete &= not is_sent_by_value(kind)  # its metaclass is not watched
             self._add_parts(_attributes_of, found)
             if issubclass(kind, abc.ABCMeta):
                 self._abc_token = abc.get_cache_token()
