@@ -14,6 +14,7 @@ import pytest
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.protocol.slices import Pickles, payload_of
 from parallelz.serialize import payload
+from parallelz.serialize.by_value.snapshot import Snapshot
 from parallelz.serialize.item_loader import load_calls
 from parallelz.serialize.item_pickler import ItemPickler
 from parallelz.serialize.item_pickler import dump_flat as dump
@@ -193,6 +194,13 @@ def test_a_class_with_the_metaclass_of_a_library_travels_once_and_is_never_stale
         assert pickler.dump((payload.PLAIN, (kind(),), {})) is not None
         sent += [each.data for each in pickler.classes.values()]
     assert sent[0] == sent[1] != sent[2]
+
+
+def test_a_class_whose_metaclass_has_a_reducer_is_not_watched(monkeypatch):
+    kind = LibraryMeta("Model", (), {"__module__": "__main__"})
+    assert Snapshot(lambda: kind).is_complete
+    monkeypatch.setitem(copyreg.dispatch_table, LibraryMeta, lambda _: (int, ()))
+    assert not Snapshot(lambda: kind).is_complete  # the reducer may read anything
 
 
 def test_a_tuple_that_a_call_has_twice_needs_a_memo():

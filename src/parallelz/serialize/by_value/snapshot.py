@@ -37,7 +37,7 @@ from parallelz.serialize.namespace.injected import MISSING
 from parallelz.serialize.reducers.annotations import annotations_of, evaluated
 from parallelz.serialize.reducers.arrays import is_constant
 from parallelz.serialize.reducers.decorated import CACHED
-from parallelz.serialize.reducers.table import MAIN_MODULES, by_name
+from parallelz.serialize.reducers.table import MAIN_MODULES, by_name, reducers
 from parallelz.system.signal_errors import pass_on_signal_error
 
 _CHANGING_WRAPPERS = (CACHED, functools.cached_property, functools.partial)
@@ -125,7 +125,8 @@ class Snapshot:
             if not is_root:
                 self._add_parts(_code_and_parts, found)
         elif issubclass(kind, type) and is_sent_by_value(found):
-            self.is_complete &= not is_sent_by_value(kind)  # its metaclass is not watched
+            # Its metaclass is not watched, nor what a reducer for that reads.
+            self.is_complete &= not (is_sent_by_value(kind) or kind in reducers(is_bare=False))
             self._add_parts(_attributes_of, found)
             if issubclass(kind, abc.ABCMeta):
                 self._abc_token = abc.get_cache_token()
