@@ -195,7 +195,9 @@ def without_large_items(
                 yield each, frames
             case BatchEndRecord(_, end):
                 emptied = replace(end, data=[b""] * len(end.data), head=b"", frame_count=0)
-                yield replace(each, message=emptied, sizes=sizes_of(end.data)), ()
+                shared = len(end.head) if getattr(end.data, "are_small", False) else 0
+                sizes = [shared + size for size in sizes_of(end.data)]
+                yield replace(each, message=emptied, sizes=sizes), ()
             case SubmissionRecord(client, SubmitMap(first, items=items) as message) if all(
                 (client, number) in ended for number in range(first, first + len(items))
             ):
