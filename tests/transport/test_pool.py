@@ -93,6 +93,13 @@ def test_small_buffers_stay_where_they_are(pool: Pool) -> None:
     assert pool.place([small]) == [small]
 
 
+def test_spare_segments_stay_idle_while_one_is_enough(pool: Pool) -> None:
+    data = [bytes(2 * 1024 * 1024)]
+    burst = [pool.place(data) for _ in range(3)]
+    burst.clear()
+    assert len({only(pool.place(data)).ref.segment for _ in range(6)}) == 1
+
+
 def test_what_is_read_is_not_written_over(directory: Path, pool: Pool) -> None:
     placed = only(pool.place([b"a" * 2 * MIB]))
     read = view_of(Leases(directory).take(placed.ref))

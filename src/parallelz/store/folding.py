@@ -7,7 +7,8 @@ may become `BUSY_AGE_S` old, because writing their rows would slow down the task
 
 Maps can return large items faster than any database takes them. Once the journal has more than
 the history may keep, its oldest items would be removed as soon as they are rows, so they are
-left out. If the history may keep more than `FRAMES_BYTES_MAX`, tasks wait for the database.
+left out. If the history may keep more than `FRAMES_BYTES_MAX`, all are written, and later ones
+wait in shared memory meanwhile.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ A killed engine cannot report what it had started, and results that had not left
 lost. So the engine shares memory with its supervisor that holds the number of started tasks,
 the ids of those whose results the controller may lack, and these results.
 
-When the engine dies, the supervisor forwards the results. Only the task that was running fails
-or is retried; tasks that were waiting there run elsewhere.
+When the engine dies, the supervisor forwards the results. Only the task that was running, or
+about to, fails or is retried; tasks that were waiting there run elsewhere.
 """
 
 from __future__ import annotations

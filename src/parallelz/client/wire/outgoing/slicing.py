@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import operator
-import struct
+from array import array
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice, repeat
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from parallelz.client.wire.outgoing import arguments
 from parallelz.client.wire.outgoing.call_pickler import CallPickler
@@ -21,6 +21,7 @@ from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import SubmitMap, TaskOptions
 from parallelz.protocol.slices import (
     CELL_BYTES,
+    CODES,
     FLAT_COUNT_MAX,
     PACKED_BYTES_MIN,
     SLICE_COUNT_MAX,
@@ -28,6 +29,7 @@ from parallelz.protocol.slices import (
     Numbers,
     Pickles,
     RangeCalls,
+    Shape,
     codes_of,
     fits,
     for_message,
@@ -88,22 +90,23 @@ def number_slices(kind: int, sequences: Sequence[Any]) -> Iterator[RangeCalls | 
 
 def _numbers_of(columns: list[Sequence[Any]]) -> Numbers | None:
     """Return calls whose arguments are numbers, or one tuple of numbers; otherwise None."""
-    is_tuple = len(columns) == 1 and type(columns[0][0]) is tuple
-    first = columns[0][0] if is_tuple else tuple(column[0] for column in columns)
-    flat, count = columns[0], len(columns[0])
-    if not (codes := codes_of(first)):
+    shape: Shape = "arguments"
+    if len(columns) == 1 and (width := len(codes_of(columns[0][0]))):
+        rows, shape = columns[0], "tuple"
+        if set(map(type, rows)) != {tuple} or set(map(len, rows)) != {width}:
+            return None
+        flat = [*chain.from_iterable(rows)]
+        columns = [flat[place::width] for place in range(width)]
+    codes = [CODES.get(type(column[0])) for column in columns]
+    if None in codes or any(len(set(map(type, column))) > 1 for column in columns):
         return None
-    if is_tuple and (set(map(type, flat)) != {tuple} or set(map(len, flat)) != {len(first)}):
-        return None
-    if is_tuple or len(columns) > 1:
-        flat = [*chain.from_iterable(flat if is_tuple else zip(*columns, strict=True))]
-    if [*map(type, flat)] != [*map(type, first)] * count:
-        return None
-    try:
-        rows = struct.Struct(f"={codes * count}").pack(*flat)  # five times as fast as `array`
-    except struct.error:  # an integer is too large
-        return None
-    return Numbers(codes, rows, "tuple" if is_tuple else "arguments")
+    cells = memoryview(bytearray(CELL_BYTES * len(columns) * len(columns[0])))
+    for place, (code, column) in enumerate(zip(cast("list[Any]", codes), columns, strict=True)):
+        try:
+            cells.cast(code)[place :: len(columns)] = array(code, column)
+        except OverflowError:
+            return None
+    return Numbers("".join(map(str, codes)), bytes(cells), shape)
 
 
 class Slicer:
