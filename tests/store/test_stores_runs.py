@@ -20,6 +20,7 @@ from helpers_store import (
 
 from parallelz.ids import EngineId, SessionId, task_id_of
 from parallelz.protocol.messages import (
+    BatchEnded,
     EngineInfo,
     PeerInfo,
     SubmitTask,
@@ -31,6 +32,7 @@ from parallelz.store.interface import PAGE_COUNT, Run, Store
 from parallelz.store.pruning import CULL_COUNT_MAX
 from parallelz.store.record import (
     AbsenceRecord,
+    BatchEndRecord,
     EndRecord,
     EngineRecord,
     Record,
@@ -264,6 +266,25 @@ def test_the_oldest_data_is_forgotten_when_it_takes_too_much_room(store: Store) 
     assert (record["status"], record["name"], record["data_bytes"]) == ("ok", "f", 100_000)
     assert record["payload"] is record["data"] is None
     assert REFUSAL not in record
+
+
+@pytest.mark.parametrize("nbytes", [1500, 7000, 20_000])
+@pytest.mark.parametrize("count", [1, 2], ids=["single", "slices"])
+def test_a_history_that_stays_full_keeps_its_latest_results(store: Store, count, nbytes):
+    """Data that is removed must leave room, also where it shared a page with its task."""
+    data, times_s = [b"r" * nbytes] * count, [2.0] * count
+    limits = HistoryOptions(max_bytes=2_000_000)
+    for number in range(0, 1500, count):
+        ended = BatchEndRecord(ME, BatchEnded(number, 0, times_s, times_s, data), E0, 3.0)
+        single = [submission(number), end(number, data=data[0])]
+        store.apply(single if count == 1 else [map_submission(number, [b"a"] * count), ended])
+        if number % 100 == 0:
+            cull(store, limits)
+    cull(store, limits)
+    kept = [record["data"] is not None for record in store.query({}, ["data"])]
+    assert len(kept) == 1500
+    assert kept == sorted(kept)
+    assert 500_000 < sum(kept) * nbytes < 2_000_000
 
 
 def test_data_that_its_client_has_not_received_is_forgotten_last(store: Store) -> None:

@@ -315,8 +315,8 @@ class Store(ABC):
         Returns
         -------
         int
-            How many tasks were deleted or lost their data; 0 if the history is within its
-            limits.
+            How many tasks were deleted, lost their data or were examined; 0 if the history is
+            within its limits.
         """
         with self._tables() as tables:
             doomed, keeps_rows = self._pruning.doomed(tables, limits, now_s)

@@ -7,12 +7,24 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from helpers_store import E0, RUN, F, end, engine_record, submission, tid, whole
+from helpers_store import (
+    E0,
+    ME,
+    RUN,
+    F,
+    end,
+    engine_record,
+    map_submission,
+    submission,
+    tid,
+    whole,
+)
 
-from parallelz.protocol.messages import TaskOptions
+from parallelz.protocol.messages import BatchEnded, TaskOptions
+from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import StoreError
 from parallelz.store.query import KEYS
-from parallelz.store.record import encode
+from parallelz.store.record import BatchEndRecord, encode
 from parallelz.store.sqlite import schema
 from parallelz.store.sqlite.schema import VERSION
 from parallelz.store.sqlite.store import SqliteStore
@@ -161,3 +173,27 @@ def test_what_version_3_remembered_is_still_there_and_has_no_tags(tmp_path: Path
         store.apply([submission(3, options=TaskOptions(tags={"run": 1}))])
         tags = {record["msg_id"]: record["tags"] for record in store.query({}, ["tags"])}
         assert tags == {tid(1): None, tid(2): None, tid(3): {"run": 1}}
+
+
+def test_the_room_of_data_that_an_earlier_version_removed_is_used_again(tmp_path: Path) -> None:
+    path, limits = tmp_path / "db", HistoryOptions(max_bytes=8_000_000)
+    with closing(SqliteStore(path)) as store:
+        for n in range(0, 3600, 3):
+            ended = BatchEnded(n + 1, 0, [2.0] * 2, [3.0] * 2, [b"r" * 1500] * 2)
+            store.apply([submission(n), end(n, data=b"r" * 3000)])
+            store.apply([map_submission(n + 1, [b"a"] * 2), BatchEndRecord(ME, ended, E0, 4.0)])
+    with closing(sqlite3.connect(path)) as db:
+        db.executescript(
+            "UPDATE slices SET results = NULL, arguments = NULL;"
+            "UPDATE task_rows SET digest = NULL, data = NULL, payload = NULL;"
+            "DROP TABLE loose_rows; PRAGMA user_version = 8;"
+        )
+    with closing(SqliteStore(path)) as store:
+        before = store.query({}, list(KEYS))
+        for n in range(3600, 3660):
+            store.apply([submission(n), end(n, data=b"r" * 100_000)])
+            while store.cull(limits, 0.0):
+                pass
+        after = store.query({}, list(KEYS))
+    assert after[:3600] == before
+    assert [record["data"] for record in after[3600:]] == [b"r" * 100_000] * 60

@@ -1,11 +1,12 @@
-"""Measures an SQLite file for `pruning`, and deletes functions that no task uses."""
+"""Measures an SQLite file for `pruning`, and frees the room that no task uses."""
 
 from __future__ import annotations
 
 from parallelz.settings import PAYLOAD_BYTES_MAX
 from parallelz.store.interface import DEFINITIONS_BYTES_MAX
-from parallelz.store.pruning import Old, Pruning
-from parallelz.store.tables import Tables
+from parallelz.store.pruning import CULL_COUNT_MAX, Old, Pruning
+from parallelz.store.sqlite.tables import rewriting
+from parallelz.store.tables import Tables, listed
 
 FUNCTIONS_BYTES_MIN = 16 * 1024 * 1024  # less is not worth a search through all tasks
 
@@ -17,6 +18,8 @@ _UNUSED = (
     "DELETE FROM functions WHERE rowid <= ?"
     " AND digest NOT IN (SELECT digest FROM task_rows WHERE digest IS NOT NULL)"
 )
+_LOOSE = f"""SELECT rowid, digest IS NULL FROM task_rows
+    WHERE rowid <= (SELECT last FROM loose_rows) ORDER BY rowid DESC LIMIT {CULL_COUNT_MAX}"""
 
 
 class SqlitePruning(Pruning):
@@ -84,3 +87,12 @@ def delete_unused_functions(tables: Tables) -> None:
             older_bytes += size
     if older_bytes >= FUNCTIONS_BYTES_MIN:
         tables.execute(_UNUSED, last)
+
+
+def tighten(tables: Tables) -> int:
+    """Free the room of data that versions before 9 removed; return how many rows were seen."""
+    rows = tables.execute(_LOOSE).fetchall()
+    for statement in rewriting() if rows else ():
+        tables.execute(statement.format(rowids=listed(at for at, is_bare in rows if is_bare)))
+    tables.execute("UPDATE loose_rows SET last = ?", rows[-1][0] - 1 if rows else None)
+    return len(rows)

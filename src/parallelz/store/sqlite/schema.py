@@ -5,8 +5,8 @@ The view `tasks` has a row for each task: those in `task_rows`, and those in sli
 most queries need not read them, and their `shared_values`. `journal` contains the latest
 records as they arrived. Never change the tables of a version; add a new version instead.
 
-Views hold no data, and a migration always ends at the latest version. So only that one creates
-them: a new version takes this over, and drops the views of all earlier ones first.
+Views hold no data, and a migration always ends at the latest version. So only one creates
+them: a version that changes them takes this over, and drops those of all earlier ones first.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from collections.abc import Iterator
 
 from parallelz.store.interface import StoreError
 
-VERSION = 8
+VERSION = 9
 SLICES_VERSION = 7  # the first one with slices
 PAGE_BYTES = 16 * 1024  # large results are written twice as fast as with SQLite's 4 KiB
 
@@ -211,6 +211,8 @@ CREATE TRIGGER tasks_can_be_updated INSTEAD OF UPDATE ON tasks BEGIN
         WHERE msg_id = OLD.msg_id;
 END;
 """
+# Rows up to `last` may still take the room of data that they have lost; see `limits.tighten`.
+_NINTH = "CREATE TABLE loose_rows AS SELECT max(rowid) AS last FROM task_rows;"
 # Views that are older than `slices`, and yet name `task_rows`, with their triggers.
 _REDIRECTED = """
 SELECT type, name, sql FROM sqlite_master WHERE tbl_name COLLATE NOCASE IN (
@@ -219,7 +221,7 @@ SELECT type, name, sql FROM sqlite_master WHERE tbl_name COLLATE NOCASE IN (
 ) ORDER BY rowid
 """
 # Item n migrates from version n to n + 1; version 0 has no tables.
-_MIGRATIONS = (_FIRST, _SECOND, _THIRD, _FOURTH, _FIFTH, _SIXTH, _SEVENTH, _EIGHTH)
+_MIGRATIONS = (_FIRST, _SECOND, _THIRD, _FOURTH, _FIFTH, _SIXTH, _SEVENTH, _EIGHTH, _NINTH)
 
 
 def version_of(db: sqlite3.Connection, path: object) -> int:

@@ -42,7 +42,7 @@ from parallelz.store.slices import write
 from parallelz.store.sqlite import schema
 from parallelz.store.sqlite.file import Checkpointer, open_for_writing
 from parallelz.store.sqlite.journal_files import Extent, JournalFiles
-from parallelz.store.sqlite.limits import SqlitePruning, delete_unused_functions
+from parallelz.store.sqlite.limits import SqlitePruning, delete_unused_functions, tighten
 from parallelz.store.sqlite.tables import SqliteTables, add_functions
 from parallelz.system.mounts import mount_of
 
@@ -319,11 +319,13 @@ class SqliteStore(Store):
         """See `Store.cull`. The file shrinks, unless version 1 of the tables created it."""
         with self._tables() as tables:
             is_full = self._pruning.size(tables) > (limits.bytes_max or math.inf)
+        count = 0
         if is_full:
             with self._tables(writes=True) as tables:
+                count = tighten(tables)  # first, because it loses nothing
                 delete_unused_functions(tables)
                 tables.delete_unused_values(shared_values.SEARCHED_BYTES_MIN)
-        count = super().cull(limits, now_s)
+        count = count or super().cull(limits, now_s)
         if count or is_full:
             with self._failures():
                 # As a script, because `execute` would stop after the first page.

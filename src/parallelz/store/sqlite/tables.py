@@ -71,6 +71,19 @@ UNION ALL SELECT task_rows.rowid, range_start, range_step, items, arguments,
 _IDS = "SELECT msg_id FROM task_rows WHERE rowid IN ({rowids})"
 
 
+def rewriting(of_slices: Sequence[str] = (), of_rows: Sequence[str] = ()) -> tuple[str, str]:
+    """Return statements that clear columns of the tasks with the `{rowids}`, and free the room.
+
+    SQLite does not merge the pages of rows that shrink in place. Setting the rowid makes it
+    delete each row and insert it again, which does.
+    """
+    slices, rows = ("".join(f", {n} = NULL" for n in names) for names in (of_slices, of_rows))
+    return (
+        f"UPDATE slices SET rowid = rowid{slices} WHERE msg_id IN ({_IDS})",
+        f"UPDATE task_rows SET rowid = rowid{rows} WHERE rowid IN ({{rowids}})",
+    )
+
+
 class SqliteTables(Tables):
     """The tables of an SQLite database, for a run."""
 
@@ -83,9 +96,7 @@ class SqliteTables(Tables):
     SPLIT = "DELETE FROM slices WHERE msg_id = (SELECT msg_id FROM task_rows WHERE rowid = ?)"
     DELETE_DATA = (
         f"DELETE FROM payloads WHERE msg_id IN ({_IDS})",
-        f"UPDATE slices SET results = NULL, arguments = NULL WHERE msg_id IN ({_IDS})",
-        f"UPDATE task_rows SET {', '.join(f'{name} = NULL' for name in DATA_COLUMNS)}"
-        " WHERE rowid IN ({rowids})",
+        *rewriting(["results", "arguments"], DATA_COLUMNS),
     )
 
     def __init__(self, db: sqlite3.Connection, run: int = 0) -> None:
