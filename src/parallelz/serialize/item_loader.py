@@ -78,18 +78,18 @@ def _load_alike(head: bytes, start: bytes, items: Sequence[bytes]) -> list[Any]:
     return loaded if is_final else [*map(with_fixed_arrays, loaded)]
 
 
-def load_calls(items: Items, first: int, group_count: int = GROUP_COUNT) -> Iterator[Loaded]:
+def load_calls(items: Items, first: int) -> Iterator[Loaded]:
     """Yield the calls from `first` on; None for each that the caller must unpickle itself.
 
     Unpickling an object runs the user's code, which may print, hang or crash. That must count
     for the right task, so only built-in types and the data of known libraries are unpickled
-    ahead of their turn, `group_count` at a time. That keeps this code in the processor's cache,
+    ahead of their turn, a group at a time. That keeps this code in the processor's cache,
     which halves its time for tables.
     """
     if isinstance(items, RangeCalls):
         return zip(items.numbers[first:])
-    if isinstance(items, Pickles):
-        group_count = min(group_count, max(GROUP_BYTES * len(items) // items.nbytes, 16))
+    fitting = GROUP_BYTES * len(items) // items.nbytes if isinstance(items, Pickles) else None
+    group_count = GROUP_COUNT if fitting is None else min(max(fitting, 16), GROUP_COUNT)
     starts = range(first, len(items), group_count)
     return chain.from_iterable(_calls(items[start : start + group_count]) for start in starts)
 

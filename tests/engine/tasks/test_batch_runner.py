@@ -16,6 +16,7 @@ from helpers_queue import batch_of
 from parallelz.client.wire.outgoing.slicing import number_slices
 from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.runtime.namespace import Main
+from parallelz.engine.tasks import batch_runner
 from parallelz.engine.tasks.batch_runner import BatchRunner
 from parallelz.engine.tasks.results import Results
 from parallelz.engine.tasks.runner import Runner
@@ -429,6 +430,34 @@ def test_arguments_are_unpickled_while_their_own_task_runs(
         assert stage.batch_runner.run(batch, 60.0) is None
     assert seen == {(x, f"me-{x}") for x in range(150)}
     assert stage.plain() == [x for x in range(150) if x != 40]
+
+
+def test_calls_are_loaded_once_however_short_the_turns(stage: Stage, monkeypatch) -> None:
+    firsts, load = [], batch_runner.load_calls
+    monkeypatch.setattr(batch_runner, "load_calls", lambda *a: firsts.append(a[1]) or load(*a))
+    batch = stage.begin(str, 50)
+    while batch.left_count:
+        assert stage.batch_runner.run(batch, 0.0) is None
+    assert stage.plain() == [*map(str, range(50))]
+    assert firsts == [1]
+    assert batch.calls is None
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_each_task_gets_its_own_call_whatever_comes_between_turns(stage: Stage, seed) -> None:
+    rng, seen = random.Random(seed), []
+    stage.begin(lambda x: 1 / 0 if x % 17 == 5 else str(x), 120)
+    while (batch := stage.queue.first()) is not None:
+        if rng.random() < 0.2:
+            task = stage.queue.start_next()
+            result, _ = stage.runner.run(task)
+            seen += [payload.load(result.data)] if result.status == "ok" else []
+        else:
+            stage.batch_runner.run(batch, rng.choice([0.0, 1e-4]))
+        for each, frames in stage.started.finished(pytest.fail):
+            assert each.task_id == f"me-{payload.load(each.data, frames)}"
+    expected = [str(x) for x in range(120) if x % 17 != 5]
+    assert sorted([*seen, *stage.plain()], key=int) == expected
 
 
 def test_numbers_of_all_sizes_keep_their_values_and_types(stage: Stage) -> None:

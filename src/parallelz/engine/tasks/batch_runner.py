@@ -35,7 +35,7 @@ from parallelz.protocol.slices import (
     codes_of,
     payload_of,
 )
-from parallelz.serialize.item_loader import GROUP_COUNT, Loaded, load_calls, number_arguments
+from parallelz.serialize.item_loader import Loaded, load_calls, number_arguments
 from parallelz.serialize.item_pickler import ItemPickler, Pickled
 from parallelz.serialize.payload import PLAIN, SEEDED
 from parallelz.serialize.writable_arrays import WRITABLE, writable_arguments
@@ -180,8 +180,9 @@ class BatchRunner:
         self._expected = left[: self._started.expect(batch.session_id, left)]
         self._is_kept = self._kept is not None and self._kept.is_required(task)
         self._prepare_pickler(goes_on=goes_on)
-        is_quick = goes_on and self.is_prepared
-        function, calls = self._quick_calls(batch, first, period_s) if is_quick else _NOT_LOADED
+        if not (is_quick := goes_on and self.is_prepared):
+            batch.calls = None  # their classes may have changed
+        function, calls = self._quick_calls(batch, first) if is_quick else _NOT_LOADED
         self._runner.is_disturbed = False
         self._first, self._origin = first, before_count + 1 - first
         output.begin(task)
@@ -190,6 +191,9 @@ class BatchRunner:
         ran = function is not None and self._run_numbers(batch, task, period_s, function)
         place, outcome = ran or self._run_each(batch, task, period_s, function, calls)
         self._started.end_turn(number := self._origin + place)
+        batch.calls_place = place + 1
+        if ran or outcome is not None or not batch.left_count:
+            batch.calls = None  # not every task has taken its call, or none is left
         self._results.begin(None)  # so that the series holds no shared memory
         end_streams()
         self._pickler.release()
@@ -269,7 +273,7 @@ class BatchRunner:
                 cells[slot] = end
             else:
                 if place == self._first and function is None:
-                    function, calls = self._quick_calls(batch, place + 1, period_s)
+                    function, calls = self._quick_calls(batch, place + 1)
                 writing = self._begin(batch, place, started_s, value, data)
                 head, kind, cells, append, position, limit = writing
             times_s[slot] = started_s = clock()
@@ -388,16 +392,14 @@ class BatchRunner:
         self._results.hold_buffers = True
         return placed.buffer(end - len(data), end)
 
-    def _quick_calls(
-        self, batch: QueuedBatch, place: int, period_s: float
-    ) -> tuple[Any, Iterator[Loaded]]:
+    def _quick_calls(self, batch: QueuedBatch, place: int) -> tuple[Any, Iterator[Loaded]]:
         """Return the function if it can be called directly, and the calls from `place` on."""
         defined = batch.function
         if defined is None or defined.has_parts or (function := defined.reusable) is None:
             return _NOT_LOADED
-        expected_count = int(period_s / max(self._task_s, 1e-6)) + 1  # in this turn
-        group_count = min(max(expected_count, 4), GROUP_COUNT)
-        return function, load_calls(batch.items, place, group_count)
+        if batch.calls is None or batch.calls_place != place:
+            batch.calls = load_calls(batch.items, place)
+        return function, batch.calls
 
     def _call(
         self,

@@ -23,6 +23,7 @@ from itertools import groupby, islice, repeat
 from operator import length_hint
 
 import msgspec
+from msgspec.structs import replace
 
 from parallelz.ids import SessionId, TaskId, number_of, session_of, task_id_of
 from parallelz.protocol.envelope import Buffer
@@ -30,6 +31,7 @@ from parallelz.protocol.messages import RunBatch, RunTask
 from parallelz.protocol.slices import Items, payload_of, with_frames
 from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.inputs import PickledInput
+from parallelz.serialize.item_loader import Loaded
 
 COUNTED_MAX = 16
 REMEMBERED_COUNT_MAX = 200_000  # several times what is placed on an engine at once
@@ -68,6 +70,8 @@ class QueuedBatch(msgspec.Struct, gc=False):
     inputs: Sequence[PickledInput] = ()
     first_start: int = 0  # `QueuedTask.start` of the first task, when that may start
     core_count: int = 0
+    calls: Iterator[Loaded] | None = None  # what one turn of `BatchRunner` leaves to the next
+    calls_place: int = 0  # of the first of them
 
     @classmethod
     def of_task(
@@ -121,7 +125,7 @@ class QueuedBatch(msgspec.Struct, gc=False):
         """Return a batch of the tasks at these places, none of which have started."""
         numbers, items = self.numbers[start:end], self.items[start:end]
         places = iter(range(end - start))
-        return msgspec.structs.replace(self, numbers=numbers, items=items, places=places)
+        return replace(self, numbers=numbers, items=items, places=places, calls=None)
 
 
 class Started(msgspec.Struct, gc=False):
