@@ -137,23 +137,23 @@ class TaskMonitor:
     def _end(self) -> None:
         # This runs after most items, with cold caches, so it calls no Python.
         now_s = clock()
-        if self._may_glance and SHORT_S <= now_s - self._began_s < BRIEF_S:
-            for probe, quiet in self._probes:
-                if probe() != quiet:
-                    break
-            else:
-                self._began_s = now_s
-                return
-        self._look()
+        is_quiet = self._may_glance
+        for probe, quiet in self._probes:
+            is_quiet = is_quiet and probe() == quiet
+        if is_quiet and SHORT_S <= now_s - self._began_s < BRIEF_S:
+            self._began_s = now_s
+        else:
+            self._look(is_quiet=is_quiet)
 
-    def _look(self) -> None:
+    def _look(self, *, is_quiet: bool) -> None:
         with self._lock:
             self._may_glance = True
             if self._stopped is not None:
                 self._end_programs()
-            has_written = output.read_descriptors(is_last=True)
-            streams = (output.stdout.descriptor, output.stderr.descriptor)
-            self._probes = [each.probe() for each in streams if each is not None]
+            has_written = not is_quiet and output.read_descriptors(is_last=True)
+            if not is_quiet:
+                streams = (output.stdout.descriptor, output.stderr.descriptor)
+                self._probes = [each.probe() for each in streams if each is not None]
             if (directory := working_directory()) != self._directory:
                 self._directory = directory
                 output.add_facts(directory=directory)
