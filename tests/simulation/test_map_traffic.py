@@ -177,6 +177,20 @@ def test_reports_of_many_engines_gather_and_none_runs_dry_meanwhile():
     assert world.now_s < 1.05 * world.ideal_s
 
 
+def test_tiny_tasks_stay_on_engines_that_wait_for_a_core(monkeypatch):
+    """Recalling them would take ten times as long as running them."""
+    recalled, take, give_back = [], Engine.take, Engine.give_back
+
+    def late(engine, *args):
+        engine.world.after(0.003 * engine.world.engines.index(engine), take, engine, *args)
+
+    monkeypatch.setattr(Engine, "take", late)
+    monkeypatch.setattr(Engine, "give_back", lambda *a: recalled.extend(a[1]) or give_back(*a))
+    world = World(32, [1e-6] * 60_000).run()
+    assert not recalled
+    assert world.now_s < 0.25
+
+
 def test_a_map_that_arrives_slowly_is_not_spread_thinly():
     world = World(32, [0.001] * 16_000, pickling_s=40e-6).run()
     assert world.report_count < 0.045 * 16_000

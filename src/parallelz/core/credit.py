@@ -30,6 +30,7 @@ PARTS_MAX = 2  # in which an engine gets its credit
 REST_FACTOR = 1.5  # a batch is not cut unless it is so many times as large as the part
 PART_MIN_S = PREFETCH_S / 16  # less work is not worth waking a second engine
 MESSAGE_S = 0.0002  # what a part costs the controller
+RECALL_S = 5e-6  # what taking back a task costs the controller and its engine
 FOLLOWING_S = 0.1  # for how long a client is believed that has announced more of a map
 SURPLUS_S = 0.02  # an engine with more work than this shares it with an idle one
 SURPLUS_SHARE = 0.03  # of the time for which engines have been busy; less is not worth recalls
@@ -66,9 +67,13 @@ def pause_s(placed_s: float, engine_count: int) -> float:
     return min(placed_s / engine_count * PAUSE_SHARE, PAUSE_MAX_S)
 
 
-def silence_s(load_s: float) -> float:
-    """Return after how long without a report an engine with this load counts as stuck."""
-    return min(load_s * LATE_FACTOR, SILENCE_MAX_S)
+def silence_s(load_s: float, placed_count: int) -> float:
+    """Return after how long without a report an engine with this load counts as stuck.
+
+    On a busy host, all engines are late at once. Recalling tiny tasks takes longer than running
+    them, so it is cheaper to wait as long as the recall of all `placed_count` would take.
+    """
+    return min((load_s + placed_count * RECALL_S) * LATE_FACTOR, SILENCE_MAX_S)
 
 
 def surplus_s(busy_s: float) -> float:

@@ -556,7 +556,7 @@ class Roster:
         """
         found: list[Engine] = []
         for engine in self.prefetching.values():
-            is_due = now_s - engine.since_s >= credit.silence_s(engine.load_s)
+            is_due = now_s - engine.since_s >= credit.silence_s(engine.load_s, self.load_count)
             if is_due and not engine.recall_count and engine.ended_count == engine.seen_count:
                 found.append(engine)
             engine.seen_count = engine.ended_count
@@ -572,6 +572,7 @@ class Roster:
             last = engine.placed.last
             if (
                 left_s > max(surplus_s, 2 * engine.task_s)
+                and engine.task_s > credit.RECALL_S
                 and not (last is None or last.is_direct or engine.recall_count)
                 and self.lane_of(last).room.choose(0) is not None
             ):
