@@ -331,7 +331,9 @@ def copied_out(items: Items) -> Items:
 
 
 def sizes_of(items: Items) -> list[int]:
-    """Return the size of each item, without reading a frame."""
+    """Return the size of each item as it travels, without reading a frame."""
+    if isinstance(items, Numbers):
+        return [CELL_BYTES * len(items.codes)] * len(items)
     if isinstance(items, Pickles):
         bounds = memoryview(items.bounds).cast("q")
         return [len(items.head) + size for size in map(sub, bounds[1:], bounds)]
