@@ -97,3 +97,7 @@ def test_all_forms_are_cut_like_lists(start, end):
 def test_frames_for_other_items_are_refused(items, frame_count):
     with pytest.raises(ValueError, match="slice has frames for other items"):
         SubmitMap(0, b"f", 0.0, items, frame_count=frame_count)
+
+
+def test_the_size_of_numbers_is_that_of_their_rows():
+    assert sizes_of(Numbers("qd", bytes(48), "tuple")) == [16, 16, 16]

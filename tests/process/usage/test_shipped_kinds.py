@@ -87,3 +87,21 @@ def test_a_file_that_tasks_have_read_can_be_written_again(lv, tmp_path):
             assert (
                 lv.map_sync(lambda i, given=dataset: float(given.t[i]), [0, 1]) == [value] * 2
             )
+
+
+@pytest.mark.parametrize(
+    "change", ["Kind.A.value.append(2)", "Kind.A.seen.append(2)", "Kind.A.seen = 2"]
+)
+def test_a_change_in_the_member_of_an_enumeration_reaches_the_engines(rc, change):
+    names = program(
+        "import enum\n"
+        "class Kind(enum.Enum):\n A = [1]\n def __init__(self, _): self.seen = []\n"
+        "def of(member): return repr((member.value, member.seen))\n"
+        "def of_global(): return of(Kind.A)"
+    )
+    member, of, view = names["Kind"].A, names["of"], rc[0]
+    for step in ("", change):
+        exec(step, names)
+        assert view.apply_sync(names["of_global"]) == of(member)
+        assert view.map_sync(of, [member] * 3) == [of(member)] * 3
+        assert view.apply_sync(lambda x: x, member) is member

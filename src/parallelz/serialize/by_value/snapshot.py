@@ -10,6 +10,7 @@ compared. Array data is compared in place, because a copy takes ten times as lon
 from __future__ import annotations
 
 import abc
+import enum
 import functools
 import gc
 import io
@@ -22,6 +23,7 @@ from typing import Any
 
 from parallelz.serialize.by_value.captured import Survey
 from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX, DataPickler
+from parallelz.serialize.by_value.type_forms import state_of_members
 from parallelz.serialize.by_value.walk import (
     ATOMS,
     PARTS_OF,
@@ -128,6 +130,8 @@ class Snapshot:
             # Its metaclass is not watched, nor what a reducer for that reads.
             self.is_complete &= not (is_sent_by_value(kind) or kind in reducers(is_bare=False))
             self._add_parts(_attributes_of, found)
+            if issubclass(kind, enum.EnumMeta):
+                self._add_parts(_attributes_of_members, found)
             if issubclass(kind, abc.ABCMeta):
                 self._abc_token = abc.get_cache_token()
 
@@ -169,6 +173,7 @@ def _inside(code: Any) -> list[object]:  # noqa: ANN401 - a function, class or m
     """Return the objects that are shipped with code, and the code in its annotations."""
     found = sent_with(code)
     if not issubclass(type(code), ModuleType) and is_sent_by_value(code):
+        found += (value for *_, value in state_of_members(code))
         for each in (*annotations_of(code).values(), *getattr(code, "__type_params__", ())):
             found += [each] if type(each) in (type, str) else Survey().code_in(each)
     return found
@@ -182,6 +187,10 @@ def _attributes_of(owner: type) -> list[object]:
     """Return the names and values of a class's own attributes, its bases and annotations."""
     annotations, attributes = evaluated(owner).values(), vars(owner)
     return [*attributes, *attributes.values(), owner.__bases__, *annotations]
+
+
+def _attributes_of_members(kind: Any) -> list[object]:  # noqa: ANN401 - an enumeration
+    return [each for member in kind.__members__.values() for each in vars(member).values()]
 
 
 def are_same(now: list[object], before: list[object]) -> bool:

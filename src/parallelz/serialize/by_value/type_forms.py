@@ -182,16 +182,25 @@ def attributes_of_members(kind: Any) -> dict[str, _Attributes]:  # noqa: ANN401 
     return {name: attributes for name, attributes in found.items() if attributes}
 
 
+def state_of_members(kind: Any) -> list[tuple[str, str, object]]:  # noqa: ANN401 - any class
+    """Return what may change in the members of an enumeration: whose, which attribute, what."""
+    if not isinstance(kind, enum.EnumMeta):
+        return []
+    members: Any = kind.__members__
+    values = [(name, "_value_", member._value_) for name, member in members.items()]
+    stored = attributes_of_members(kind).items()
+    return [
+        *(each for each in values if type(each[2]) in (list, dict, set)),
+        *((name, key, value) for name, own in stored for key, value in own.items()),
+    ]
+
+
 def _with_members(kind: Any, found: Any, optional: _Optional) -> object:  # noqa: ANN401
     """Add aliases, flags of no or several bits, and the attributes of members."""
     make, (bases, name, qualname, _, *rest), (attributes, _), *_ = found
     values = {key: member._value_ for key, member in kind.__members__.items()}
     others = {key: each for key, each in attributes.items() if key not in values}
-    stored = [
-        (member, optional({key: value}, {}))
-        for member, own in attributes_of_members(kind).items()
-        for key, value in own.items()
-    ]
+    stored = [(name, optional({key: each}, {})) for name, key, each in state_of_members(kind)]
     state = (others, stored)
     return (make, (bases, name, qualname, values, *rest), state, None, None, _set_enum)
 
