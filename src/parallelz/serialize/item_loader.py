@@ -78,20 +78,27 @@ def _load_alike(head: bytes, start: bytes, items: Sequence[bytes]) -> list[Any]:
     return loaded if is_final else [*map(with_fixed_arrays, loaded)]
 
 
-def load_calls(items: Items, first: int) -> Iterator[Loaded]:
+def load_calls(items: Items, first: int, count: int = GROUP_COUNT) -> Iterator[Loaded]:
     """Yield the calls from `first` on; None for each that the caller must unpickle itself.
 
     Unpickling an object runs the user's code, which may print, hang or crash. That must count
     for the right task, so only built-in types and the data of known libraries are unpickled
-    ahead of their turn, a group at a time. That keeps this code in the processor's cache,
-    which halves its time for tables.
+    ahead of their turn, in groups that grow from `count` on. That keeps this code in the
+    processor's cache, which halves its time for tables.
     """
     if isinstance(items, RangeCalls):
         return zip(items.numbers[first:])
-    fitting = GROUP_BYTES * len(items) // items.nbytes if isinstance(items, Pickles) else None
-    group_count = GROUP_COUNT if fitting is None else min(max(fitting, 16), GROUP_COUNT)
-    starts = range(first, len(items), group_count)
-    return chain.from_iterable(_calls(items[start : start + group_count]) for start in starts)
+    return chain.from_iterable(map(_calls, _groups(items, first, count)))
+
+
+def _groups(items: Items, first: int, count: int) -> Iterator[Items]:
+    count_max = GROUP_COUNT
+    if isinstance(items, Pickles):
+        count_max = min(count_max, max(GROUP_BYTES * len(items) // items.nbytes, 16))
+    while first < len(items):
+        count = min(count, count_max)
+        yield items[first : first + count]
+        first, count = first + count, 2 * count
 
 
 def number_arguments(items: Numbers | RangeCalls) -> tuple[Iterator[Any], bool]:

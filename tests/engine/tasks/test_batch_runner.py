@@ -25,7 +25,7 @@ from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.protocol.messages import TaskFinished
 from parallelz.protocol.slices import Pickles, RangeCalls
-from parallelz.serialize import payload
+from parallelz.serialize import item_loader, payload
 from parallelz.serialize.functions.cache import DefinitionCache
 from parallelz.serialize.functions.definitions import FunctionTable
 from parallelz.serialize.item_pickler import ItemPickler
@@ -441,6 +441,25 @@ def test_calls_are_loaded_once_however_short_the_turns(stage: Stage, monkeypatch
     assert stage.plain() == [*map(str, range(50))]
     assert firsts == [1]
     assert batch.calls is None
+
+
+def test_tasks_that_fail_often_drop_few_loaded_calls(stage: Stage, monkeypatch) -> None:
+    counts, load = [], item_loader._calls
+    monkeypatch.setattr(item_loader, "_calls", lambda g: counts.append(len(g)) or load(g))
+    batch = stage.begin(lambda x: str(1 / ((x + 1) % 3)), 900)
+    while batch.left_count:
+        stage.batch_runner.run(batch, 60.0)
+    assert stage.plain() == ["1.0", "0.5"] * 300
+    assert sum(counts) < 2 * 900
+
+
+def test_a_turn_that_cannot_call_directly_shifts_no_arguments(stage: Stage, monkeypatch):
+    batch = stage.begin(str, 12)
+    while batch.left_count:
+        with monkeypatch.context() as patch:
+            patch.setattr(batch.function, "has_parts", batch.left_count == 8)
+            assert stage.batch_runner.run(batch, 0.0) is None
+    assert stage.plain() == [*map(str, range(12))]
 
 
 @pytest.mark.parametrize("seed", range(10))

@@ -35,13 +35,14 @@ from parallelz.protocol.slices import (
     codes_of,
     payload_of,
 )
-from parallelz.serialize.item_loader import Loaded, load_calls, number_arguments
+from parallelz.serialize.item_loader import GROUP_COUNT, Loaded, load_calls, number_arguments
 from parallelz.serialize.item_pickler import ItemPickler, Pickled
 from parallelz.serialize.payload import PLAIN, SEEDED
 from parallelz.serialize.writable_arrays import WRITABLE, writable_arguments
 from parallelz.transport.pool import Placed
 
 TURN_COUNT_MIN = 256  # a turn prepares for so many tasks, or for more after a long one
+RELOADED_COUNT = 4  # of the first calls that are loaded again
 EPOCH_S = 1e-6  # if a task has stopped the clock at 0, which marks a task as unfinished
 PICKLER_AGE_S = 1.0  # then it forgets classes that later results may not need
 
@@ -396,9 +397,12 @@ class BatchRunner:
         """Return the function if it can be called directly, and the calls from `place` on."""
         defined = batch.function
         if defined is None or defined.has_parts or (function := defined.reusable) is None:
+            batch.calls = None  # they would fall behind their tasks
             return _NOT_LOADED
         if batch.calls is None or batch.calls_place != place:
-            batch.calls = load_calls(batch.items, place)
+            # Where one task has printed or failed, and so dropped a group, more will.
+            count = RELOADED_COUNT if batch.calls_place else GROUP_COUNT
+            batch.calls = load_calls(batch.items, place, count)
         return function, batch.calls
 
     def _call(

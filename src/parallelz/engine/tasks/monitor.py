@@ -150,6 +150,7 @@ class TaskMonitor:
             self._may_glance = True
             if self._stopped is not None:
                 self._end_programs()
+                is_quiet = False  # they may have written last words
             has_written = not is_quiet and output.read_descriptors(is_last=True)
             if not is_quiet:
                 streams = (output.stdout.descriptor, output.stderr.descriptor)
