@@ -273,14 +273,15 @@ def test_the_oldest_data_is_forgotten_when_it_takes_too_much_room(store: Store) 
 def test_a_history_that_stays_full_keeps_its_latest_results(store: Store, count, nbytes):
     """Data that is removed must leave room, also where it shared a page with its task."""
     data, times_s = [b"r" * nbytes] * count, [2.0] * count
-    limits = HistoryOptions(max_bytes=2_000_000)
+    records = []
     for number in range(0, 1500, count):
         ended = BatchEndRecord(ME, BatchEnded(number, 0, times_s, times_s, data), E0, 3.0)
         single = [submission(number), end(number, data=data[0])]
-        store.apply(single if count == 1 else [map_submission(number, [b"a"] * count), ended])
-        if number % 100 == 0:
-            cull(store, limits)
-    cull(store, limits)
+        records += single if count == 1 else [map_submission(number, [b"a"] * count), ended]
+        if (number + count) % 100 == 0:
+            store.apply(records)
+            records = []
+            cull(store, HistoryOptions(max_bytes=2_000_000))
     kept = [record["data"] is not None for record in store.query({}, ["data"])]
     assert len(kept) == 1500
     assert kept == sorted(kept)
