@@ -90,12 +90,19 @@ def test_a_file_that_tasks_have_read_can_be_written_again(lv, tmp_path):
 
 
 @pytest.mark.parametrize(
-    "change", ["Kind.A.value.append(2)", "Kind.A.seen.append(2)", "Kind.A.seen = 2"]
+    ("value", "change"),
+    [
+        ("[1]", "Kind.A.value.append(2)"),
+        ("1, [1]", "Kind.A.value[1].append(2)"),
+        ("types.SimpleNamespace(x=1)", "Kind.A.value.x = 2"),
+        ("[1]", "Kind.A.seen.append(2)"),
+        ("[1]", "Kind.A.seen = 2"),
+    ],
 )
-def test_a_change_in_the_member_of_an_enumeration_reaches_the_engines(rc, change):
+def test_a_change_in_the_member_of_an_enumeration_reaches_the_engines(rc, value, change):
     names = program(
-        "import enum\n"
-        "class Kind(enum.Enum):\n A = [1]\n def __init__(self, _): self.seen = []\n"
+        "import enum, types\n"
+        f"class Kind(enum.Enum):\n A = {value}\n def __init__(self, *_): self.seen = []\n"
         "def of(member): return repr((member.value, member.seen))\n"
         "def of_global(): return of(Kind.A)"
     )

@@ -186,11 +186,12 @@ def state_of_members(kind: Any) -> list[tuple[str, str, object]]:  # noqa: ANN40
     """Return what may change in the members of an enumeration: whose, which attribute, what."""
     if not isinstance(kind, enum.EnumMeta):
         return []
-    members: Any = kind.__members__
-    values = [(name, "_value_", member._value_) for name, member in members.items()]
+    members: Any = kind.__members__.items()
+    # A hashable value is the key of its member, so a copy must not replace it.
+    keyed = {*map(id, [*vars(kind)["_value2member_map_"].values()])}
     stored = attributes_of_members(kind).items()
     return [
-        *(each for each in values if type(each[2]) in (list, dict, set)),
+        *((name, "_value_", each._value_) for name, each in members if id(each) not in keyed),
         *((name, key, value) for name, own in stored for key, value in own.items()),
     ]
 
