@@ -42,6 +42,16 @@ def test_an_engine_that_is_replaced_at_once_is_not_missed(handle: Handle) -> Non
     assert handle(submit(1), ME) == []
 
 
+def test_two_quick_replacements_are_not_taken_for_a_slow_one(handle: Handle) -> None:
+    handle(submit(0), ME)
+    handle(COMING)
+    handle(arrive(1))
+    handle(lose(1))
+    handle(submit(1), ME)
+    assert handle(COMING) == []
+    assert [type(action) for action in handle(COMING)] == [Warn]
+
+
 def test_clients_that_wait_are_told_once_why_and_how_it_looks(handle: Handle) -> None:
     handle(submit(0), ME)
     handle(submit(1), ME)

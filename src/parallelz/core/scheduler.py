@@ -416,6 +416,7 @@ class Scheduler:
         engine = self.roster.add(event.engine, event.site)
         self.board.planner.add(engine, self.board.now_s + event.left_s)
         self.intake.engine_joined()
+        self.shortage.note_engine(engine)
         self.board.actions.append(EngineJoined(event.engine))
 
     def _note_reachability(self, event: EngineReachability) -> None:

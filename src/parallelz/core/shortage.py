@@ -7,7 +7,7 @@ from parallelz.core.board import Board
 from parallelz.core.events import EnginesMissed, Warn
 from parallelz.core.hosts import Host, memory_limit_of, options_of, why_too_large
 from parallelz.core.needs import Needs
-from parallelz.core.roster import Lane
+from parallelz.core.roster import Engine, Lane
 from parallelz.ids import SessionId
 from parallelz.options.values import size_text
 from parallelz.protocol.messages import ErrorInfo
@@ -47,6 +47,10 @@ class Shortage:
         """Record that a lane has lost its last engine."""
         if lane.queue.count:
             self._without_engines.add(lane.needs)
+
+    def note_engine(self, engine: Engine) -> None:
+        """Record that an engine has joined, so that its loss would begin a new shortage."""
+        self._seen -= {lane.needs for lane in engine.lanes}
 
     def check(self, event: EnginesMissed) -> None:
         """Warn the clients whose tasks no engine can run, or end these tasks."""
