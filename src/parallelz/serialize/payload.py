@@ -341,7 +341,13 @@ def block_of(
     return _block(stream, views, bytes_max) if nbytes <= bytes_max else None
 
 
-def _block(stream: bytes, views: Sequence[memoryview], large_bytes: int) -> list[Frame]:
+def as_item(payload: Payload) -> list[Frame]:
+    """Return the parts of one item of a slice that has all of a payload, without a copy."""
+    pickled, views = pickle_in(*payload, are_ours=True)
+    return _block(pickled, views, _LARGE) if views else [pickled]
+
+
+def _block(stream: Frame, views: Sequence[memoryview], large_bytes: int) -> list[Frame]:
     """Return the parts of a block with the buffers that are smaller than `large_bytes`."""
     lengths = [
         (view.nbytes if view.nbytes < large_bytes else _LARGE)

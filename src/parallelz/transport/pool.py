@@ -107,21 +107,17 @@ class Placed:
 
     def append(self, data: bytes | Sequence[Frame]) -> int:
         """Write at the `end`, and return the new one; 0 if there is no room."""
+        nbytes = len(data) if type(data) is bytes else sum(map(len, data))  # type: ignore[arg-type]
         segment, start = self.segment, self.end
-        end = start + (len(data) if type(data) is bytes else sum(map(len, data)))  # type: ignore[arg-type]
-        if end > segment.nbytes:
+        if (end := start + nbytes) > segment.nbytes:
             return 0
+        self.end = end  # at once, because a destructor or signal handler may append, too
         try:
             if type(data) is bytes:
-                is_whole = start + os.pwrite(segment.fd, data, start) == end
-            else:
-                is_whole = write_parts(segment.fd, data, start) == end  # type: ignore[arg-type]
-            if not is_whole:
-                return 0
+                return end if os.pwrite(segment.fd, data, start) == nbytes else 0
+            return end if write_parts(segment.fd, data, start) == end else 0  # type: ignore[arg-type]
         except OSError:
             return 0
-        self.end = end
-        return end
 
     def buffer(self, start: int, end: int) -> SharedBuffer:
         """Return a part of the segment."""
@@ -205,11 +201,10 @@ class Pool:
     def pack(self, parts: Sequence[Frame]) -> SharedBuffer | None:
         """Append the items of a slice to a segment of many; return None if there is no room."""
         with self._lock:
-            if (placed := self.room_for(sum(map(len, parts)))) is None:
+            if (placed := self.room_for(nbytes := sum(map(len, parts)))) is None:
                 return None
-            start = placed.end
             if end := placed.append(parts):
-                return placed.buffer(start, end)
+                return placed.buffer(end - nbytes, end)
         self._warn("it cannot be written")
         return None
 

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import pytest
@@ -33,7 +34,7 @@ from parallelz import (
     settings,
 )
 from parallelz.launch import cluster_file
-from parallelz.protocol.slices import RANGE_NUMBER_MAX, SLICE_COUNT_MAX
+from parallelz.protocol.slices import ITEM_BYTES_MAX, RANGE_NUMBER_MAX, SLICE_COUNT_MAX
 from parallelz.store.record import RECORD_BYTES_MAX
 
 np = pytest.importorskip("numpy")
@@ -451,6 +452,54 @@ def test_a_map_outlives_its_client(
     check_history(rc, kind, task_ids)
 
 
+def burst(client: Client, gate: Path) -> list[str]:
+    """Submit single calls with arrays, each with its own label, that wait at a gate."""
+    kind, view = KINDS["arrays"], client.load_balanced_view()
+    task, reused, task_ids = kind.task(lambda _: wait_at(gate)), kind.wrap(0), []
+    for number in range(COUNT):
+        reused[:] = number
+        with view.temp_flags(label=f"call {number // 20 or number}"):
+            task_ids += view.apply_async(task, reused).msg_ids
+    return task_ids
+
+
+def test_the_calls_of_a_burst_outlive_their_client(
+    rc: Client, cluster_profile_dir: Path, tmp_path: Path
+) -> None:
+    with Client(profile_dir=cluster_profile_dir) as leaving:
+        task_ids = burst(leaving, tmp_path / "gate")
+    (tmp_path / "gate").touch()
+    check_history(rc, KINDS["arrays"], task_ids)
+    records = rc.db_query({"msg_id": {"$in": task_ids}}, ["label", "submitted"])
+    assert [k["label"] for k in records] == [f"call {n // 20 or n}" for n in range(COUNT)]
+    assert len({record["submitted"] for record in records}) == COUNT
+
+
+def test_a_call_in_a_burst_gets_what_a_lone_call_gets(
+    lv: LoadBalancedView, tmp_path: Path
+) -> None:
+    def described(*values):
+        arrays = [getattr(each, "array", each) for each in values]
+        facts = [(k.flags.writeable, k.flags.aligned) for k in arrays if hasattr(k, "flags")]
+        return facts, [(type(each), np.array(each).tobytes()) for each in arrays]
+
+    large, small = np.arange(5000.0), np.arange(3, dtype="i1")
+    calls = [
+        (small, large, SimpleNamespace(array=large + 1), SimpleNamespace(array=small + 1)),
+        (np.asfortranarray(large.reshape(50, 100)), large[::2]),
+        (bytes(range(256)) * 100, bytearray(b"x" * 20_000)),
+        ("é" * 20_000,),
+        ("x" * 20_000, large),
+        (np.ones(ITEM_BYTES_MAX // 8 - 20),),
+    ]
+    alone = [lv.apply_sync(described, *call) for call in calls]
+    waiting = lv.apply_async(wait_at, tmp_path / "gate")
+    together = [lv.apply_async(described, *call) for call in calls]
+    assert [each.get(TIMEOUT_S) for each in together] == alone
+    (tmp_path / "gate").touch()
+    assert waiting.wait(TIMEOUT_S)
+
+
 @pytest.mark.skipif(not settings.shared_memory_root().is_dir(), reason="there is no /dev/shm")
 def test_shared_memory_is_given_back_while_the_results_are_kept(
     lv: LoadBalancedView, cluster_profile_dir: Path
@@ -526,10 +575,14 @@ def test_maps_continue_after_the_controller_is_killed(
     too_large = rc.load_balanced_view().map_async(task, arrays.items(count))
     with cluster.connect_client_sync() as leaving:  # only the history has these afterwards
         left = {n: submit(leaving, k, tmp_path / f"left {n}").msg_ids for n, k in kinds.items()}
+        singles = burst(leaving, gate)
+    singles_of_present = burst(rc, gate)
     wait_for(lambda: any(result.progress for result in results.values()))
     os.kill(cluster.controller.pid, signal.SIGKILL)
     gate.touch()
     assert arrays.numbers(too_large.get(TIMEOUT_S)) == negated(count)
+    for task_ids in (singles, singles_of_present):
+        assert arrays.numbers(rc.get_result(task_ids).get(TIMEOUT_S)) == negated()
     for name, kind in kinds.items():
         assert kind.numbers(results[name].get(TIMEOUT_S)) == negated()
         assert kind.numbers(rc.get_result(left[name]).get(TIMEOUT_S)) == negated()
@@ -546,6 +599,10 @@ def test_postgresql_records_each_item(postgres_server: PostgresServer, tmp_path:
                 result = rc.load_balanced_view().map_async(kind.task(), kind.items())
                 assert result.wait(TIMEOUT_S)
                 check_history(other, kind, result.msg_ids)
+            task_ids = burst(rc, tmp_path / "gate")
+            (tmp_path / "gate").touch()
+            assert rc.wait(task_ids, TIMEOUT_S)
+            check_history(other, KINDS["arrays"], task_ids)
 
 
 def test_a_map_of_several_messages_is_whole_without_the_gil(

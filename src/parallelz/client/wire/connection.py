@@ -27,7 +27,7 @@ from parallelz.client.wire.debugger import Debuggers
 from parallelz.client.wire.inbox import Inbox
 from parallelz.client.wire.outgoing.arguments import OpenCall, pickling, without_partial
 from parallelz.client.wire.outgoing.call_pickler import CallPickler, Seen
-from parallelz.client.wire.outgoing.copies import Copies
+from parallelz.client.wire.outgoing.copies import BYTES_MAX, Copies
 from parallelz.client.wire.outgoing.definitions import (
     Definitions,
     Fixed,
@@ -38,10 +38,10 @@ from parallelz.client.wire.outgoing.name_conflicts import NameConflicts
 from parallelz.client.wire.outgoing.outbox import (
     API,
     FOLLOWING,
+    SmallTask,
     Unsent,
     submit_message,
     unix_now_s,
-    unsent_of,
     with_inputs,
     with_trace,
 )
@@ -64,13 +64,15 @@ from parallelz.client.wire.registration import CANCELLED_NOTE, Registration
 from parallelz.errors import ClientClosed, ClusterError, QueueFull, SerializationError
 from parallelz.ids import EngineId, TaskId, task_id_of
 from parallelz.protocol.answers import content_of
+from parallelz.protocol.buffers import SharedBuffer
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import CancelTasks, LinkName, Message, TaskOptions
 from parallelz.protocol.roles import ToClient
+from parallelz.protocol.slices import ITEM_BYTES_MAX
 from parallelz.serialize.exceptions import rebuild
 from parallelz.serialize.functions.definitions import Definition
-from parallelz.serialize.payload import Call, Payload, dump_simple_call
+from parallelz.serialize.payload import Call, Payload, as_item, dump_simple_call
 from parallelz.serialize.reducers.table import copied_generators
 from parallelz.serialize.reducers.unsendable import NOT_SENT
 from parallelz.system.calls import fill_standard_streams
@@ -308,9 +310,12 @@ class Connection:
         if type(function) is partial:
             function, call = without_partial(function, call)
         definition = self.definitions.of(function)
-        data, buffers, found = dump_simple_call(call), NO_BUFFERS, None
+        data: bytes | SharedBuffer | None = dump_simple_call(call)
+        buffers, found = NO_BUFFERS, None
         if data is None:
-            definition, (data, buffers), found = self._prepared(function, definition, call)
+            definition, payload, found = self._pickled(function, definition, call)
+            packed = self._packed(payload) if payload.buffers and found is None else None
+            data, buffers = self._placed(payload) if packed is None else (packed, NO_BUFFERS)
             if found is not None:
                 options = with_inputs(options, found)
         if copied_generators:
@@ -325,7 +330,7 @@ class Connection:
             submission.inputs = {0: found.holds}
         if buffers or not self._registration.add(submission, definition.digest, data):
             with self._registration:
-                self._queue(submission, definition, Payload(data, buffers))
+                self._queue(submission, definition, data, buffers)
         self.pump.wake()
         if len(self.pump.waiting) > WAITING_COUNT_MAX:
             self.pump.wait(lambda: len(self.pump.waiting) < WAITING_COUNT_MAX // 2)
@@ -366,7 +371,7 @@ class Connection:
                 if found is not None:
                     submission.inputs = {0: found.holds}
                 submissions.append(submission)
-                self._queue(submission, definition, payload)
+                self._queue(submission, definition, *payload)
         self.pump.wake()
         return submissions
 
@@ -377,9 +382,10 @@ class Connection:
         definition = self.definitions.of(function)
         if (simple := dump_simple_call(call)) is not None:
             return PreparedTask(definition, Payload(simple, ()), None)
-        return self._prepared(function, definition, call, is_direct=is_direct)
+        task = self._pickled(function, definition, call, is_direct=is_direct)
+        return task._replace(payload=self._placed(task.payload))
 
-    def _prepared(
+    def _pickled(
         self, function: Function, definition: Definition, call: Call, *, is_direct: bool = False
     ) -> PreparedTask:
         pickler = CallPickler(
@@ -391,7 +397,18 @@ class Connection:
         (called, payload), found = pickling(opened, pickler.dump, definition, call)
         if called is definition and pickler.classes:
             called = self.definitions.with_classes(definition, pickler.classes)
-        return PreparedTask(called, self._placed(payload), found)
+        return PreparedTask(called, payload, found)
+
+    def _packed(self, payload: Payload) -> SharedBuffer | None:
+        """Write a call of a burst into shared memory, as an item of a slice; None for others.
+
+        A lone call is quicker without a slice, and very many need less memory with `Copies`.
+        """
+        nbytes = payload.nbytes
+        if nbytes > ITEM_BYTES_MAX or not 0 < len(self.ledger.awaited) * nbytes <= BYTES_MAX:
+            return None
+        parts = as_item(payload)
+        return self._sharing.pack(parts) if sum(map(len, parts)) <= ITEM_BYTES_MAX else None
 
     def _placed(self, payload: Payload) -> Payload:
         """Copy the buffers of a payload, if possible into shared memory."""
@@ -576,11 +593,21 @@ class Connection:
         self.ledger.expect(submission)
         self._define(definition, submission)
 
-    def _queue(self, submission: Submission, definition: Definition, payload: Payload) -> None:
+    def _queue(
+        self,
+        submission: Submission,
+        definition: Definition,
+        data: bytes | SharedBuffer,
+        buffers: Sequence[Buffer],
+    ) -> None:
         """Start the only task of a submission, and queue it to be sent."""
         self._start(submission, definition)
-        submission.track_buffers(payload.buffers, self.pump.nudge)
-        self.pump.waiting.append(unsent_of(submission, definition, payload))
+        unsent: Unsent = SmallTask(submission, definition.digest, data)
+        if isinstance(data, bytes) and (buffers or submission.engine_ids):
+            submission.track_buffers(buffers, self.pump.nudge)
+            payload = Payload(data, buffers)
+            unsent = submit_message(submission, 0, definition, payload, submission.options)
+        self.pump.waiting.append(unsent)
 
     def _define(self, definition: Definition, submission: Submission) -> None:
         """Send a definition if the controller lacks it; keep it until the tasks have ended."""

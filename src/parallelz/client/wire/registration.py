@@ -14,6 +14,7 @@ from parallelz.client.wire.outgoing.outbox import SmallTask, Unsent
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import HAS_GIL, Submission
 from parallelz.ids import Digest
+from parallelz.protocol.buffers import SharedBuffer
 from parallelz.system.gc_pause import pauses
 from parallelz.system.signal_delay import signal_delay
 
@@ -105,7 +106,7 @@ class Registration:
                 self._give_up(first, end, interrupt)
                 raise
 
-    def add(self, submission: Submission, digest: Digest, data: bytes) -> bool:
+    def add(self, submission: Submission, digest: Digest, data: bytes | SharedBuffer) -> bool:
         """Register a single small task without the context, which takes longer than the rest.
 
         Return False if that is not possible at the moment.

@@ -17,6 +17,7 @@ from parallelz.client.wire.outgoing.outbox import (
 )
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import Digest, SessionId, TaskId
+from parallelz.protocol.buffers import Gone, SharedBuffer, SharedRef
 from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import (
     AskHistory,
@@ -27,6 +28,7 @@ from parallelz.protocol.messages import (
     SubmitTask,
     TaskOptions,
 )
+from parallelz.protocol.slices import sizes_of
 
 F, G = Digest(b"f"), Digest(b"g")
 OPTIONS = TaskOptions(label="fit")
@@ -138,3 +140,14 @@ def test_questions_and_values_pass_what_waits_for_room() -> None:
     waiting = deque([first, question, define, value, last])
     assert pop_all(waiting, URGENT) == [question, value]
     assert [*waiting] == [first, define, last]
+
+
+def test_calls_that_follow_each_other_in_shared_memory_become_one_range() -> None:
+    holders = Gone("one"), Gone("other")
+    places = [(0, 100, 10), (0, 110, 20), (0, 140, 5), (1, 145, 5)]
+    shared = [SharedBuffer(SharedRef("c", n, 1, *span), holders[n]) for n, *span in places]
+    waiting = deque(task(n, data=data) for n, data in enumerate([b"x", *shared, b"y"]))
+    sent = [*pop_merged(waiting)]
+    spans = [[(each.ref.offset, each.nbytes) for each in frames] for _, frames in sent]
+    assert spans == [[], [(100, 30)], [(140, 5)], [(145, 5)], []]
+    assert (sizes_of(sent[1][0].items), sent[1][0].times_s) == ([10, 20], [0.25, 0.5])

@@ -16,12 +16,14 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from types import UnionType
+from typing import Any
 
 import msgspec
 
 from parallelz.client.wire.outgoing import arguments
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import Digest, number_of
+from parallelz.protocol.buffers import SharedBuffer, size_of
 from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import (
     TRACE_TAG,
@@ -34,6 +36,7 @@ from parallelz.protocol.messages import (
     SubmitTask,
     TaskOptions,
 )
+from parallelz.protocol.slices import Pickles, for_message
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import Payload
 
@@ -102,28 +105,23 @@ def with_trace(options: TaskOptions | None) -> TaskOptions | None:
 
 
 class SmallTask(msgspec.Struct, frozen=True, gc=False):
-    """A balanced task whose arguments are in one small piece."""
+    """A balanced task whose arguments are in one small piece, or an item in shared memory."""
 
     submission: Submission
     digest: Digest
-    data: bytes
+    data: bytes | SharedBuffer
 
 
 Unsent = Item | SmallTask
 """An entry of the outbox: a message with its buffers, or a task that becomes one."""
 
 
-def unsent_of(submission: Submission, definition: Definition, payload: Payload) -> Unsent:
-    """Return the only task of a submission as it waits to be sent."""
-    if not (payload.buffers or submission.engine_ids):
-        return SmallTask(submission, definition.digest, payload.data)
-    return submit_message(submission, 0, definition, payload, submission.options)
-
-
 def as_message(unsent: Unsent) -> Item:
     """Return the message that sends this alone."""
     if not isinstance(unsent, SmallTask):
         return unsent
+    if isinstance(unsent.data, SharedBuffer):
+        return _merged([unsent], 1)
     submission = unsent.submission
     message = SubmitTask(
         submission.task_id(0),
@@ -182,6 +180,7 @@ def pop_merged(
             submission.first_number == next_number
             and unsent.digest == digest
             and len(together) < MERGED_COUNT_MAX
+            and _follows(unsent.data, together[-1].data)
             and (alike_count < ALIKE_COUNT or (is_alike and alike_count == len(together)))
         ):
             yield _merged(together, alike_count)
@@ -194,6 +193,13 @@ def pop_merged(
         next_number = submission.first_number + 1
     if together:
         yield _merged(together, alike_count)
+
+
+def _follows(data: bytes | SharedBuffer, before: bytes | SharedBuffer) -> bool:
+    """Return whether arguments can be the next item of a slice."""
+    if isinstance(data, bytes) or isinstance(before, bytes):
+        return type(data) is type(before)
+    return data.holder is before.holder and data.ref.offset == before.ref.offset + before.nbytes
 
 
 def pop_all(waiting: deque[Unsent], kinds: type[Message] | UnionType) -> list[Item]:
@@ -215,17 +221,24 @@ def _merged(tasks: Sequence[SmallTask], alike_count: int) -> Item:
 
     The last `alike_count` of them have the same options.
     """
-    if len(tasks) == 1:
+    items: Any = [task.data for task in tasks]
+    if isinstance(head := items[0], SharedBuffer):
+        sizes = [*map(size_of, items)]
+        whole = msgspec.structs.replace(head.ref, nbytes=sum(sizes))
+        items = Pickles.of(sizes, SharedBuffer(whole, head.holder))
+    elif len(tasks) == 1:
         return as_message(tasks[0])
+    items, frames = for_message(items)
     first = tasks[0].submission
     is_alike = alike_count == len(tasks)
     message = SubmitMap(
         first.first_number,
         tasks[0].digest,
         first.submitted_s,
-        [task.data for task in tasks],
+        items,
         first.options if is_alike else None,
         [task.submission.submitted_s for task in tasks],
         [] if is_alike else [task.submission.options for task in tasks],
+        len(frames),
     )
-    return (message, ())
+    return (message, frames)
