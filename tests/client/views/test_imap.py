@@ -191,14 +191,15 @@ def test_items_that_are_submitted_together_still_fail_alone(
         (range(8, 5000), "auto", range(9, 129)),
         (range(8, 5000), 20, range(21)),
         (iter(range(8, 5000)), "auto", range(9)),
-        ([300_000] * 5000, "auto", range(9)),
+        ([1_200_000] * 400, "auto", range(9)),
+        ([80_000] * 5000, "auto", range(9, 29)),
     ],
-    ids=["small", "limited", "iterator", "large"],
+    ids=["small", "limited", "iterator", "large", "medium"],
 )
 def test_auto_runs_further_ahead_only_for_small_results_of_a_sequence(
     lv: LoadBalancedView, monkeypatch: pytest.MonkeyPatch, items: Any, limit: Any, ahead: range
 ) -> None:
-    monkeypatch.setattr("parallelz.client.views.imap.QUICK_S", TIMEOUT_S)
+    monkeypatch.setattr("parallelz.client.views.imap.STEP_S", 64 * TIMEOUT_S)
     with lv.imap(bytes, items, max_outstanding=limit) as results:
         for _ in range(300):
             next(results)

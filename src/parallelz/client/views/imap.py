@@ -59,8 +59,9 @@ OUTSTANDING_PER_ENGINE = 4  # tasks per engine: one is running, the others are o
 STEP_MAX = 64
 """How many quick tasks are submitted together at most, so that they share a round trip."""
 
-QUICK_S = 0.001
-"""A quick task is submitted within this time, runs no longer, and its result is small."""
+STEP_S = 0.064
+STEP_BYTES = 1024 * 1024
+"""The tasks of a step together run no longer, and their results are no larger."""
 
 MaxOutstanding = SupportsIndex | Literal["auto"]
 
@@ -216,7 +217,7 @@ class LazyMapIterator(ResultIterator):
         self._is_short = feed.is_short
         self._is_plain = feed.chunksize == 1 and not (feed.return_exceptions or at_result)
         self._at_result, self._at_end = at_result, at_end
-        self._quick_count = 0  # tasks in a row
+        self._step = 1.0  # how many tasks are submitted together
         self._is_kept = False  # has ``keep=True``
         self._is_passed_on = False  # is the input of another map, without being kept
         # The tasks whose results have not been taken. A watcher has only their keys, because a
@@ -325,9 +326,7 @@ class LazyMapIterator(ResultIterator):
 
         With a slow input, results that are ready are returned before the next item is read.
         """
-        # Grow slowly, so that a loop that ends early has not run many needless tasks.
-        step = min(1 + self._quick_count // OUTSTANDING_PER_ENGINE, STEP_MAX)
-        limit = self._limit(step)
+        limit = self._limit(step := int(self._step))
         step = STEP_MAX if limit == math.inf else min(step, (int(limit) + 1) // 2)
         step = step if self._may_group else 1
         while self._feed is not None and len(self._pending) + step <= limit:
@@ -346,7 +345,7 @@ class LazyMapIterator(ResultIterator):
             return
         self._is_kept = is_kept(group.submission)
         first, places = group.first_item, range(len(group.lengths))
-        if time.monotonic() - began_s > QUICK_S * len(places):  # large arguments
+        if time.monotonic() - began_s > STEP_S / STEP_MAX * len(places):  # large arguments
             self._slow_down()
         for place in places:
             self._pending[first + place] = (group, place)
@@ -416,16 +415,21 @@ class LazyMapIterator(ResultIterator):
     def _note_pace(self, submission: Submission, place: int) -> None:
         answer = submission.answers[place]
         assert answer is not None
-        if answer.buffers or answer.status != "ok":
-            self._quick_count = 0
-        elif answer.completed_s - answer.started_s < QUICK_S:
-            self._quick_count += 1
-        else:
+        share = (answer.completed_s - answer.started_s) / STEP_S
+        if answer.buffers:  # kept ones take room on their hosts
+            nbytes = STEP_BYTES if self._is_kept else buffer_bytes((submission, place))
+            share = max(share, nbytes / STEP_BYTES)
+        if answer.status != "ok" or (answer.buffers and share >= 1):
+            self._step = 1.0
+        elif self._step * share >= 1:
             self._slow_down()
+        elif self._step < STEP_MAX:
+            # Slowly, so that a loop that ends early has not run many needless tasks.
+            self._step += 1 / OUTSTANDING_PER_ENGINE
 
     def _slow_down(self) -> None:
         """Halve the step. One slow task means little, because its process may have paused."""
-        self._quick_count = min(self._quick_count, STEP_MAX * OUTSTANDING_PER_ENGINE) // 2
+        self._step = max(self._step / 2, 1.0)
 
 
 def limit_of(value: MaxOutstanding, count_engines: Callable[[], int]) -> Callable[[int], float]:
