@@ -218,6 +218,7 @@ class LazyMapIterator(ResultIterator):
         self._is_plain = feed.chunksize == 1 and not (feed.return_exceptions or at_result)
         self._at_result, self._at_end = at_result, at_end
         self._step = 1.0  # how many tasks are submitted together
+        self._share = 1 / OUTSTANDING_PER_ENGINE  # of what a step may take, for a recent task
         self._is_kept = False  # has ``keep=True``
         self._is_passed_on = False  # is the input of another map, without being kept
         # The tasks whose results have not been taken. A watcher has only their keys, because a
@@ -346,7 +347,7 @@ class LazyMapIterator(ResultIterator):
         self._is_kept = is_kept(group.submission)
         first, places = group.first_item, range(len(group.lengths))
         if time.monotonic() - began_s > STEP_S / STEP_MAX * len(places):  # large arguments
-            self._slow_down()
+            self._step = max(self._step / 2, 1.0)
         for place in places:
             self._pending[first + place] = (group, place)
         if not self._is_ordered:
@@ -419,17 +420,15 @@ class LazyMapIterator(ResultIterator):
         if answer.buffers:  # kept ones take room on their hosts
             nbytes = STEP_BYTES if self._is_kept else buffer_bytes((submission, place))
             share = max(share, nbytes / STEP_BYTES)
+        # One slow task means little, because its process may have paused.
+        self._share += (min(share, 1.0) - self._share) / 8
         if answer.status != "ok" or (answer.buffers and share >= 1):
             self._step = 1.0
-        elif self._step * share >= 1:
-            self._slow_down()
+        elif self._step * self._share >= 1:
+            self._step = 1 / self._share
         elif self._step < STEP_MAX:
             # Slowly, so that a loop that ends early has not run many needless tasks.
             self._step += 1 / OUTSTANDING_PER_ENGINE
-
-    def _slow_down(self) -> None:
-        """Halve the step. One slow task means little, because its process may have paused."""
-        self._step = max(self._step / 2, 1.0)
 
 
 def limit_of(value: MaxOutstanding, count_engines: Callable[[], int]) -> Callable[[int], float]:
