@@ -197,6 +197,14 @@ def test_a_map_that_arrives_slowly_is_not_spread_thinly():
     assert world.now_s < 1.1 * 16_000 * 40e-6
 
 
+@pytest.mark.parametrize(("engine_count", "part_counts"), [(2, [2]), (32, range(3, 7))])
+def test_a_small_map_wakes_few_engines(engine_count, part_counts):
+    world = World(engine_count, [0.0002] * 32)
+    world.scheduler.roster.learn(b"f", 0.0002)
+    assert world.run().report_count in part_counts
+    assert world.now_s < 0.004
+
+
 UNEVEN = {
     "slower from the middle": lambda place, draw: 0.001 if place < 0.5 else 0.02,
     "a slow stretch": lambda place, draw: 0.03 if 0.7 < place < 0.75 else 0.001,

@@ -29,7 +29,8 @@ PLACED_COUNT_MAX = 65_536
 PARTS_MAX = 2  # in which an engine gets its credit
 REST_FACTOR = 1.5  # a batch is not cut unless it is so many times as large as the part
 PART_MIN_S = PREFETCH_S / 16  # less work is not worth waking a second engine
-MESSAGE_S = 0.0002  # what a part costs the controller
+MESSAGE_S = 0.0001  # what a part costs for each engine: the more take turns, the colder each is
+MESSAGE_MAX_S = 0.0012
 RECALL_S = 5e-6  # what taking back a task costs the controller and its engine
 FOLLOWING_S = 0.1  # for how long a client is believed that has announced more of a map
 SURPLUS_S = 0.02  # an engine with more work than this shares it with an idle one
@@ -90,8 +91,11 @@ def idle_part_s(following_s: float, engine_count: int) -> float:
     return max(least_s, PART_MIN_S)
 
 
-def part_count(task_s: float, waiting_count: int, taker_count: int, least_s: float) -> int:
+def part_count(
+    task_s: float, waiting_count: int, engine_count: int, taker_count: int, least_s: float
+) -> int:
     """Return an engine's share of the waiting tasks, which takes about `least_s` or more."""
     # Fewer parts take longer to run, and more take longer to send.
-    least_s = max(least_s, math.sqrt(waiting_count * task_s * MESSAGE_S))
+    message_s = min(engine_count * MESSAGE_S, MESSAGE_MAX_S)
+    least_s = max(least_s, math.sqrt(waiting_count * task_s * message_s))
     return max(math.ceil(waiting_count / taker_count), round(least_s / task_s), 1)

@@ -418,7 +418,8 @@ class Roster:
             least_s = credit.idle_part_s(following_count * task_s, engine_count)
             if engine.placed:
                 takers, least_s = engine_count, credit_s / credit.PARTS_MAX
-            count = min(count, credit.part_count(task_s, waiting_count, takers, least_s))
+            part_count = credit.part_count(task_s, waiting_count, engine_count, takers, least_s)
+            count = min(count, part_count)
             if batch.count < credit.REST_FACTOR * count:
                 count = min(batch.count, PLACED_COUNT_MAX - engine.placed.count)
         is_stock = batch.count > 1 or credit_s > PREFETCH_S
