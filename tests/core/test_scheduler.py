@@ -636,7 +636,7 @@ def test_max_runtime_does_not_count_the_wait_for_data() -> None:
 
 
 def test_recalls_at_the_end_of_a_map_must_save_more_the_longer_it_has_run() -> None:
-    assert [*map(surplus_s, (0.1, 2.0, 3600.0))] == pytest.approx([0.02, 0.06, 0.1])
+    assert [surplus_s(s, 0) for s in (0.1, 2.0, 3600.0)] == pytest.approx([0.02, 0.06, 0.1])
 
 
 def test_each_task_of_a_long_batch_is_remembered_also_if_one_ends_again() -> None:

@@ -32,6 +32,7 @@ PART_MIN_S = PREFETCH_S / 16  # less work is not worth waking a second engine
 MESSAGE_S = 0.0001  # what a part costs for each engine: the more take turns, the colder each is
 MESSAGE_MAX_S = 0.0012
 RECALL_S = 5e-6  # what taking back a task costs the controller and its engine
+RECALL_PER_ENGINE_S = 0.002  # and the messages for that
 FOLLOWING_S = 0.1  # for how long a client is believed that has announced more of a map
 SURPLUS_S = 0.02  # an engine with more work than this shares it with an idle one
 SURPLUS_SHARE = 0.03  # of the time for which engines have been busy; less is not worth recalls
@@ -68,18 +69,23 @@ def pause_s(placed_s: float, engine_count: int) -> float:
     return min(placed_s / engine_count * PAUSE_SHARE, PAUSE_MAX_S)
 
 
-def silence_s(load_s: float, placed_count: int) -> float:
+def recalls_s(placed_count: int, engine_count: int) -> float:
+    """Return how long it takes to recall the tasks of so many engines and place them again."""
+    return placed_count * RECALL_S + (engine_count - 1) * RECALL_PER_ENGINE_S
+
+
+def silence_s(load_s: float, recalls_s: float) -> float:
     """Return after how long without a report an engine with this load counts as stuck.
 
-    On a busy host, all engines are late at once. Recalling tiny tasks takes longer than running
-    them, so it is cheaper to wait as long as the recall of all `placed_count` would take.
+    On a busy host, all engines are late at once, and recalls would make them later still. So it
+    is cheaper to wait as long as the recall of all tasks would take.
     """
-    return min((load_s + placed_count * RECALL_S) * LATE_FACTOR, SILENCE_MAX_S)
+    return min((load_s + recalls_s) * LATE_FACTOR, SILENCE_MAX_S)
 
 
-def surplus_s(busy_s: float) -> float:
+def surplus_s(busy_s: float, recalls_s: float) -> float:
     """Return how much work an engine may keep while others idle, `busy_s` into a map."""
-    return min(max(busy_s * SURPLUS_SHARE, SURPLUS_S), SILENCE_MAX_S / 2)
+    return min(max(busy_s * SURPLUS_SHARE, SURPLUS_S + recalls_s), SILENCE_MAX_S / 2)
 
 
 def idle_part_s(following_s: float, engine_count: int) -> float:

@@ -556,8 +556,9 @@ class Roster:
         got more has more time, because it reports its results less often.
         """
         found: list[Engine] = []
+        recalls_s = credit.recalls_s(self.load_count, len(self.prefetching))
         for engine in self.prefetching.values():
-            is_due = now_s - engine.since_s >= credit.silence_s(engine.load_s, self.load_count)
+            is_due = now_s - engine.since_s >= credit.silence_s(engine.load_s, recalls_s)
             if is_due and not engine.recall_count and engine.ended_count == engine.seen_count:
                 found.append(engine)
             engine.seen_count = engine.ended_count
@@ -566,7 +567,8 @@ class Roster:
     def surpluses(self, now_s: float) -> list[tuple[Engine, int]]:
         """Return the busiest engines, and how many of their last tasks idle ones should get."""
         found: list[tuple[float, Engine]] = []
-        surplus_s = credit.surplus_s(now_s - self._busy_since_s)
+        recalls_s = credit.recalls_s(self.load_count, len(self.prefetching))
+        surplus_s = credit.surplus_s(now_s - self._busy_since_s, recalls_s)
         is_wanted = self.idle_count and not self._following_count(now_s)
         for engine in self.prefetching.values() if is_wanted else ():
             left_s = engine.placed.count * engine.task_s - (now_s - engine.since_s)
