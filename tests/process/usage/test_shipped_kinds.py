@@ -95,15 +95,18 @@ def test_a_file_that_tasks_have_read_can_be_written_again(lv, tmp_path):
         ("[1]", "Kind.A.value.append(2)"),
         ("1, [1]", "Kind.A.value[1].append(2)"),
         ("types.SimpleNamespace(x=1)", "Kind.A.value.x = 2"),
+        ("Box()", "Kind.A.value.x = 2"),
+        ("1, Box()", "Kind.A.value[1].x = 2"),
         ("[1]", "Kind.A.seen.append(2)"),
         ("[1]", "Kind.A.seen = 2"),
     ],
 )
 def test_a_change_in_the_member_of_an_enumeration_reaches_the_engines(rc, value, change):
     names = program(
-        "import enum, types\n"
+        "import enum, types\nclass Box:\n def __repr__(self): return repr(vars(self))\n"
+        " def __eq__(self, other): return type(other) is Box\n def __hash__(self): return 1\n"
         f"class Kind(enum.Enum):\n A = {value}\n def __init__(self, *_): self.seen = []\n"
-        "def of(member): return repr((member.value, member.seen))\n"
+        "def of(member): return repr((Kind(member.value).value, member.seen))\n"
         "def of_global(): return of(Kind.A)"
     )
     member, of, view = names["Kind"].A, names["of"], rc[0]

@@ -7,6 +7,7 @@ receiver runs such a statement, too, whose values are variables that it sets aft
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import functools
 import sys
@@ -187,11 +188,10 @@ def state_of_members(kind: Any) -> list[tuple[str, str, object]]:  # noqa: ANN40
     if not isinstance(kind, enum.EnumMeta):
         return []
     members: Any = kind.__members__.items()
-    # A hashable value is the key of its member, so a copy must not replace it.
-    keyed = {*map(id, [*vars(kind)["_value2member_map_"].values()])}
+    values = [(name, "_value_", member._value_) for name, member in members]
     stored = attributes_of_members(kind).items()
     return [
-        *((name, "_value_", each._value_) for name, each in members if id(each) not in keyed),
+        *(each for each in values if type(each[2]) not in (int, float, str, bytes)),
         *((name, key, value) for name, own in stored for key, value in own.items()),
     ]
 
@@ -209,4 +209,6 @@ def _with_members(kind: Any, found: Any, optional: _Optional) -> object:  # noqa
 def _set_enum(kind: Any, state: tuple[_Attributes, list[tuple[str, _Attributes]]]) -> None:  # noqa: ANN401
     cloudpickle.cloudpickle._class_setstate(kind, (state[0], {}))
     for name, attributes in state[1]:
-        vars(kind[name]).update(attributes)
+        vars(member := kind[name]).update(attributes)
+        with contextlib.suppress(TypeError):  # a hashable value is the key of its member
+            kind._value2member_map_.setdefault(member._value_, member)
