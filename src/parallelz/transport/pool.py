@@ -182,6 +182,11 @@ class Pool:
         bytes_max = settings.shared_memory_bytes_max()
         return cls(None if bytes_max == 0 else directory_for(info), session_id, bytes_max)
 
+    @property
+    def used_count(self) -> int:
+        """About how many segments this process still needs."""
+        return len(self._segments) - len(self._idle) - len(self._released)
+
     def place(self, buffers: Sequence[Buffer]) -> Sequence[Buffer]:
         """Copy buffers into shared memory if they are large enough and there is room.
 

@@ -16,6 +16,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
+import psutil
 import pytest
 from helpers_controllers import wait_for
 from helpers_gate import note_start, starts_in, wait_at
@@ -473,6 +474,23 @@ def test_the_calls_of_a_burst_outlive_their_client(
     records = rc.db_query({"msg_id": {"$in": task_ids}}, ["label", "submitted"])
     assert [k["label"] for k in records] == [f"call {n // 20 or n}" for n in range(COUNT)]
     assert len({record["submitted"] for record in records}) == COUNT
+
+
+@pytest.mark.skipif(not settings.shared_memory_root().is_dir(), reason="there is no /dev/shm")
+def test_slow_calls_among_quick_ones_hold_few_files(
+    rc: Client, cluster_profile_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("parallelz.client.wire.connection.BURST_SEGMENTS_MAX", 3)
+    with Client(profile_dir=cluster_profile_dir) as client:
+        quick, slow, results = client.load_balanced_view(), client.load_balanced_view(), []
+        slow.after = quick.apply_async(wait_at, tmp_path / "gate")
+        before_count = psutil.Process().num_fds()
+        for number in range(20):
+            results.append(slow.apply_async(np.max, np.full(3000, number)))
+            assert [quick.apply_sync(len, bytes(900_000)) for _ in range(4)] == [900_000] * 4
+        assert psutil.Process().num_fds() - before_count < 12
+        (tmp_path / "gate").touch()
+        assert [result.get(TIMEOUT_S) for result in results] == [*range(20)]
 
 
 def test_a_call_in_a_burst_gets_what_a_lone_call_gets(

@@ -27,7 +27,7 @@ from parallelz.client.wire.debugger import Debuggers
 from parallelz.client.wire.inbox import Inbox
 from parallelz.client.wire.outgoing.arguments import OpenCall, pickling, without_partial
 from parallelz.client.wire.outgoing.call_pickler import CallPickler, Seen
-from parallelz.client.wire.outgoing.copies import BYTES_MAX, Copies
+from parallelz.client.wire.outgoing.copies import Copies
 from parallelz.client.wire.outgoing.definitions import (
     Definitions,
     Fixed,
@@ -85,6 +85,7 @@ from parallelz.transport.pool import Pool
 from parallelz.transport.sockets import new_client_id
 from parallelz.transport.tunnel import Tunnel
 
+BURST_SEGMENTS_MAX = 48  # one slow call holds a whole segment, and a file in several processes
 WAITING_COUNT_MAX = 200_000  # unsent submissions; beyond this, submitting waits
 NO_BUFFERS: Sequence[Buffer] = ()
 
@@ -402,10 +403,10 @@ class Connection:
     def _packed(self, payload: Payload) -> SharedBuffer | None:
         """Write a call of a burst into shared memory, as an item of a slice; None for others.
 
-        A lone call is quicker without a slice, and very many need less memory with `Copies`.
+        A lone call is quicker without a slice.
         """
-        nbytes = payload.nbytes
-        if nbytes > ITEM_BYTES_MAX or not 0 < len(self.ledger.awaited) * nbytes <= BYTES_MAX:
+        is_burst = self.ledger.awaited and self._sharing.used_count < BURST_SEGMENTS_MAX
+        if not is_burst or payload.nbytes > ITEM_BYTES_MAX:
             return None
         parts = as_item(payload)
         return self._sharing.pack(parts) if sum(map(len, parts)) <= ITEM_BYTES_MAX else None
