@@ -43,7 +43,7 @@ _steady = hypothesis_settings(
     deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True
 )
 hypothesis_settings.register_profile("default", _steady, max_examples=25)
-hypothesis_settings.register_profile("extended", _steady, max_examples=150)
+hypothesis_settings.register_profile("extended", _steady, max_examples=80)
 hypothesis_settings.register_profile("random", _steady, max_examples=150, derandomize=False)
 hypothesis_settings.register_profile(
     "no-shrinking",

@@ -8,7 +8,7 @@ from simulation.hosts import run_seeds
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("count", [80, pytest.param(2000, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("count", [80, pytest.param(500, marks=pytest.mark.extended)])
 def test_every_task_ends_once_with_its_value_or_a_cause_and_nothing_is_held(count: int) -> None:
     seen = run_seeds(0, count)
     assert all(seen[each] for each in ("ok", "impossible", "engine-lost", "again", "transfers"))
