@@ -85,6 +85,16 @@ def test_a_task_whose_result_is_there_is_completed_in_the_database(
 
 
 @pytest.mark.slow
+def test_a_query_that_takes_long_says_why(
+    rc: Client, lv: LoadBalancedView, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("parallelz.client.wire.queries.SLOW_S", 0.0)
+    task_ids = lv.map_async(abs, range(5000)).msg_ids
+    with pytest.warns(UserWarning, match="first writes all earlier tasks"):
+        assert len(rc.db_query({"msg_id": {"$in": task_ids}}, ["status"])) == 5000
+    assert rc.wait(task_ids, 60)
+
+
 def test_a_task_is_known_as_soon_as_it_was_submitted(rc: Client, lv: LoadBalancedView) -> None:
     for number in range(200):
         result = lv.apply_async(abs, -number)
