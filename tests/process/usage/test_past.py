@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import numpy
+import psutil
 import pytest
 
 from parallelz import (
@@ -88,11 +89,21 @@ def test_a_task_whose_result_is_there_is_completed_in_the_database(
 def test_a_query_that_takes_long_says_why(
     rc: Client, lv: LoadBalancedView, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("parallelz.client.wire.queries.SLOW_S", 0.0)
-    task_ids = lv.map_async(abs, range(5000)).msg_ids
-    with pytest.warns(UserWarning, match="first writes all earlier tasks"):
-        assert len(rc.db_query({"msg_id": {"$in": task_ids}}, ["status"])) == 5000
-    assert rc.wait(task_ids, 60)
+    family, said = psutil.Process().children(recursive=True), []
+    recorders = [each for each in family if "recorder" in " ".join(each.cmdline())]
+
+    def resume(text):
+        said.append(text)
+        for each in recorders:
+            each.resume()
+
+    monkeypatch.setattr("parallelz.client.wire.queries.SLOW_S", 0.05)
+    monkeypatch.setattr("parallelz.client.wire.queries.warn_user", resume)
+    (result := lv.apply_async(abs, -1)).get(60)
+    for each in recorders:
+        each.suspend()
+    assert rc.db_query({"msg_id": result.msg_ids[0]})[0]["status"] == "ok"
+    assert said == ["the history is slow to answer: it first writes all earlier tasks"]
 
 
 def test_a_task_is_known_as_soon_as_it_was_submitted(rc: Client, lv: LoadBalancedView) -> None:
