@@ -45,3 +45,18 @@ def test_a_full_host_passes_on_what_it_does_not_need_and_one_copy_stays():
     assert locations.drop_spares(full, ())
     assert list(old.copies) == [other.id]
     validate_locations(locations)
+
+
+def test_a_depot_that_connects_late_does_not_make_the_controller_send_twice():
+    locations = Locations()
+    late, *others = (locations.site(name, "depot", name) for name in "abc")
+    for site in others:
+        locations.open(site, f"tcp://{site.host}")
+    value = locations.hold("value", 100, "client", locations.controller)
+    for site in (late, *others):
+        locations.want(value, site)
+    for _ in range(2):
+        locations.open(late, "tcp://a")
+        readers = [k for k, to in value.arriving.items() if to.source is locations.controller]
+        assert readers == ["b"]
+    validate_locations(locations)

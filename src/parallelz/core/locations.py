@@ -332,6 +332,8 @@ class Locations:
                 self._drop(value, transfer.target)
             self.actions.append(Changed(value, tuple(each.target for each in transfers)))
             return
+        # In their earlier order, so that a source keeps its reader and sends nothing twice.
+        transfers.sort(key=lambda each: (each.source is None, each.number))
         for transfer in transfers:
             _unplan(transfer)
         for transfer in transfers:
