@@ -71,7 +71,7 @@ def test_a_longer_list_computes_only_the_new_items(view, name, tmp_path, capsys)
 
 @pytest.mark.parametrize("name", ["map_sync", "imap"])
 def test_missing_items_keep_the_streams_of_their_indices(view, name, tmp_path):
-    draw = lambda _: parallelz.rng().random()  # noqa: E731
+    draw = program("import parallelz\ndef draw(_): return parallelz.rng().random()")["draw"]
     expected = view.map_sync(draw, "abcde", seed=1)
     MAPS[name](view, draw, "a-c-", seed=1, cache=tmp_path)
     count = len(view.history)
