@@ -166,7 +166,8 @@ class World:
 def test_a_map_needs_few_messages(engine_count, task_s, count, reports_per_item):
     world = World(engine_count, [task_s] * count).run()
     assert world.report_count < reports_per_item * count
-    assert world.now_s < 1.12 * world.ideal_s
+    # Many engines forgo the last recalls, which cost nothing here.
+    assert world.now_s < (1.12 if engine_count == 32 else 1.1) * world.ideal_s
     assert world.delay_s < 0.13
 
 
@@ -197,7 +198,7 @@ def test_the_end_of_an_even_map_needs_few_recalls(monkeypatch):
     monkeypatch.setattr(Engine, "give_back", lambda *a: recalls.append(a) or give_back(*a))
     world = World(32, [0.001 + 0.01 * (draw.random() < 0.04) for _ in range(16_000)]).run()
     assert len(recalls) < 15
-    assert world.now_s < 1.12 * world.ideal_s
+    assert world.now_s < 1.1 * world.ideal_s
 
 
 def test_a_map_that_arrives_slowly_is_not_spread_thinly():

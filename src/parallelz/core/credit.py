@@ -29,7 +29,8 @@ PLACED_COUNT_MAX = 65_536
 PARTS_MAX = 2  # in which an engine gets its credit
 REST_FACTOR = 1.5  # a batch is not cut unless it is so many times as large as the part
 PART_MIN_S = PREFETCH_S / 16  # less work is not worth waking a second engine
-MESSAGE_S = 0.0001  # what a part costs for each engine: the more take turns, the colder each is
+# What a part costs, for each engine there is: the more take turns, the colder their caches are.
+MESSAGE_PER_ENGINE_S = 0.0001
 MESSAGE_MAX_S = 0.0012
 RECALL_S = 5e-6  # what taking back a task costs the controller and its engine
 RECALL_PER_ENGINE_S = 0.002  # and the messages for that
@@ -69,23 +70,23 @@ def pause_s(placed_s: float, engine_count: int) -> float:
     return min(placed_s / engine_count * PAUSE_SHARE, PAUSE_MAX_S)
 
 
-def recalls_s(placed_count: int, engine_count: int) -> float:
+def recall_cost_s(placed_count: int, engine_count: int) -> float:
     """Return how long it takes to recall the tasks of so many engines and place them again."""
     return placed_count * RECALL_S + (engine_count - 1) * RECALL_PER_ENGINE_S
 
 
-def silence_s(load_s: float, recalls_s: float) -> float:
+def silence_s(load_s: float, cost_s: float) -> float:
     """Return after how long without a report an engine with this load counts as stuck.
 
     On a busy host, all engines are late at once, and recalls would make them later still. So it
-    is cheaper to wait as long as the recall of all tasks would take.
+    is cheaper to wait as long as the recall of all tasks would take, `cost_s`.
     """
-    return min((load_s + recalls_s) * LATE_FACTOR, SILENCE_MAX_S)
+    return min((load_s + cost_s) * LATE_FACTOR, SILENCE_MAX_S)
 
 
-def surplus_s(busy_s: float, recalls_s: float) -> float:
+def surplus_s(busy_s: float, cost_s: float) -> float:
     """Return how much work an engine may keep while others idle, `busy_s` into a map."""
-    return min(max(busy_s * SURPLUS_SHARE, SURPLUS_S + recalls_s), SILENCE_MAX_S / 2)
+    return min(max(busy_s * SURPLUS_SHARE, SURPLUS_S + cost_s), SILENCE_MAX_S / 2)
 
 
 def idle_part_s(following_s: float, engine_count: int) -> float:
@@ -102,6 +103,6 @@ def part_count(
 ) -> int:
     """Return an engine's share of the waiting tasks, which takes about `least_s` or more."""
     # Fewer parts take longer to run, and more take longer to send.
-    message_s = min(engine_count * MESSAGE_S, MESSAGE_MAX_S)
+    message_s = min(engine_count * MESSAGE_PER_ENGINE_S, MESSAGE_MAX_S)
     least_s = max(least_s, math.sqrt(waiting_count * task_s * message_s))
     return max(math.ceil(waiting_count / taker_count), round(least_s / task_s), 1)

@@ -556,9 +556,9 @@ class Roster:
         got more has more time, because it reports its results less often.
         """
         found: list[Engine] = []
-        recalls_s = credit.recalls_s(self.load_count, len(self.prefetching))
+        cost_s = credit.recall_cost_s(self.load_count, len(self.prefetching))
         for engine in self.prefetching.values():
-            is_due = now_s - engine.since_s >= credit.silence_s(engine.load_s, recalls_s)
+            is_due = now_s - engine.since_s >= credit.silence_s(engine.load_s, cost_s)
             if is_due and not engine.recall_count and engine.ended_count == engine.seen_count:
                 found.append(engine)
             engine.seen_count = engine.ended_count
@@ -567,8 +567,8 @@ class Roster:
     def surpluses(self, now_s: float) -> list[tuple[Engine, int]]:
         """Return the busiest engines, and how many of their last tasks idle ones should get."""
         found: list[tuple[float, Engine]] = []
-        recalls_s = credit.recalls_s(self.load_count, len(self.prefetching))
-        surplus_s = credit.surplus_s(now_s - self._busy_since_s, recalls_s)
+        cost_s = credit.recall_cost_s(self.load_count, len(self.prefetching))
+        surplus_s = credit.surplus_s(now_s - self._busy_since_s, cost_s)
         is_wanted = self.idle_count and not self._following_count(now_s)
         for engine in self.prefetching.values() if is_wanted else ():
             left_s = engine.placed.count * engine.task_s - (now_s - engine.since_s)

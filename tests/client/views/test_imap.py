@@ -3,6 +3,7 @@ from __future__ import annotations
 import itertools
 import operator
 import threading
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -204,6 +205,17 @@ def test_auto_runs_further_ahead_only_for_small_results_of_a_sequence(
         for _ in range(300):
             next(results)
         assert len(lv.history) - 300 in ahead
+
+
+@pytest.mark.parametrize(("step_s", "ahead"), [(2.0, range(17, 129)), (0.008, range(9))])
+def test_auto_runs_as_far_ahead_as_the_durations_allow(
+    lv: LoadBalancedView, monkeypatch: pytest.MonkeyPatch, step_s: float, ahead: range
+) -> None:
+    monkeypatch.setattr("parallelz.client.views.imap.STEP_S", step_s)
+    with lv.imap(time.sleep, [0.002] * 1000) as results:
+        for _ in range(150):
+            next(results)
+        assert len(lv.history) - 150 in ahead
 
 
 def test_an_error_in_a_later_chunk_names_its_items(lv: LoadBalancedView) -> None:

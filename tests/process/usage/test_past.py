@@ -97,8 +97,8 @@ def test_a_query_that_takes_long_says_why(
         for each in recorders:
             each.resume()
 
-    monkeypatch.setattr("parallelz.client.wire.queries.SLOW_S", 0.05)
-    monkeypatch.setattr("parallelz.client.wire.queries.warn_user", resume)
+    monkeypatch.setattr("parallelz.client.wire.connection.SLOW_S", 0.05)
+    monkeypatch.setattr("parallelz.client.wire.connection.warn_user", resume)
     (result := lv.apply_async(abs, -1)).get(60)
     for each in recorders:
         each.suspend()

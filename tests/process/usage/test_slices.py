@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple
+from unittest import mock
 
 import psutil
 import pytest
@@ -37,6 +38,7 @@ from parallelz import (
 from parallelz.launch import cluster_file
 from parallelz.protocol.slices import ITEM_BYTES_MAX, RANGE_NUMBER_MAX, SLICE_COUNT_MAX
 from parallelz.store.record import RECORD_BYTES_MAX
+from parallelz.transport.pool import Pool
 
 np = pytest.importorskip("numpy")
 
@@ -512,7 +514,9 @@ def test_a_call_in_a_burst_gets_what_a_lone_call_gets(
     ]
     alone = [lv.apply_sync(described, *call) for call in calls]
     waiting = lv.apply_async(wait_at, tmp_path / "gate")
-    together = [lv.apply_async(described, *call) for call in calls]
+    with mock.patch.object(Pool, "pack", autospec=True, side_effect=Pool.pack) as pack:
+        together = [lv.apply_async(described, *call) for call in calls]
+    assert pack.call_count >= len(calls) - 1  # the last may be too large for an item
     assert [each.get(TIMEOUT_S) for each in together] == alone
     (tmp_path / "gate").touch()
     assert waiting.wait(TIMEOUT_S)

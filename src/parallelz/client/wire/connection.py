@@ -79,6 +79,7 @@ from parallelz.system.calls import fill_standard_streams
 from parallelz.system.forks import disowned_by_forks
 from parallelz.system.gc_pause import collection_paused
 from parallelz.system.lending import lenders
+from parallelz.system.warn_user import warn_user
 from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.peer import PeerLink
 from parallelz.transport.pool import Pool
@@ -86,6 +87,7 @@ from parallelz.transport.sockets import new_client_id
 from parallelz.transport.tunnel import Tunnel
 
 BURST_SEGMENTS_MAX = 48  # one slow call holds a whole segment, and a file in several processes
+SLOW_S = 20.0
 WAITING_COUNT_MAX = 200_000  # unsent submissions; beyond this, submitting waits
 NO_BUFFERS: Sequence[Buffer] = ()
 
@@ -676,10 +678,20 @@ class Connection:
             raise
         return Request(self.ledger, request_id)
 
-    def answer_to(self, request: Callable[[int], Message], kind: Any = Any) -> Any:  # noqa: ANN401
-        """Send a request and wait for its answer. See `ask` and `Request.take`."""
+    def answer_to(
+        self,
+        request: Callable[[int], Message],
+        kind: Any = Any,  # noqa: ANN401 - a type
+        if_slow: str = "",
+    ) -> Any:  # noqa: ANN401
+        """Send a request and wait for its answer. See `ask` and `Request.take`.
+
+        `if_slow` is a warning for the user, given after `SLOW_S`.
+        """
         asked = self.ask(request)
         try:
+            if if_slow and not self.wait(asked.is_answered, SLOW_S):
+                warn_user(if_slow)
             self.wait(asked.is_answered)
             return asked.take(kind)
         finally:

@@ -16,10 +16,9 @@ from parallelz.client.wire.connection import Connection, Request
 from parallelz.ids import TaskId
 from parallelz.protocol.answers import Overview
 from parallelz.protocol.messages import AskHistory, AskState, Question
-from parallelz.system.warn_user import warn_user
 
 IDS_COUNT_MAX = 5_000  # ids per query
-SLOW_S = 20.0
+SLOW = "the history is slow to answer: it first writes all earlier tasks"
 NO_STORE = "NoStore"  # the error if the cluster has no history
 
 Record = dict[str, Any]
@@ -40,14 +39,7 @@ def ask_recorder(
         If the database fails, or the cluster has no history.
     """
     data = msgspec.msgpack.encode(what)
-    asked = connection.ask(lambda number: AskHistory(number, question, data))
-    try:
-        if not connection.wait(asked.is_answered, SLOW_S):
-            warn_user("the history is slow to answer: it first writes all earlier tasks")
-            connection.wait(asked.is_answered)
-        return asked.take(kind)
-    finally:
-        asked.drop()  # it may be large
+    return connection.answer_to(lambda number: AskHistory(number, question, data), kind, SLOW)
 
 
 def find_records(
