@@ -482,7 +482,7 @@ def test_the_calls_of_a_burst_outlive_their_client(
 def test_slow_calls_among_quick_ones_hold_few_files(
     rc: Client, cluster_profile_dir: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("parallelz.client.wire.connection.BURST_SEGMENTS_MAX", 3)
+    monkeypatch.setattr("parallelz.client.wire.connection.SPARE_SEGMENTS_COUNT", 2)
     with Client(profile_dir=cluster_profile_dir) as client:
         quick, slow, results = client.load_balanced_view(), client.load_balanced_view(), []
         slow.after = quick.apply_async(wait_at, tmp_path / "gate")

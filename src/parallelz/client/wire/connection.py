@@ -27,7 +27,7 @@ from parallelz.client.wire.debugger import Debuggers
 from parallelz.client.wire.inbox import Inbox
 from parallelz.client.wire.outgoing.arguments import OpenCall, pickling, without_partial
 from parallelz.client.wire.outgoing.call_pickler import CallPickler, Seen
-from parallelz.client.wire.outgoing.copies import Copies
+from parallelz.client.wire.outgoing.copies import BYTES_MAX, Copies
 from parallelz.client.wire.outgoing.definitions import (
     Definitions,
     Fixed,
@@ -82,11 +82,11 @@ from parallelz.system.lending import lenders
 from parallelz.system.warn_user import warn_user
 from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.peer import PeerLink
-from parallelz.transport.pool import Pool
+from parallelz.transport.pool import PACKED_BYTES, Pool
 from parallelz.transport.sockets import new_client_id
 from parallelz.transport.tunnel import Tunnel
 
-BURST_SEGMENTS_MAX = 48  # one slow call holds a whole segment, and a file in several processes
+SPARE_SEGMENTS_COUNT = 48  # see `Connection._packed`
 SLOW_S = 20.0
 WAITING_COUNT_MAX = 200_000  # unsent submissions; beyond this, submitting waits
 NO_BUFFERS: Sequence[Buffer] = ()
@@ -405,10 +405,12 @@ class Connection:
     def _packed(self, payload: Payload) -> SharedBuffer | None:
         """Write a call of a burst into shared memory, as an item of a slice; None for others.
 
-        A lone call is quicker without a slice.
+        A lone call is quicker without a slice. One slow call holds a whole segment, so a burst
+        may have only a few more than its unfinished calls would fill.
         """
-        is_burst = self.ledger.awaited and self._sharing.used_count < BURST_SEGMENTS_MAX
-        if not is_burst or payload.nbytes > ITEM_BYTES_MAX:
+        count, nbytes = len(self.ledger.awaited), payload.nbytes
+        count_max = min(count * nbytes, BYTES_MAX) // PACKED_BYTES + SPARE_SEGMENTS_COUNT
+        if not count or nbytes > ITEM_BYTES_MAX or self._sharing.used_count >= count_max:
             return None
         parts = as_item(payload)
         return self._sharing.pack(parts) if sum(map(len, parts)) <= ITEM_BYTES_MAX else None
