@@ -1,10 +1,8 @@
 from __future__ import annotations
 
 import itertools
-import pickle
 from collections import deque
 from collections.abc import Callable
-from dataclasses import make_dataclass
 from typing import Any
 
 import numpy as np
@@ -15,7 +13,6 @@ from hypothesis import strategies as st
 from parallelz.client.results.joining import join
 from parallelz.client.views.partition import (
     as_sliceable,
-    as_yielded,
     check_iterable,
     check_sequences,
     chunks_of_columns,
@@ -27,73 +24,6 @@ from parallelz.client.views.partition import (
 def test_blocks_are_runs_of_neighbours_and_the_first_are_longer() -> None:
     parts = [list(part) for part in partition(range(10), 4)]
     assert parts == [[0, 1, 2], [3, 4, 5], [6, 7], [8, 9]]
-
-
-@pytest.mark.parametrize("buffer", [np.zeros(1), [0], {0: 0}, bytearray(1)], ids=type)
-def test_a_generator_may_refill_one_buffer(buffer) -> None:
-    def filled():
-        for number in range(4):
-            buffer[0] = number
-            yield number, buffer
-
-    assert [each[0] for _, each in list(as_yielded(filled()))] == [0, 1, 2, 3]
-
-
-def test_a_generator_that_changes_its_buffer_only_later_causes_a_warning() -> None:
-    def filled(row):
-        for number in (0, 0, 1):
-            row[0] = number
-            yield row
-
-    with pytest.warns(UserWarning, match="Yield a copy"):
-        list(as_yielded(filled([0])))
-
-
-@pytest.mark.parametrize("kind", ["attribute", "slot", "in a dict", "large", "series", "frame"])
-def test_a_generator_that_changes_another_kind_of_object_causes_a_warning(kind, monkeypatch):
-    pd = pytest.importorskip("pandas")
-    monkeypatch.setattr("parallelz.client.views.partition.WATCHED_BYTES_MAX", 8)
-    point = make_dataclass("Point", ["x"], slots=kind == "slot")(0)
-    others = {"large": np.zeros(5000), "series": pd.Series([0]), "frame": pd.DataFrame([0])}
-    item = others.get(kind, {"point": point} if kind == "in a dict" else point)
-
-    def filled():
-        for number in range(3):
-            if kind in others:
-                item[:] = number
-            point.x = number
-            yield item
-
-    with pytest.warns(UserWarning, match="Yield a copy"):
-        list(as_yielded(filled()))
-
-
-@pytest.mark.filterwarnings("error")
-def test_reading_what_a_generator_has_yielded_causes_no_warning() -> None:
-    pd = pytest.importorskip("pandas")
-    table = pd.DataFrame({"key": [*"aabc"], "x": [np.nan, 1, 2, 3]}, index=[5, 3, 9, 1])
-    for generator in (
-        ((table, table.loc[label, "x"]) for label in table.index),
-        (part for _, part in table.groupby("key")),
-        (row for row in table.iterrows()),
-        (table[table.key == key] for key in "abc"),
-    ):
-        for item in as_yielded(generator):
-            pickle.dumps(item)
-            repr(item)
-
-
-def test_what_a_generator_repeats_unchanged_is_not_copied() -> None:
-    table = np.full(3, np.nan)
-    assert all(each is table for each in as_yielded(table for _ in range(3)))
-    assert list(as_yielded(each for each in ())) == []
-
-
-def test_the_item_before_an_error_of_a_generator_is_not_lost() -> None:
-    items = iter(as_yielded(1 / each for each in (2, 0)))
-    assert next(items) == 0.5
-    with pytest.raises(ZeroDivisionError):
-        next(items)
 
 
 def test_round_robin_deals_out() -> None:

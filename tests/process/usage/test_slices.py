@@ -266,6 +266,20 @@ def test_a_generator_may_refill_one_array(lv: LoadBalancedView, chunksize: int) 
         assert [*run(sum, filled(), chunksize=chunksize)] == [0, 1, 2, 3, 4]
 
 
+def test_a_generator_that_changes_what_tasks_read_causes_a_warning(lv: LoadBalancedView):
+    scale = 9
+
+    def items():
+        nonlocal scale
+        for number in range(3):
+            scale = number
+            yield number
+
+    for run in (lv.map_sync, lv.imap, lv.executor.map):
+        with pytest.warns(UserWarning, match="scale has changed"):
+            [*run(lambda item: item * scale, items())]
+
+
 def test_no_item_shares_an_object_with_another(lv: LoadBalancedView) -> None:
     def grow(numbers, point, kept=[]):  # noqa: B006 - the same result for every item
         numbers.append(0)

@@ -382,7 +382,7 @@ class ViewExecutor(Executor, Generic[V]):
         streams = self._streams if iterables else None
         submit = submitter_of(self.connection, fn, self._submit_calls)
         ledger = self.connection.ledger
-        feed = Feed(ledger, submit, iterables, chunksize, streams, may_group=True)
+        feed = Feed(ledger, submit, iterables, chunksize, streams, function=fn, may_group=True)
         return self._maps.results(feed, count, size, until_s)
 
     def __exit__(

@@ -33,8 +33,8 @@ from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.results.slice_values import SliceValues
 from parallelz.client.results.task_group import Place, has_failed
 from parallelz.client.tasks import abort
+from parallelz.client.views.generators import as_yielded
 from parallelz.client.views.partition import (
-    as_yielded,
     check_chunksize,
     chunk_call,
     numbering_items,
@@ -118,6 +118,8 @@ class Feed:
     ----------
     submit
         Submits a task for each of its arguments, which are calls; all or none.
+    function
+        Which the tasks call; see `as_yielded`.
     may_group
         Whether several tasks may be read and submitted together.
     """
@@ -130,6 +132,7 @@ class Feed:
         chunksize: SupportsIndex | None,
         streams: Streams | None = None,
         *,
+        function: object = None,
         kind: int = PLAIN,
         return_exceptions: bool = False,
         may_group: bool = False,
@@ -142,7 +145,7 @@ class Feed:
         self._kind = kind
         indices = () if streams is None else [streams.indices]
         self.chunksize = size = 1 if chunksize is None else check_chunksize(chunksize)
-        columns = as_arguments(map(as_yielded, sequences) if size > 1 else sequences)
+        columns = as_arguments(as_yielded(k, function, reads_ahead=size > 1) for k in sequences)
         count = known_count(columns)  # another map's items come one by one anyway
         self.is_short = 0 < count <= SPLIT_COUNT_MAX or Arriving in map(type, columns)
         self._chunks = _chunks_of(zip(*columns, *indices, strict=False), size)

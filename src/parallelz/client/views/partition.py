@@ -6,13 +6,10 @@
 from __future__ import annotations
 
 import contextlib
-import gc
-import sys
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
-from itertools import chain, islice
-from types import FrameType, FunctionType, GeneratorType, ModuleType
+from itertools import islice
 from typing import Any, SupportsIndex
 
 from parallelz.client.results.joining import Item, check_dist, cut, kind_of
@@ -22,10 +19,6 @@ from parallelz.options.values import integer_of
 from parallelz.protocol.safe_strings import brief_repr
 from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, Call, describe_unpicklable
 from parallelz.serialize.reducers.arrays import array_type
-from parallelz.system.warn_user import warn_user
-
-WATCHED_BYTES_MAX = 64 * 1024 * 1024  # of an array that is copied to see whether it changes
-WATCHED_COUNT_MAX = 100_000  # of the objects in an item that is searched for changes
 
 Columns = Sequence[Iterable[object]]
 """The sequences of a map: one for each argument of its function."""
@@ -68,87 +61,6 @@ def check_sequences(method: str, sequences: Sequence[object]) -> None:
     if not sequences:
         raise ValueError(f"{method} needs at least one sequence")
     check_iterable(sequences)
-
-
-def as_yielded(sequence: Iterable[object]) -> Iterable[object]:
-    """Return a sequence whose items stay as they are when later ones are read.
-
-    A map reads many items before it pickles them. So if a generator's second step changes its
-    first item, as by refilling one array, all its items are copied. A later change, or one
-    inside another kind of object, causes a warning.
-
-    >>> def rows(row):
-    ...     for number in range(3):
-    ...         row[0] = number
-    ...         yield row
-    >>> list(as_yielded(rows([0])))
-    [[0], [1], [2]]
-    """
-    is_generator = type(sequence) is GeneratorType
-    return chain.from_iterable(_stretches(sequence)) if is_generator else sequence
-
-
-def _stretches(generator: Iterable[object]) -> Iterator[Iterable[object]]:
-    first = tuple(islice(generator, 1))
-    before = _copied(first, WATCHED_BYTES_MAX)
-    contents = _contents(before)
-    try:
-        rest = chain(tuple(islice(generator, 1)), generator)
-    except Exception:
-        yield before  # an imap gives the results of the items before an error
-        raise
-    is_refilled = not _is_equal(first, before)
-    yield from (before, map(_copied, rest)) if is_refilled else (first, rest)
-    is_gone = contents and (now := _contents(before)) is not None and contents - now
-    if is_gone or not (is_refilled or _is_equal(first, before)):
-        warn_user(
-            "the generator of this map has changed an item after yielding it, so tasks may get"
-            " later contents. Yield a copy of it"
-        )
-
-
-def _contents(item: object) -> Counter[object] | None:
-    """Count the numbers, texts and samples of arrays in an item; None if it has too many.
-
-    This runs no code of the user, and what the item caches only adds to the counts.
-    """
-    found, level, count = Counter[object](), [item], 0
-    seen: dict[int, object] = {}
-    while level := gc.get_referents(*level):
-        if (count := count + len(level)) > WATCHED_COUNT_MAX:
-            return None
-        found.update(each for each in level if type(each) in (int, float, complex, str))
-        new = {id(k): k for k in level if id(k) not in seen and _is_data(type(k))}
-        seen |= new
-        level = [*new.values()]
-        arrays: list[Any] = [each for each in level if type(each) is array_type()]
-        found.update(each.flat[:: each.size // 1000 | 1].tobytes() for each in arrays)
-    return found
-
-
-def _is_data(kind: type) -> bool:
-    is_code = issubclass(kind, (type, ModuleType, FunctionType, GeneratorType, FrameType))
-    return not (is_code or str(kind.__module__).startswith(("parallelz.", "logging")))
-
-
-def _copied(item: Any, bytes_max: int = sys.maxsize) -> Any:  # noqa: ANN401 - any object
-    """Return a shallow copy of a list, dict or array, also inside tuples."""
-    if type(item) is tuple:
-        return tuple(_copied(each, bytes_max) for each in item)
-    if type(item) is array_type():
-        return item.copy("K") if item.nbytes <= bytes_max else item  # type: ignore[attr-defined]
-    return item.copy() if type(item) in (list, dict, bytearray) else item
-
-
-def _is_equal(item: Any, copy: Any) -> bool:  # noqa: ANN401 - any object
-    """Return whether an item is as `_copied` found it, without running the user's code."""
-    if item is copy:
-        return True
-    if type(item) is tuple:
-        return all(map(_is_equal, item, copy))
-    if type(item) in (list, dict):
-        return [*map(id, gc.get_referents(item))] == [*map(id, gc.get_referents(copy))]
-    return bool(item == copy if type(item) is bytearray else item.tobytes() == copy.tobytes())
 
 
 def slices(length: int, part_count: int, dist: str = "b") -> list[slice]:

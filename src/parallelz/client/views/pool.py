@@ -16,10 +16,10 @@ from parallelz.client.results.map_results import as_arguments
 from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.results.task_group import cancel_soon, note_cancellation, places_of
 from parallelz.client.views.balanced import LoadBalancedView
+from parallelz.client.views.generators import as_yielded
 from parallelz.client.views.imap import Feed
 from parallelz.client.views.partition import (
     are_in_memory,
-    as_yielded,
     check_chunksize,
     chunks_of_columns,
     numbering_items,
@@ -160,7 +160,7 @@ class ViewPool:
     ) -> PoolResult[list[T]]:
         """The same as `map`, without waiting; see `apply_async` for the callbacks."""
         self._check_running()
-        iterable = as_yielded(iterable)
+        iterable = as_yielded(iterable, func)
         items: Any = iterable if are_in_memory([iterable]) else list(*as_arguments([iterable]))
         return self._map(func, [items], chunksize, (callback, error_callback))
 
@@ -183,7 +183,7 @@ class ViewPool:
     ) -> PoolResult[list[T]]:
         """The same as `starmap`, without waiting; see `apply_async` for the callbacks."""
         self._check_running()
-        rows: list[Any] = list(as_yielded(iterable))
+        rows: list[Any] = list(as_yielded(iterable, func))
         columns: Sequence[Sequence[object]] = ()
         if {*map(type, rows)} <= {tuple, list} and len({*map(len, rows)}) == 1:
             columns = [*zip(*rows, strict=True)]
@@ -276,6 +276,7 @@ class ViewPool:
             submit,
             [iterable],
             chunksize,
+            function=func,
             return_exceptions=True,
             may_group=are_in_memory([iterable]),
         )

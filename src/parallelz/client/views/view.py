@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
-from itertools import chain, cycle, islice
+from itertools import chain, cycle, islice, repeat
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, ClassVar, Literal, Never, Self, SupportsIndex, cast, overload
@@ -45,6 +45,7 @@ from parallelz.client.views.flags import (
     lasting_options,
     refuse,
 )
+from parallelz.client.views.generators import as_yielded
 from parallelz.client.views.imap import (
     Feed,
     LazyMapIterator,
@@ -56,7 +57,6 @@ from parallelz.client.views.partition import (
     Columns,
     Sliceable,
     are_in_memory,
-    as_yielded,
     check_sequences,
     partition,
 )
@@ -439,7 +439,7 @@ class View(ABC):
                 "fail_fast ends the map at the first exception, and return_exceptions collects"
                 " all of them: choose one"
             )
-        sequences = tuple(map(as_yielded, sequences))
+        sequences = tuple(map(as_yielded, sequences, repeat(f)))
         size = self._checked_chunksize(chunksize) or 1
         kind = BOUND if (self.bound if bound is None else bound) else PLAIN
         view = self.marked(label, tags, seed=seed, keep=keep, cache=cache)
@@ -669,13 +669,15 @@ class View(ABC):
         if view._cache is not None:
             how = {"ordered": ordered, "return_exceptions": return_exceptions}
             warn_of_downloads(sequences)
-            return CachedCalls(view, f, kind).imap(sequences, limit, **how)
+            watched = [as_yielded(each, f, reads_ahead=False) for each in sequences]
+            return CachedCalls(view, f, kind).imap(watched, limit, **how)
         feed = Feed(
             self._connection.ledger,
             submitter_of(self._connection, f, view._submitter()),
             sequences,
             chunksize,
             view._streams,
+            function=f,
             kind=kind,
             return_exceptions=return_exceptions,
             may_group=self.balanced and chunksize is None and are_in_memory(sequences),

@@ -1,0 +1,184 @@
+"""Notices what a generator changes while a map reads it.
+
+The built-in `map` calls its function between the steps of a generator. Ours takes the function
+once, and reads many items before it pickles them.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import chain, islice
+from types import FrameType, FunctionType, GeneratorType, ModuleType
+from typing import Any
+
+from parallelz.serialize.by_value.walk import ATOMS, attributes_of_class, walk
+from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.inspection import is_sent_by_value
+from parallelz.serialize.reducers.arrays import array_type
+from parallelz.system.warn_user import warn_user
+
+WATCHED_BYTES_MAX = 64 * 1024 * 1024  # of an array that is copied to see whether it changes
+WATCHED_COUNT_MAX = 100_000  # of the objects in an item that is searched for changes
+_IN_VARIABLE_MAX = 2000  # the same for a variable, which each map searches four times
+_COUNTED = frozenset([bool, int, float, complex, str])
+_CONSTRUCTORS = ("__new__", "__init__", "__post_init__")
+
+Contents = Counter[object] | None
+
+
+def as_yielded(
+    sequence: Iterable[object], function: object, *, reads_ahead: bool = True
+) -> Iterable[object]:
+    """Return a sequence whose items stay as they are when later ones are read.
+
+    If a generator's second step changes its first item, as by refilling one array, all its
+    items are copied. A later change, or one inside another kind of object, causes a warning.
+    So does a change of a variable that the map's function or the items' methods read.
+
+    >>> def rows(row):
+    ...     for number in range(3):
+    ...         row[0] = number
+    ...         yield row
+    >>> list(as_yielded(rows([0]), sum))
+    [[0], [1], [2]]
+    """
+    if type(sequence) is not GeneratorType:
+        return sequence
+    items = chain.from_iterable(_watched(sequence, _Variables(function)))
+    return chain.from_iterable(_stretches(items)) if reads_ahead else items
+
+
+def _watched(generator: Iterable[object], read: _Variables) -> Iterator[Iterable[object]]:
+    """Look at the first two steps, too, because a generator may restore what it has set."""
+    for is_first in (True, False):
+        step = tuple(islice(generator, 1))
+        read.check()
+        if is_first:
+            read.add_classes_in(step)
+        yield step
+    yield generator
+    read.check()
+
+
+class _Variables:
+    """The variables of the program that a function reads, and the values that they had."""
+
+    def __init__(self, function: object) -> None:
+        self._watched: list[tuple[str, Callable[[], object], object, Contents]] = []
+        self._words: set[str] = set()  # the attributes that the code uses
+        self._add([*walk(function, _class_of)], ())
+
+    def add_classes_in(self, item: object) -> None:
+        """Add those that an item's methods read; a constructor may count its objects."""
+        self._add([*walk(item, _class_of)], _CONSTRUCTORS)
+
+    def _add(self, reached: list[Any], left_out: tuple[str, ...]) -> None:
+        own = [k for k in reached if isinstance(k, FunctionType | type) and is_sent_by_value(k)]
+        readers: dict[str, Callable[[], object]] = {}
+        for each in own:
+            if type(each) is FunctionType and each.__name__ not in left_out:
+                facts, cells = facts_of(each.__code__), each.__closure__ or ()
+                self._words |= facts.words
+                readers |= {k: partial(each.__globals__.get, k) for k in facts.global_names}
+                for name, cell in zip(each.__code__.co_freevars, cells, strict=True):
+                    readers[name] = partial(_in_cell, cell)
+        for kind in (each for each in own if isinstance(each, type)):
+            for name in self._words.intersection(attributes_of_class(kind)):
+                readers[f"{kind.__name__}.{name}"] = partial(vars(kind).get, name)
+        for name, read in readers.items():
+            self._watched.append(
+                (name, read, value := read(), _contents(value, _IN_VARIABLE_MAX))
+            )
+
+    def check(self) -> None:
+        """Warn, once, if one has changed."""
+        for name, read, before, contents in self._watched:
+            now = read()
+            is_equal = type(now) is type(before) in ATOMS and now == before
+            if not (now is before or is_equal) or _has_lost(now, contents):
+                self._watched = []
+                warn_user(
+                    f"{name} has changed while this map read its generator, and tasks may not"
+                    " see the value that it had for their item. Yield it as part of the item"
+                )
+                return
+
+
+def _class_of(value: object) -> list[object]:
+    return [type(value)]
+
+
+def _in_cell(cell: object) -> object:
+    return next(iter(gc.get_referents(cell)), None)  # it may be empty
+
+
+def _stretches(generator: Iterable[object]) -> Iterator[Iterable[object]]:
+    first = tuple(islice(generator, 1))
+    before = _copied(first, WATCHED_BYTES_MAX)
+    contents = _contents(before)
+    try:
+        rest = chain(tuple(islice(generator, 1)), generator)
+    except Exception:
+        yield before  # an imap gives the results of the items before an error
+        raise
+    is_refilled = not _is_equal(first, before)
+    yield from (before, map(_copied, rest)) if is_refilled else (first, rest)
+    if _has_lost(before, contents) or not (is_refilled or _is_equal(first, before)):
+        warn_user(
+            "the generator of this map has changed an item after yielding it, so tasks may get"
+            " later contents. Yield a copy of it"
+        )
+
+
+def _has_lost(item: object, contents: Contents) -> bool:
+    """Return whether an item lacks any of its earlier `_contents`."""
+    return bool(contents and (now := _contents(item)) is not None and contents - now)
+
+
+def _contents(item: object, count_max: int = WATCHED_COUNT_MAX) -> Contents:
+    """Count the numbers, texts and samples of arrays in an item; None if it has too many.
+
+    This runs no code of the user, and what an item caches only adds to the counts.
+    """
+    found, count = Counter[object](), 0
+    level: list[Any] = [(item,)]
+    seen: dict[int, object] = {}
+    while level := gc.get_referents(*level):
+        if (count := count + len(level)) > count_max:
+            return None
+        found.update(each for each in level if type(each) in _COUNTED)
+        new = {id(k): k for k in level if id(k) not in seen and _is_data(type(k))}
+        seen |= new
+        level = [*new.values()]
+        arrays: list[Any] = [each for each in level if type(each) is array_type()]
+        found.update(each.flat[:: each.size // 1000 | 1].tobytes() for each in arrays)
+    return found
+
+
+def _is_data(kind: type) -> bool:
+    is_code = issubclass(kind, (type, ModuleType, FunctionType, GeneratorType, FrameType))
+    return not (is_code or str(kind.__module__).startswith(("parallelz.", "logging")))
+
+
+def _copied(item: Any, bytes_max: int = sys.maxsize) -> Any:  # noqa: ANN401 - any object
+    """Return a shallow copy of a list, dict or array, also inside tuples."""
+    if type(item) is tuple:
+        return tuple(_copied(each, bytes_max) for each in item)
+    if type(item) is array_type():
+        return item.copy("K") if item.nbytes <= bytes_max else item  # type: ignore[attr-defined]
+    return item.copy() if type(item) in (list, dict, bytearray) else item
+
+
+def _is_equal(item: Any, copy: Any) -> bool:  # noqa: ANN401 - any object
+    """Return whether an item is as `_copied` found it, without running the user's code."""
+    if item is copy:
+        return True
+    if type(item) is tuple:
+        return all(map(_is_equal, item, copy))
+    if type(item) in (list, dict):
+        return [*map(id, gc.get_referents(item))] == [*map(id, gc.get_referents(copy))]
+    return bool(item == copy if type(item) is bytearray else item.tobytes() == copy.tobytes())
