@@ -270,3 +270,19 @@ def test_an_item_loads_without_the_names_that_only_others_need(length, monkeypat
     )
     with pytest.raises(AttributeError, match="NAMED"):
         payload.load(named)
+
+
+def test_small_arrays_among_numbers_are_flat_and_arrive_like_any_others() -> None:
+    np = pytest.importorskip("numpy")
+    watched, square = np.ones(2), np.arange(4.0).reshape(2, 2).copy()
+    pickler = ItemPickler(watched={id(watched)})
+    items_of(calls_with([(0.5, np.ones(3)) for _ in range(3)]), pickler)
+    arrays = [square, square.T, square[:, 0], np.zeros((), "?"), np.ones(0, "u1"), np.ones(999)]
+    calls = calls_with([("a", each) for each in arrays])
+    items = [pickler.head + each for each in dump(calls, pickler)]
+    expected = [seen(payload.load(*payload.dump(each))) for each in arrays]
+    assert [seen(args[0][1]) for args in load_calls(items, 0)] == expected
+    others = [np.ones(INLINE_BYTES_MAX), np.array([[], 1], object), np.zeros(1, "M8[s]")]
+    others += [watched, square, np.frombuffer(bytearray(8)), np.ma.array([1]), Point(), [1]]
+    for other in others:
+        assert dump(calls_with([(square, other)]), pickler) is None

@@ -23,7 +23,7 @@ import re
 from collections import ChainMap, deque
 from collections.abc import Callable, Sequence, Set
 from itertools import chain
-from operator import itemgetter, length_hint
+from operator import itemgetter
 from types import FunctionType, GetSetDescriptorType, SimpleNamespace
 from typing import Any, ClassVar, NamedTuple, NoReturn
 
@@ -35,10 +35,12 @@ from parallelz.serialize.inspection import is_importable
 from parallelz.serialize.payload import SIMPLE_TYPES, Call
 from parallelz.serialize.reducers.arrays import (
     Array,
+    are_small_and_numeric,
     array_type,
     is_numeric,
     reduce_bare_array,
     reduce_inner_array,
+    reduce_small_array,
     reducers_of_scalars,
 )
 from parallelz.serialize.reducers.dataframes import reducers_of_dataframes
@@ -50,6 +52,7 @@ from parallelz.system.signal_errors import pass_on_signal_error
 _HOOKS = re.compile(r"__(reduce\w*|getstate|getnewargs\w*|getattr\w*|new|slots|class)__")
 _CODE_COUNT_MAX = 64  # in a prefix
 _FLAT_LENGTH_MAX = 512 * 1024  # of all tuples, and of all strings, in a slice
+_FLAT_BYTES_MAX = 8 * 1024 * 1024  # of all its arrays
 SMALL_BYTES_MAX = 2048  # copying a larger item takes longer than loading it alone
 PLAIN_START = bytes([0x80, PLAIN_PROTOCOL])
 """What follows has only built-in types, and those that a prefix before it names."""
@@ -67,33 +70,39 @@ def dump_flat(calls: Sequence[Call], earlier: ItemPickler | None = None) -> list
     Such values are immutable and have no cycles, so they need neither a memo nor any rules.
     The exception is a tuple that occurs twice in one call, which must stay one object.
 
-    With the pickler of `earlier` calls, each must have one object with such attributes instead,
-    as a set of parameters does. Then the items need the head of that pickler.
+    With the pickler of `earlier` calls, there must be small arrays among these values, or each
+    call must have one object with such attributes instead, as a set of parameters does. Then
+    the items need the head of that pickler.
     """
-    items: list[bytes] = []
-    pickler = pickle.Pickler(SimpleNamespace(write=items.append), PLAIN_PROTOCOL)
-    pickler.fast = True
     if any(map(itemgetter(2), calls)):
         return None
     values: list[Any] = [*chain.from_iterable(map(itemgetter(1), calls))]
-    types = set(map(type, values))
-    if earlier is not None:
-        if len(values) != len(calls) or (memo := earlier.memo_for(values, types)) is None:
+    types, has_one = set(map(type, values)), len(values) == len(calls)
+    if types == {tuple} and sum(map(len, values)) <= _FLAT_LENGTH_MAX:
+        if not has_one and any(len({*map(id, a)}) < len(a) for _, a, _ in calls):
             return None
-        pickler.memo, pickler.dispatch_table = memo, dict.fromkeys(types, _reduce_ordinary)
+        values = [*chain.from_iterable(values)]
+        types, has_one = set(map(type, values)), False
+    memo: dict[int, Any] | None = {}
+    table: dict[Any, Any] = {}
+    if earlier is not None and (array := array_type()) in types:
+        memo = earlier.memo_for_arrays([each for each in values if type(each) is array])
+        types, table = types - {array}, {array: reduce_small_array}
+    elif earlier is not None:
+        if not has_one or (memo := earlier.memo_for(values, types)) is None:
+            return None
+        table = dict.fromkeys(types, _reduce_ordinary)
         states: list[Any] = [*map(vars, values)]
         values = [*chain.from_iterable(chain(states, map(dict.values, states)))]
         is_usual = len(values) <= _FLAT_LENGTH_MAX and set(map(type, states)) == {dict}
         types = set(map(type, values)) if is_usual else {object}
-    elif types == {tuple} and sum(map(len, values)) <= _FLAT_LENGTH_MAX:
-        if len(values) != len(calls) and any(len({*map(id, a)}) < len(a) for _, a, _ in calls):
-            return None
-        values = [*chain.from_iterable(values)]
-        types = set(map(type, values))
-    if not types <= SIMPLE_TYPES:
+    if memo is None or not types <= SIMPLE_TYPES:
         return None
-    if str in types and sum(map(length_hint, values)) > _FLAT_LENGTH_MAX:
+    if str in types and sum(map(len, filter(str.__instancecheck__, values))) > _FLAT_LENGTH_MAX:
         return None
+    items: list[bytes] = []
+    pickler = pickle.Pickler(SimpleNamespace(write=items.append), PLAIN_PROTOCOL)
+    pickler.fast, pickler.memo, pickler.dispatch_table = True, memo, table
     deque(map(pickler.dump, calls), maxlen=0)
     is_small = len(items) == len(calls) and max(map(len, items)) < INLINE_BYTES_MAX
     return items if is_small else None
@@ -213,11 +222,24 @@ class ItemPickler:
 
     def memo_for(self, objects: list[Any], types: set[type]) -> dict[int, Any] | None:
         """Return the memo behind `head` if these objects are all ordinary, and not watched."""
-        is_known = self._settled_count == len(self._rules.code) and self._template is None
-        if not is_known or any(self._rules.types.get(k) is not _reduce_ordinary for k in types):
+        if not all(self._is_settled_on(each, _reduce_ordinary) for each in types):
             return None
         ids = map(id, chain(objects, map(vars, objects))) if self._watched else ()
         return self._memo if self._watched.isdisjoint(ids) else None
+
+    def memo_for_arrays(self, arrays: list[Array]) -> dict[int, Any] | None:
+        """Return the same if these arrays are small, distinct and not watched."""
+        if not self._is_settled_on(type(arrays[0]), reduce_inner_array):
+            return None
+        ids = set(map(id, arrays))
+        is_apart = len(ids) == len(arrays) and self._watched.isdisjoint(ids)
+        if not (is_apart and are_small_and_numeric(arrays, _FLAT_BYTES_MAX)):
+            return None
+        return self._memo if id(reduce_small_array(arrays[0])[0]) in self._memo else None
+
+    def _is_settled_on(self, kind: type, reduce: object) -> bool:
+        is_known = self._settled_count == len(self._rules.code) and self._template is None
+        return is_known and self._rules.types.get(kind) is reduce
 
     def _completed(self, item: object, stream: bytes) -> Pickled | None:
         """Return the item for a pickle that has just been written, and update `head`."""

@@ -416,6 +416,8 @@ def as_arguments(sequences: Iterable[Iterable[object]]) -> tuple[Iterable[object
 
 
 def _as_arguments(result: Iterable[object]) -> Iterable[object]:
+    if type(result) is list:  # asking an abstract class takes microseconds
+        return result
     if isinstance(result, ResultIterator):
         return result._as_arguments()
     if isinstance(result, AsyncMapResult):

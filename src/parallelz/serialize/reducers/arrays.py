@@ -112,7 +112,7 @@ def _reduce(array: Array, *, is_bare: bool) -> tuple[object, ...]:
 
 def _reduce_copy(array: Array, *, is_bare: bool) -> tuple[object, ...]:
     if array.nbytes < INLINE_BYTES_MAX:
-        return _reduce_small(array, is_bare=is_bare)
+        return reduce_small_array(array, is_bare=is_bare)
     if not array.flags.forc:
         array = array.copy("C")
     is_fortran = not array.flags.c_contiguous
@@ -126,7 +126,20 @@ def _reduce_copy(array: Array, *, is_bare: bool) -> tuple[object, ...]:
     return (_make_array, (buffer, kind, array.shape, "F" if is_fortran else "C"))
 
 
-def _reduce_small(array: Array, *, is_bare: bool) -> tuple[object, ...]:
+def are_small_and_numeric(arrays: Sequence[Array], total_bytes_max: int) -> bool:
+    """Return whether `reduce_small_array` suits all, and names nothing but one function."""
+    sizes, bases = [each.nbytes for each in arrays], [each.base for each in arrays]
+    kind = type(arrays[0])
+    return (
+        max(sizes) < INLINE_BYTES_MAX
+        and sum(sizes) <= total_bytes_max
+        and _names_of_types().keys() >= {id(each.dtype) for each in arrays}
+        # Another owner may be memory that processes share.
+        and all(k is None or (type(k) is kind and k.base is None) for k in bases)
+    )
+
+
+def reduce_small_array(array: Array, *, is_bare: bool = True) -> tuple[object, ...]:
     """Return how to create an equal array from a copy of its bytes, which is cheaper."""
     order = "F" if array.flags.fnc else "C"
     kind = _names_of_types().get(id(array.dtype), array.dtype)  # a dtype would double the time

@@ -175,8 +175,8 @@ class CallPickler:
 
     def is_separated_by(self, classes: Classes) -> bool:
         """Return whether calls with objects of these classes must be joint."""
-        kinds = tuple(class_with(each.id) for each in classes.values())
-        return bool(self.ids) and self._would_separate(kinds)
+        kinds = (class_with(each.id) for each in classes.values())
+        return bool(self.ids and classes) and self._would_separate(tuple(kinds))
 
     def _would_separate(self, classes: tuple[object, ...]) -> bool:
         """Return whether classes bring copies of what the function has under other names."""

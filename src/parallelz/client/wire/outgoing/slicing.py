@@ -76,7 +76,9 @@ def number_slices(kind: int, sequences: Sequence[Any]) -> Iterator[RangeCalls | 
     if kind != PLAIN or not {list, tuple, range}.issuperset(map(type, sequences)):
         return
     count = known_count(sequences)
-    width = sum(len(codes_of(each[0])) or 1 for each in sequences) if count else 1
+    if not count or type(sequences[0][0]) not in (tuple, *CODES):
+        return
+    width = sum(len(codes_of(each[0])) or 1 for each in sequences)
     step = min(FLAT_COUNT_MAX, SLICE_BYTES // (CELL_BYTES * width) or 1)
     for start in range(0, count, step):
         columns = [each[start : min(start + step, count)] for each in sequences]
@@ -139,6 +141,7 @@ class Slicer:
         self._pickler: ItemPickler | None = None
         self._framed_bytes, self._bytes_max = 0, SLICE_BYTES
         self._count = SLICE_COUNT_MAX  # of the calls that are read at once
+        self._fitting_count = 0  # into a slice, if they are like the last ones
         self.calls: list[Call] = []
         self.classes: Classes = {}
 
@@ -169,7 +172,7 @@ class Slicer:
         if self._pickler is None:
             self._pickler = ItemPickler(watched=self._joint.ids)
             self.classes = self._pickler.classes
-        elif (flat := dump_flat(calls, self._pickler)) is not None:
+        elif (flat := dump_flat(calls[: self._fitting_count], self._pickler)) is not None:
             heads = [self._pickler.head] * len(flat)
             is_apart = not self._overlaps_classes(calls)
             return self._joined(flat, heads, sum(map(len, flat))) if is_apart else None
@@ -189,6 +192,7 @@ class Slicer:
             if nbytes >= self._bytes_max:
                 break
         self._bytes_max = min(self._bytes_max + nbytes // 2, SLICE_BYTES_MAX)
+        self._fitting_count = self._bytes_max * len(items) // nbytes or 1
         is_tiny = nbytes * OBJECTS_COUNT_MAX < len(items) * SLICE_BYTES // 4
         self._count = OBJECTS_COUNT_MAX if is_tiny else SLICE_COUNT_MAX
         may_share, pickler.has_watched = pickler.has_watched, False
@@ -200,16 +204,19 @@ class Slicer:
     def _joined(self, items: list[Any], heads: list[bytes], nbytes: int) -> Items:
         """Return the slice for pickled items; each that is bytes needs its head."""
         if nbytes >= len(items) * PACKED_BYTES_MIN or list in map(type, items):
-            pairs = zip(heads, items, strict=True)
-            each = [[head, item] if type(item) is bytes else item for head, item in pairs]
-            parts, sizes = [*chain.from_iterable(each)], [sum(map(len, k)) for k in each]
+            each: Iterable[Any] = zip(heads, items, strict=True)
+            sizes: Iterable[int] = map(operator.add, map(len, heads), map(len, items))
+            if list in map(type, items):
+                each = [pair if type(pair[1]) is bytes else pair[1] for pair in each]
+                sizes = [sum(map(len, k)) for k in each]
+            parts = [*chain.from_iterable(each)]
             return Pickles.of(sizes, self._pack(parts) or memoryview(b"".join(parts)))
         if len(items) >= HEADED_COUNT_MIN and heads[0] and heads[0] is heads[-1]:
             return Pickles.of(map(len, items), b"".join(items), heads[0])
         return [*map(operator.add, heads, items)]
 
     def _overlaps_classes(self, calls: list[Call]) -> bool:
-        ids = members_of_classes(self.classes)
+        ids = members_of_classes(self.classes) if self.classes else set()
         return bool(ids) and not ids.isdisjoint(members_of(calls, is_carried=True))
 
 
