@@ -38,7 +38,8 @@ def calls_with(arguments):
 
 
 @pytest.mark.parametrize(
-    "arguments", [[1, 2.5, None, True, 10**30], ["", "\udc80é"], [(1, "a"), (), (0.5, None)]]
+    "arguments",
+    [[1, 2.5, None, True, 10**30], ["", "\udc80é"], [(1, "a"), (), [0.5, None], {1: "a"}]],
 )
 def test_flat_calls_load_together_and_alone(arguments: list[object]) -> None:
     calls = calls_with(arguments)
@@ -49,10 +50,18 @@ def test_flat_calls_load_together_and_alone(arguments: list[object]) -> None:
 
 @pytest.mark.parametrize(
     "argument",
-    [[1], ([1],), ((1,),), Fraction(1), "x" * INLINE_BYTES_MAX, "x" * 100_000, (0.5,) * 2000],
-    ids=["list", "inner list", "nested", "object", "string", "two parts", "long tuple"],
+    [
+        {1: []},
+        ([1],),
+        ((1,),),
+        Fraction(1),
+        "x" * INLINE_BYTES_MAX,
+        "x" * 100_000,
+        (0.5,) * 2000,
+    ],
+    ids=["inner value", "inner list", "nested", "object", "string", "two parts", "long tuple"],
 )
-def test_calls_with_mutable_or_large_arguments_are_not_flat(argument: object) -> None:
+def test_calls_with_nested_or_large_arguments_are_not_flat(argument: object) -> None:
     assert dump([(payload.PLAIN, (argument,), {})]) is None
     assert dump([(payload.PLAIN, (), {"keyword": argument})]) is None
 
@@ -286,3 +295,21 @@ def test_small_arrays_among_numbers_are_flat_and_arrive_like_any_others() -> Non
     others += [watched, square, np.frombuffer(bytearray(8)), np.ma.array([1]), Point(), [1]]
     for other in others:
         assert dump(calls_with([(square, other)]), pickler) is None
+
+
+def test_a_container_that_must_stay_one_object_is_not_flat() -> None:
+    shared = [1]
+    assert dump([(payload.PLAIN, (shared, [1]), {})]) is not None
+    assert dump([(payload.PLAIN, (shared, shared), {})]) is None
+    assert dump(calls_with([shared]), None, {id(shared)}) is None
+
+
+def test_flat_numbers_of_numpy_keep_their_types() -> None:
+    np = pytest.importorskip("numpy")
+    calls = calls_with([(np.float64(0.1), 1), (np.int32(2), "a"), (np.float64("nan"), 0.5)])
+    pickler = ItemPickler()
+    items_of(calls, pickler)
+    items = [pickler.head + each for each in dump(calls, pickler)]
+    assert repr([*load_calls(items, 0)]) == repr([args for _, args, _ in calls])
+    for unknown in (np.int64(1), np.float32(1)):
+        assert dump(calls_with([unknown]), pickler) is None

@@ -21,7 +21,7 @@ import mmap
 import pickle
 import re
 from collections import ChainMap, deque
-from collections.abc import Callable, Sequence, Set
+from collections.abc import Callable, Iterable, Sequence, Set
 from itertools import chain
 from operator import itemgetter
 from types import FunctionType, GetSetDescriptorType, SimpleNamespace
@@ -40,6 +40,7 @@ from parallelz.serialize.reducers.arrays import (
     is_numeric,
     reduce_bare_array,
     reduce_inner_array,
+    reduce_scalar,
     reduce_small_array,
     reducers_of_scalars,
 )
@@ -50,8 +51,9 @@ from parallelz.serialize.writable_arrays import WRITABLE
 from parallelz.system.signal_errors import pass_on_signal_error
 
 _HOOKS = re.compile(r"__(reduce\w*|getstate|getnewargs\w*|getattr\w*|new|slots|class)__")
+_CONTAINERS = frozenset([tuple, list, dict])
 _CODE_COUNT_MAX = 64  # in a prefix
-_FLAT_LENGTH_MAX = 512 * 1024  # of all tuples, and of all strings, in a slice
+_FLAT_LENGTH_MAX = 512 * 1024  # of all containers, and of all strings, in a slice
 _FLAT_BYTES_MAX = 8 * 1024 * 1024  # of all its arrays
 SMALL_BYTES_MAX = 2048  # copying a larger item takes longer than loading it alone
 PLAIN_START = bytes([0x80, PLAIN_PROTOCOL])
@@ -64,38 +66,44 @@ Pickled = bytes | list[Frame]
 """An item that fits into a message, or the parts of a larger one, which include its head."""
 
 
-def dump_flat(calls: Sequence[Call], earlier: ItemPickler | None = None) -> list[bytes] | None:
-    """Pickle calls with only numbers and short strings, or tuples of these; otherwise None.
+def dump_flat(
+    calls: Sequence[Call], earlier: ItemPickler | None = None, watched: Set[int] = frozenset()
+) -> list[bytes] | None:
+    """Pickle calls with numbers and short strings, or containers of these; otherwise None.
 
-    Such values are immutable and have no cycles, so they need neither a memo nor any rules.
-    The exception is a tuple that occurs twice in one call, which must stay one object.
+    Such values have no cycles, so they need neither a memo nor any rules. The exceptions are a
+    container that occurs twice in one call, which must stay one object, and `watched` ones.
 
-    With the pickler of `earlier` calls, there must be small arrays among these values, or each
-    call must have one object with such attributes instead, as a set of parameters does. Then
-    the items need the head of that pickler.
+    With the pickler of `earlier` calls, there may be numpy's numbers and small arrays among
+    these values, or each call has one object with such attributes instead, as a set of
+    parameters does. Then the items need the head of that pickler.
     """
     if any(map(itemgetter(2), calls)):
         return None
     values: list[Any] = [*chain.from_iterable(map(itemgetter(1), calls))]
     types, has_one = set(map(type, values)), len(values) == len(calls)
-    if types == {tuple} and sum(map(len, values)) <= _FLAT_LENGTH_MAX:
-        if not has_one and any(len({*map(id, a)}) < len(a) for _, a, _ in calls):
+    if types <= _CONTAINERS and sum(map(len, values)) <= _FLAT_LENGTH_MAX:
+        is_repeated = not has_one and any(len({*map(id, a)}) < len(a) for _, a, _ in calls)
+        if is_repeated or (watched and not watched.isdisjoint(map(id, values))):
             return None
-        values = [*chain.from_iterable(values)]
+        dicts = filter(dict.__instancecheck__, values) if dict in types else ()
+        values = [*chain.from_iterable(chain(values, map(dict.values, dicts)))]
         types, has_one = set(map(type, values)), False
     memo: dict[int, Any] | None = {}
     table: dict[Any, Any] = {}
-    if earlier is not None and (array := array_type()) in types:
-        memo = earlier.memo_for_arrays([each for each in values if type(each) is array])
-        types, table = types - {array}, {array: reduce_small_array}
-    elif earlier is not None:
-        if not has_one or (memo := earlier.memo_for(values, types)) is None:
+    if earlier is not None:
+        table = earlier.reducers_for(types - SIMPLE_TYPES)
+        has_objects = _reduce_ordinary in table.values()
+        if not table or (
+            has_objects and not (has_one and {*map(table.get, types)} == {_reduce_ordinary})
+        ):
             return None
-        table = dict.fromkeys(types, _reduce_ordinary)
-        states: list[Any] = [*map(vars, values)]
-        values = [*chain.from_iterable(chain(states, map(dict.values, states)))]
-        is_usual = len(values) <= _FLAT_LENGTH_MAX and set(map(type, states)) == {dict}
-        types = set(map(type, values)) if is_usual else {object}
+        memo, types = earlier.memo_for(values, table), types - table.keys()
+        if has_objects:
+            states: list[Any] = [*map(vars, values)]
+            values = [*chain.from_iterable(chain(states, map(dict.values, states)))]
+            is_usual = len(values) <= _FLAT_LENGTH_MAX and set(map(type, states)) == {dict}
+            types = set(map(type, values)) if is_usual else {object}
     if memo is None or not types <= SIMPLE_TYPES:
         return None
     if str in types and sum(map(len, filter(str.__instancecheck__, values))) > _FLAT_LENGTH_MAX:
@@ -220,26 +228,24 @@ class ItemPickler:
             self._discard_written()
             return self._dump_as_large(item) if self._is_for_small else None
 
-    def memo_for(self, objects: list[Any], types: set[type]) -> dict[int, Any] | None:
-        """Return the memo behind `head` if these objects are all ordinary, and not watched."""
-        if not all(self._is_settled_on(each, _reduce_ordinary) for each in types):
-            return None
-        ids = map(id, chain(objects, map(vars, objects))) if self._watched else ()
-        return self._memo if self._watched.isdisjoint(ids) else None
-
-    def memo_for_arrays(self, arrays: list[Array]) -> dict[int, Any] | None:
-        """Return the same if these arrays are small, distinct and not watched."""
-        if not self._is_settled_on(type(arrays[0]), reduce_inner_array):
-            return None
-        ids = set(map(id, arrays))
-        is_apart = len(ids) == len(arrays) and self._watched.isdisjoint(ids)
-        if not (is_apart and are_small_and_numeric(arrays, _FLAT_BYTES_MAX)):
-            return None
-        return self._memo if id(reduce_small_array(arrays[0])[0]) in self._memo else None
-
-    def _is_settled_on(self, kind: type, reduce: object) -> bool:
+    def reducers_for(self, types: set[type]) -> dict[type, Any]:
+        """Return how `dump_flat` can pickle these types behind `head`; empty if it cannot."""
+        table = {kind: _FLAT_REDUCERS.get(self._rules.types.get(kind)) for kind in types}
         is_known = self._settled_count == len(self._rules.code) and self._template is None
-        return is_known and self._rules.types.get(kind) is reduce
+        return table if is_known and None not in table.values() else {}
+
+    def memo_for(self, values: list[Any], table: dict[type, Any]) -> dict[int, Any] | None:
+        """Return the memo behind `head`; None if a value is watched, or is no plain array."""
+        objects: Iterable[object] = ()
+        if _reduce_ordinary in table.values():
+            objects = chain(values, map(vars, values)) if self._watched else ()
+        elif (kind := array_type()) in table:
+            objects = arrays = [each for each in values if type(each) is kind]
+            is_plain = are_small_and_numeric(arrays, _FLAT_BYTES_MAX)
+            is_named = is_plain and id(reduce_small_array(arrays[0])[0]) in self._memo
+            if not is_named or len({*map(id, arrays)}) < len(arrays):
+                return None
+        return self._memo if self._watched.isdisjoint(map(id, objects)) else None
 
     def _completed(self, item: object, stream: bytes) -> Pickled | None:
         """Return the item for a pickle that has just been written, and update `head`."""
@@ -441,6 +447,13 @@ def _reduce_ordinary(obj: object) -> str | tuple[Any, ...]:
     if "__getstate__" in (state := obj.__dict__) or "__reduce_ex__" in state:
         return obj.__reduce_ex__(4)
     return copyreg.__newobj__, (type(obj),), state or None  # type: ignore[attr-defined]
+
+
+_FLAT_REDUCERS: dict[object, object] = {
+    _reduce_ordinary: _reduce_ordinary,
+    reduce_scalar: reduce_scalar,
+    reduce_inner_array: reduce_small_array,
+}
 
 
 def _refuse(obj: object) -> NoReturn:

@@ -69,7 +69,7 @@ from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import CancelTasks, LinkName, Message, TaskOptions
 from parallelz.protocol.roles import ToClient
-from parallelz.protocol.slices import ITEM_BYTES_MAX
+from parallelz.protocol.slices import ITEM_BYTES_MAX, SLICE_COUNT_MAX
 from parallelz.serialize.exceptions import rebuild
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import Call, Payload, as_item, dump_simple_call
@@ -477,7 +477,7 @@ class Connection:
                 self._add_to_map(sent, [(definition, numbers)])
             if not 0 < sent.count == sent.expected_count:
                 for calls in groups_of(kind, sequences, sent.count):
-                    for parts in self._sliced(function, definition, calls, sent.count):
+                    for parts in self._sliced(function, definition, calls, sent):
                         self._add_to_map(sent, parts)
         return sent.submissions
 
@@ -487,35 +487,38 @@ class Connection:
         """Submit many tasks of one function for any free engines, all or none."""
         self._check_room()
         with self._open_map(function, options) as sent:
-            slices = self._sliced(function, self.definitions.of(function), iter(calls))
+            slices = self._sliced(function, self.definitions.of(function), iter(calls), sent)
             self._add_to_map(sent, [part for parts in slices for part in parts])
         return sent.submissions[0]
 
     def _sliced(
-        self, function: Function, definition: Definition, calls: Iterator[Call], count: int = 0
+        self, function: Function, definition: Definition, calls: Iterator[Call], sent: OpenMap
     ) -> Iterator[list[tuple[Definition, Part]]]:
-        """Pickle calls; yield each slice, or all that are left once one fits into no slice.
-
-        `count` items of the map come before these.
-        """
+        """Pickle calls; yield each slice, or all that are left once one fits into no slice."""
         joint = CallPickler(self.definitions, function, ())
-        slicer = Slicer(calls, self._sharing.pack, joint)
-        while slicer.read():
-            if count:
-                self.spin()  # the engines can begin
-            items, found = pickling(self.ledger, slicer.pickled)
-            if items is None or found or joint.is_separated_by(slicer.classes):
-                with collection_paused():
-                    rest = [*slicer.calls, *calls]
-                    parts = slices_of(self._dumped(function, definition, rest, count))
-                yield parts
-                return
-            if copied_generators:
-                taken = slicer.calls[: len(items)]
-                self.generators.check(definition.name, taken, function=function)
-            yield [(self.definitions.with_classes(definition, slicer.classes), items)]
-            del slicer.calls[: len(items)]
+        slicer, count = Slicer(calls, self._sharing.pack, joint), sent.count
+        # Searching tiny calls for cycles takes longer than pickling them. But a generator may
+        # leave much garbage.
+        is_long = sent.expected_count > SLICE_COUNT_MAX
+        while True:
+            with collection_paused() if is_long else contextlib.nullcontext():
+                if not slicer.read():
+                    return
+                if count:
+                    self.spin()  # the engines can begin
+                items, found = pickling(self.ledger, slicer.pickled)
+                if items is None or found or joint.is_separated_by(slicer.classes):
+                    break
+                if copied_generators:
+                    taken = slicer.calls[: len(items)]
+                    self.generators.check(definition.name, taken, function=function)
+                del slicer.calls[: len(items)]
             count += len(items)
+            yield [(self.definitions.with_classes(definition, slicer.classes), items)]
+        with collection_paused():
+            rest = [*slicer.calls, *calls]
+            parts = slices_of(self._dumped(function, definition, rest, count))
+        yield parts
 
     @contextlib.contextmanager
     def _open_map(self, function: Function, options: TaskOptions | None) -> Iterator[OpenMap]:

@@ -67,10 +67,11 @@ def reducers_of_scalars() -> dict[type, Callable[[Array], object]]:
     """Return how pickle can send the usual numbers of numpy without their dtypes."""
     numpy = sys.modules.get("numpy")
     names = ("float64", "int64", "int32", "complex128") if numpy else ()
-    return {getattr(numpy, name, type(None)): _reduce_scalar for name in names}
+    return {getattr(numpy, name, type(None)): reduce_scalar for name in names}
 
 
-def _reduce_scalar(number: Array) -> tuple[object, ...]:
+def reduce_scalar(number: Array) -> tuple[object, ...]:
+    """Return, for pickle, how to create an equal number."""
     return (type(number), (number.item(),))
 
 

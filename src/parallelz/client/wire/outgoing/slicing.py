@@ -43,7 +43,7 @@ from parallelz.serialize.payload import PLAIN, Call, Payload, members_of_classes
 
 SLICE_BYTES = 2 * 1024 * 1024  # a slice of this size gets no more items
 SLICE_BYTES_MAX = 6 * 1024 * 1024  # the same later in a map, when the engines have work
-OBJECTS_COUNT_MAX = 4096  # in a slice of tiny items that need the pickler
+TINY_COUNT = 4096  # of the items in a slice, if they are tiny
 HEADED_COUNT_MIN = 64  # fewer small calls cost less if each has its own head
 
 
@@ -141,7 +141,7 @@ class Slicer:
         self._pickler: ItemPickler | None = None
         self._framed_bytes, self._bytes_max = 0, SLICE_BYTES
         self._count = SLICE_COUNT_MAX  # of the calls that are read at once
-        self._fitting_count = 0  # into a slice, if they are like the last ones
+        self._fitting_count = self._count  # into a slice, if they are like the last ones
         self.calls: list[Call] = []
         self.classes: Classes = {}
 
@@ -161,22 +161,18 @@ class Slicer:
             return self._pickled()
 
     def _pickled(self) -> Items | None:
-        calls = self.calls
         # Once the items have needed the pickler, most likely all do.
-        if self._pickler is None and (flat := dump_flat(calls)) is not None:
-            is_tiny = len(flat[-1]) * FLAT_COUNT_MAX < SLICE_BYTES // 4
-            self._count = FLAT_COUNT_MAX if is_tiny else SLICE_COUNT_MAX
-            return flat
+        pickler, calls = self._pickler, self.calls[: self._fitting_count]
+        flat = dump_flat(calls, pickler, self._joint.ids)
+        if flat is not None and not self._overlaps_classes(calls):
+            heads = [b"" if pickler is None else pickler.head] * len(flat)
+            return self._joined(flat, heads, sum(map(len, flat)))
         if self._framed_bytes > BYTES_MAX:
             return None
-        if self._pickler is None:
-            self._pickler = ItemPickler(watched=self._joint.ids)
-            self.classes = self._pickler.classes
-        elif (flat := dump_flat(calls[: self._fitting_count], self._pickler)) is not None:
-            heads = [self._pickler.head] * len(flat)
-            is_apart = not self._overlaps_classes(calls)
-            return self._joined(flat, heads, sum(map(len, flat))) if is_apart else None
-        pickler, nbytes = self._pickler, 0
+        if pickler is None:
+            pickler = self._pickler = ItemPickler(watched=self._joint.ids)
+            self.classes = pickler.classes
+        nbytes = 0
         items: list[Any] = []
         heads = []
         for item in map(pickler.dump, calls):
@@ -191,10 +187,6 @@ class Slicer:
                 self._framed_bytes += size
             if nbytes >= self._bytes_max:
                 break
-        self._bytes_max = min(self._bytes_max + nbytes // 2, SLICE_BYTES_MAX)
-        self._fitting_count = self._bytes_max * len(items) // nbytes or 1
-        is_tiny = nbytes * OBJECTS_COUNT_MAX < len(items) * SLICE_BYTES // 4
-        self._count = OBJECTS_COUNT_MAX if is_tiny else SLICE_COUNT_MAX
         may_share, pickler.has_watched = pickler.has_watched, False
         taken = calls[: len(items)]
         if (may_share and self._joint.shares(taken)) or self._overlaps_classes(taken):
@@ -203,6 +195,10 @@ class Slicer:
 
     def _joined(self, items: list[Any], heads: list[bytes], nbytes: int) -> Items:
         """Return the slice for pickled items; each that is bytes needs its head."""
+        self._bytes_max = min(self._bytes_max + nbytes // 2, SLICE_BYTES_MAX)
+        self._fitting_count = self._bytes_max * len(items) // nbytes or 1
+        is_tiny = nbytes * TINY_COUNT < len(items) * SLICE_BYTES // 4
+        self._count = TINY_COUNT if is_tiny else SLICE_COUNT_MAX
         if nbytes >= len(items) * PACKED_BYTES_MIN or list in map(type, items):
             each: Iterable[Any] = zip(heads, items, strict=True)
             sizes: Iterable[int] = map(operator.add, map(len, heads), map(len, items))
@@ -211,7 +207,7 @@ class Slicer:
                 sizes = [sum(map(len, k)) for k in each]
             parts = [*chain.from_iterable(each)]
             return Pickles.of(sizes, self._pack(parts) or memoryview(b"".join(parts)))
-        if len(items) >= HEADED_COUNT_MIN and heads[0] and heads[0] is heads[-1]:
+        if len(items) >= HEADED_COUNT_MIN and heads[0] is heads[-1]:
             return Pickles.of(map(len, items), b"".join(items), heads[0])
         return [*map(operator.add, heads, items)]
 
