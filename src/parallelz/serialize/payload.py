@@ -19,13 +19,14 @@ others. `arrays` decides which arrays are writable.
 from __future__ import annotations
 
 import array
+import copyreg
 import functools
 import io
 import itertools
 import operator
 import pickle
 import struct
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple, TypeVar, cast
 
@@ -53,7 +54,12 @@ from parallelz.serialize.by_value.class_cache import (
 )
 from parallelz.serialize.by_value.pickler import ByValuePickler, Link, Raw, Share, dump_linked
 from parallelz.serialize.mutable_members import Memo
-from parallelz.serialize.reducers.arrays import array_type, with_fixed_arrays
+from parallelz.serialize.reducers.arrays import (
+    are_small_and_numeric,
+    array_type,
+    reduce_small_array,
+    with_fixed_arrays,
+)
 from parallelz.serialize.reducers.dill_fallback import dump_with_dill
 from parallelz.serialize.reducers.shared import is_handle
 from parallelz.serialize.reducers.table import RUN_PATH, reducers, serializers
@@ -216,13 +222,31 @@ def dump_simple_call(call: Call) -> bytes | None:
     Return None if it has other arguments.
     """
     _, args, kwargs = call
-    if kwargs or serializers or not SIMPLE_TYPES.issuperset(map(type, args)):
+    values = (*args, *kwargs, *kwargs.values()) if kwargs else args
+    if serializers or not SIMPLE_TYPES.issuperset(map(type, values)):
         return None
     try:
         stream = pickle.dumps(call, PLAIN_PROTOCOL)
     except OverflowError:  # a string of more than 4 GiB
         return None
     return stream if len(stream) < INLINE_BYTES_MAX else None
+
+
+def dump_array_call(call: Call, watched: Set[int]) -> bytes | None:
+    """Do the same if the other arguments are small arrays, whose ids are not `watched`."""
+    _, args, kwargs = call
+    arrays = [k for k in (*args, *kwargs, *kwargs.values()) if type(k) not in SIMPLE_TYPES]
+    kind = array_type()
+    if serializers or {*map(type, arrays)} != {kind} or kind in copyreg.dispatch_table:
+        return None
+    if not (
+        are_small_and_numeric(arrays, INLINE_BYTES_MAX) and watched.isdisjoint(map(id, arrays))
+    ):
+        return None
+    pickler = pickle.Pickler(file := io.BytesIO(), 5)
+    pickler.dispatch_table = {kind: reduce_small_array}  # type: ignore[dict-item]
+    pickler.dump(call)
+    return file.getvalue() if file.tell() < INLINE_BYTES_MAX else None
 
 
 def dump_small(obj: object) -> bytes | None:

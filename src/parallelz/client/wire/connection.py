@@ -72,7 +72,13 @@ from parallelz.protocol.roles import ToClient
 from parallelz.protocol.slices import ITEM_BYTES_MAX, SLICE_COUNT_MAX
 from parallelz.serialize.exceptions import rebuild
 from parallelz.serialize.functions.definitions import Definition
-from parallelz.serialize.payload import Call, Payload, as_item, dump_simple_call
+from parallelz.serialize.payload import (
+    Call,
+    Payload,
+    as_item,
+    dump_array_call,
+    dump_simple_call,
+)
 from parallelz.serialize.reducers.table import copied_generators
 from parallelz.serialize.reducers.unsendable import NOT_SENT
 from parallelz.system.calls import fill_standard_streams
@@ -313,7 +319,9 @@ class Connection:
         if type(function) is partial:
             function, call = without_partial(function, call)
         definition = self.definitions.of(function)
-        data: bytes | SharedBuffer | None = dump_simple_call(call)
+        data: bytes | SharedBuffer | None = dump_simple_call(call) or dump_array_call(
+            call, self.definitions.ids_reached_by(function)
+        )
         buffers, found = NO_BUFFERS, None
         if data is None:
             definition, payload, found = self._pickled(function, definition, call)
