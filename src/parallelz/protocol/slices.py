@@ -37,7 +37,7 @@ from parallelz.protocol.buffers import (
 )
 
 SLICE_COUNT_MAX = 1024
-FLAT_COUNT_MAX = 16_384  # in a slice of items that take next to no time to pickle
+FLAT_COUNT_MAX = 16_384  # in a slice of numbers, which are not pickled
 ITEM_BYTES_MAX = 1024 * 1024  # the history keeps every payload up to this size
 PACKED_BYTES_MIN = 2048  # a smaller item costs less in the message than in shared memory
 MANY_BYTES_MIN = 64 * 1024  # unless small results take so much together

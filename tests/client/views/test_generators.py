@@ -77,13 +77,22 @@ def test_the_item_before_an_error_of_a_generator_is_not_lost() -> None:
 
 
 PROGRAM = """
-import numpy as np
+import functools, numpy as np
+table, texts = None, np.array(['x' * 40] * 5, 'T' if np.__version__ > '2' else 'U')
 scale, config, weights, unread = 9, {"is_on": True}, np.ones(3), 0
 class Point:
     factor = count = 0
     def __init__(self): Point.count += 1
     def size(self): return self.factor
-def helper(): return scale, config, weights
+    @classmethod
+    def configure(cls, factor): cls.factor = factor
+@functools.lru_cache(1)
+def square(number): return number * number
+square(7)
+def lazy():
+    global table
+    table = table or [1]
+def helper(): return scale, config, weights, texts, square, lazy, Point.count
 def make():
     cell = 0
     def set_cell(value):
@@ -117,6 +126,7 @@ def read_all(step, end="pass", **options):
         ("weights", "weights[:] = number", "pass"),
         ("cell", "set_cell(number)", "pass"),
         ("Point.factor", "Point.factor = number", "pass"),
+        ("Point.factor", "Point.configure(number + 1)", "pass"),
     ],
 )
 def test_changing_a_variable_that_tasks_read_causes_one_warning(name, step, end, reads_ahead):
@@ -126,6 +136,8 @@ def test_changing_a_variable_that_tasks_read_causes_one_warning(name, step, end,
 
 
 @pytest.mark.filterwarnings("error")
-@pytest.mark.parametrize("step", ["unread = number", "scale = int('9')", "import wave"])
+@pytest.mark.parametrize(
+    "step", ["unread = number", "scale = int('9')", "import wave", "square(number)", "lazy()"]
+)
 def test_what_tasks_cannot_see_causes_no_warning(step) -> None:
     assert len(read_all(step)) == 4

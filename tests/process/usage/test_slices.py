@@ -11,6 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from fractions import Fraction
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -278,6 +279,30 @@ def test_a_generator_that_changes_what_tasks_read_causes_a_warning(lv: LoadBalan
     for run in (lv.map_sync, lv.imap, lv.executor.map):
         with pytest.warns(UserWarning, match="scale has changed"):
             [*run(lambda item: item * scale, items())]
+
+
+def test_items_keep_their_classes_between_others_that_need_none(lv: LoadBalancedView) -> None:
+    class KeywordOnly:  # which needs another protocol
+        def __new__(cls, *, a):
+            return super().__new__(cls)
+
+        def __getnewargs_ex__(self):
+            return (), {"a": 1}
+
+    fractions = [Fraction(number, 7) for number in range(40)]
+    items = [None] * 30 + fractions + [KeywordOnly(a=1)]
+    assert lv.map_sync(repr, items)[30:70] == [*map(repr, fractions)]
+
+
+def test_the_collector_runs_while_a_map_reads_a_lazy_sequence(lv: LoadBalancedView) -> None:
+    class Loader:
+        def __len__(self):
+            return 3000
+
+        def __iter__(self):
+            return (gc.isenabled() for _ in range(3000))
+
+    assert all(lv.map_sync(bool, Loader()))
 
 
 def test_no_item_shares_an_object_with_another(lv: LoadBalancedView) -> None:

@@ -26,10 +26,11 @@ from parallelz.client.results.task_group import (
 )
 from parallelz.client.tasks import abort
 from parallelz.client.views.imap import Feed, Group, Show, submitter_of
-from parallelz.client.views.partition import are_in_memory, check_iterable
+from parallelz.client.views.partition import check_iterable
 from parallelz.client.views.seeds import Streams
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Function
+from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.client.wire.queries import ask_state
 from parallelz.errors import ClientClosed, ClusterError

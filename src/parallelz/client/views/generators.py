@@ -19,6 +19,7 @@ from parallelz.serialize.by_value.walk import ATOMS, attributes_of_class, walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.inspection import is_sent_by_value
 from parallelz.serialize.reducers.arrays import array_type
+from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.system.warn_user import warn_user
 
 WATCHED_BYTES_MAX = 64 * 1024 * 1024  # of an array that is copied to see whether it changes
@@ -58,7 +59,7 @@ def _watched(generator: Iterable[object], read: _Variables) -> Iterator[Iterable
         step = tuple(islice(generator, 1))
         read.check()
         if is_first:
-            read.add_classes_in(step)
+            read.add(step)
         yield step
     yield generator
     read.check()
@@ -69,41 +70,46 @@ class _Variables:
 
     def __init__(self, function: object) -> None:
         self._watched: list[tuple[str, Callable[[], object], object, Contents]] = []
-        self._words: set[str] = set()  # the attributes that the code uses
-        self._add([*walk(function, _class_of)], ())
+        self._words: set[str] = set()  # the globals and attributes that the code uses
+        self._has_warned = False
+        self.add(function)
 
-    def add_classes_in(self, item: object) -> None:
-        """Add those that an item's methods read; a constructor may count its objects."""
-        self._add([*walk(item, _class_of)], _CONSTRUCTORS)
+    def add(self, root: object) -> None:
+        """Add those of a function or of an item's classes.
 
-    def _add(self, reached: list[Any], left_out: tuple[str, ...]) -> None:
+        What the code sets itself, such as a counter of objects or a table that is filled at its
+        first use, is no parameter.
+        """
+        reached: list[Any] = [*walk(root, _class_of)]
         own = [k for k in reached if isinstance(k, FunctionType | type) and is_sent_by_value(k)]
+        functions = {k: facts_of(k.__code__) for k in own if type(k) is FunctionType}
+        self._words.update(*(facts.words for facts in functions.values()))
         readers: dict[str, Callable[[], object]] = {}
-        for each in own:
-            if type(each) is FunctionType and each.__name__ not in left_out:
-                facts, cells = facts_of(each.__code__), each.__closure__ or ()
-                self._words |= facts.words
-                readers |= {k: partial(each.__globals__.get, k) for k in facts.global_names}
-                for name, cell in zip(each.__code__.co_freevars, cells, strict=True):
-                    readers[name] = partial(_in_cell, cell)
+        set_by_code: set[str] = set()
+        for function, facts in functions.items():
+            readers |= {k: partial(function.__globals__.get, k) for k in facts.global_names}
+            cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
+            readers |= {name: partial(_in_cell, cell) for name, cell in cells}
+            if function.__name__ in self._words or function.__name__ in _CONSTRUCTORS:
+                set_by_code.update(facts.bound, facts.changed, facts.bound_attributes)
         for kind in (each for each in own if isinstance(each, type)):
             for name in self._words.intersection(attributes_of_class(kind)):
                 readers[f"{kind.__name__}.{name}"] = partial(vars(kind).get, name)
         for name, read in readers.items():
-            self._watched.append(
-                (name, read, value := read(), _contents(value, _IN_VARIABLE_MAX))
-            )
+            if name.rpartition(".")[2] not in set_by_code:
+                value = read()
+                self._watched.append((name, read, value, _contents(value, _IN_VARIABLE_MAX)))
 
     def check(self) -> None:
         """Warn, once, if one has changed."""
-        for name, read, before, contents in self._watched:
+        for name, read, before, contents in () if self._has_warned else self._watched:
             now = read()
             is_equal = type(now) is type(before) in ATOMS and now == before
             if not (now is before or is_equal) or _has_lost(now, contents):
-                self._watched = []
+                self._has_warned = True
                 warn_user(
-                    f"{name} has changed while this map read its generator, and tasks may not"
-                    " see the value that it had for their item. Yield it as part of the item"
+                    f"{name} has changed while this map read its generator, and tasks do not"
+                    " follow such changes. If they should, make it a part of each item"
                 )
                 return
 
@@ -155,12 +161,17 @@ def _contents(item: object, count_max: int = WATCHED_COUNT_MAX) -> Contents:
         seen |= new
         level = [*new.values()]
         arrays: list[Any] = [each for each in level if type(each) is array_type()]
-        found.update(each.flat[:: each.size // 1000 | 1].tobytes() for each in arrays)
+        # `flat` damages numpy's strings of any length.
+        found.update(
+            k.flat[:: k.size // 1000 | 1].tobytes() for k in arrays if k.dtype.kind != "T"
+        )
     return found
 
 
 def _is_data(kind: type) -> bool:
-    is_code = issubclass(kind, (type, ModuleType, FunctionType, GeneratorType, FrameType))
+    is_code = issubclass(
+        kind, (type, ModuleType, FunctionType, GeneratorType, FrameType, CACHED)
+    )
     return not (is_code or str(kind.__module__).startswith(("parallelz.", "logging")))
 
 

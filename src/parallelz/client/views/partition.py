@@ -13,12 +13,12 @@ from itertools import islice
 from typing import Any, SupportsIndex
 
 from parallelz.client.results.joining import Item, check_dist, cut, kind_of
+from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.queries import chunked
 from parallelz.errors import SerializationError
 from parallelz.options.values import integer_of
 from parallelz.protocol.safe_strings import brief_repr
 from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, Call, describe_unpicklable
-from parallelz.serialize.reducers.arrays import array_type
 
 Columns = Sequence[Iterable[object]]
 """The sequences of a map: one for each argument of its function."""
@@ -115,11 +115,6 @@ def chunk_call(kind: int, columns: tuple[object, ...], return_exceptions: bool) 
     """Return one call for several items, each of which would be a call of this kind."""
     kwargs: dict[str, object] = {"return_exceptions": True} if return_exceptions else {}
     return BOUND_CHUNK if kind == BOUND else CHUNK, columns, kwargs
-
-
-def are_in_memory(sequences: Iterable[object]) -> bool:
-    """Return whether these inputs can be sliced and read ahead, at once and without effects."""
-    return {*map(type, sequences)} <= {list, tuple, range, array_type()}
 
 
 def columns(sequences: Sequence[Item]) -> tuple[Sequence[object], ...]:

@@ -19,13 +19,13 @@ from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.client.views.generators import as_yielded
 from parallelz.client.views.imap import Feed
 from parallelz.client.views.partition import (
-    are_in_memory,
     check_chunksize,
     chunks_of_columns,
     numbering_items,
 )
 from parallelz.client.views.pool_jobs import Callback, Jobs, PoolIterator, PoolResult
 from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CompositeError, RemoteError, SerializationError, as_original
 from parallelz.serialize.functions.whole_script import with_script

@@ -56,7 +56,6 @@ from parallelz.client.views.imap import (
 from parallelz.client.views.partition import (
     Columns,
     Sliceable,
-    are_in_memory,
     check_sequences,
     partition,
 )
@@ -72,6 +71,7 @@ from parallelz.client.views.remote import (
 from parallelz.client.views.seeds import Seed, Streams, streams_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
+from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import EngineId, TaskId, task_id_of
 from parallelz.protocol.messages import TaskOptions

@@ -51,6 +51,7 @@ from parallelz.client.wire.outgoing.slicing import (
     Part,
     PreparedTask,
     Slicer,
+    are_in_memory,
     groups_of,
     known_count,
     number_slices,
@@ -479,13 +480,18 @@ class Connection:
         definition = self.definitions.of(function)
         with self._open_map(function, options) as sent:
             sent.expected_count = known_count(sequences)
+            # Searching tiny calls for cycles takes longer than pickling them. But reading other
+            # sequences may leave much garbage.
+            pauses = sent.expected_count > SLICE_COUNT_MAX and are_in_memory(sequences)
             for numbers in number_slices(kind, sequences):
                 if sent.count:
                     self.spin()  # the engines can begin
                 self._add_to_map(sent, [(definition, numbers)])
             if not 0 < sent.count == sent.expected_count:
                 for calls in groups_of(kind, sequences, sent.count):
-                    for parts in self._sliced(function, definition, calls, sent):
+                    for parts in self._sliced(
+                        function, definition, calls, sent.count, pauses_gc=pauses
+                    ):
                         self._add_to_map(sent, parts)
         return sent.submissions
 
@@ -495,21 +501,27 @@ class Connection:
         """Submit many tasks of one function for any free engines, all or none."""
         self._check_room()
         with self._open_map(function, options) as sent:
-            slices = self._sliced(function, self.definitions.of(function), iter(calls), sent)
+            slices = self._sliced(function, self.definitions.of(function), iter(calls))
             self._add_to_map(sent, [part for parts in slices for part in parts])
         return sent.submissions[0]
 
     def _sliced(
-        self, function: Function, definition: Definition, calls: Iterator[Call], sent: OpenMap
+        self,
+        function: Function,
+        definition: Definition,
+        calls: Iterator[Call],
+        count: int = 0,
+        *,
+        pauses_gc: bool = False,
     ) -> Iterator[list[tuple[Definition, Part]]]:
-        """Pickle calls; yield each slice, or all that are left once one fits into no slice."""
+        """Pickle calls; yield each slice, or all that are left once one fits into no slice.
+
+        `count` items of the map come before these.
+        """
         joint = CallPickler(self.definitions, function, ())
-        slicer, count = Slicer(calls, self._sharing.pack, joint), sent.count
-        # Searching tiny calls for cycles takes longer than pickling them. But a generator may
-        # leave much garbage.
-        is_long = sent.expected_count > SLICE_COUNT_MAX
+        slicer = Slicer(calls, self._sharing.pack, joint)
         while True:
-            with collection_paused() if is_long else contextlib.nullcontext():
+            with collection_paused() if pauses_gc else contextlib.nullcontext():
                 if not slicer.read():
                     return
                 if count:

@@ -40,6 +40,7 @@ from parallelz.serialize.by_value.class_cache import Classes
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.item_pickler import ItemPickler, dump_flat
 from parallelz.serialize.payload import PLAIN, Call, Payload, members_of_classes
+from parallelz.serialize.reducers.arrays import array_type
 
 SLICE_BYTES = 2 * 1024 * 1024  # a slice of this size gets no more items
 SLICE_BYTES_MAX = 6 * 1024 * 1024  # the same later in a map, when the engines have work
@@ -61,6 +62,11 @@ def groups_of(kind: int, sequences: Sequence[Any], start: int) -> Iterable[Itera
     """Return a map's calls from an index on: together, or singly if they are `Arriving`."""
     calls = islice(calls_of(kind, sequences), start, None)
     return map(iter, zip(calls)) if Arriving in map(type, sequences) else [calls]
+
+
+def are_in_memory(sequences: Iterable[object]) -> bool:
+    """Return whether these inputs can be sliced and read ahead, at once and without effects."""
+    return {*map(type, sequences)} <= {list, tuple, range, array_type()}
 
 
 def known_count(sequences: Sequence[Any]) -> int:
@@ -207,7 +213,7 @@ class Slicer:
                 sizes = [sum(map(len, k)) for k in each]
             parts = [*chain.from_iterable(each)]
             return Pickles.of(sizes, self._pack(parts) or memoryview(b"".join(parts)))
-        if len(items) >= HEADED_COUNT_MIN and heads[0] is heads[-1]:
+        if len(items) >= HEADED_COUNT_MIN and heads.count(heads[0]) == len(heads):
             return Pickles.of(map(len, items), b"".join(items), heads[0])
         return [*map(operator.add, heads, items)]
 
