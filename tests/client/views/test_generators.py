@@ -1,7 +1,10 @@
 """Generators that change their items, or the variables that tasks read."""
 
 import pickle
+import warnings
 from dataclasses import make_dataclass
+from functools import partial
+from itertools import chain, islice, repeat
 
 import numpy as np
 import pytest
@@ -141,3 +144,56 @@ def test_changing_a_variable_that_tasks_read_causes_one_warning(name, step, end,
 )
 def test_what_tasks_cannot_see_causes_no_warning(step) -> None:
     assert len(read_all(step)) == 4
+
+
+class Loader:
+    def __init__(self, items):
+        self.items = items
+
+    def __iter__(self):
+        yield from self.items
+
+
+@pytest.mark.parametrize(
+    "wrap",
+    [enumerate, Loader, chain, lambda g: zip(range(9), islice(Loader(g), 9), strict=False)],
+)
+def test_a_wrapped_generator_is_watched_too(wrap) -> None:
+    seen = []
+    items = wrap(seen.append(number) for number in range(4))
+    with pytest.warns(UserWarning, match="^seen has changed"):
+        assert len([*as_yielded(items, lambda _: len(seen))]) == 4
+
+
+def test_other_sequences_stay_as_they_are() -> None:
+    for each in (
+        [1],
+        range(2),
+        np.ones(2),
+        repeat([1]),
+        zip([1], "a", strict=True),
+        {1: 2},
+        "a",
+    ):
+        assert as_yielded(each, len) is each
+
+
+def test_the_object_of_a_method_and_the_arguments_of_a_partial_are_watched() -> None:
+    class Sweep:
+        def jobs(self, name):
+            for number in range(3):
+                vars(self)[name] = number
+                self.progress += 1
+                yield number
+
+        def __call__(self, item):
+            return self.scale * item
+
+    sweep = Sweep()
+    sweep.scale = sweep.progress = 9
+    with warnings.catch_warnings(action="error"):
+        list(as_yielded(sweep.jobs("progress"), sweep.__call__))
+    for function in (sweep, sweep.__call__, partial(Sweep.__call__, sweep)):
+        sweep.scale = 9
+        with pytest.warns(UserWarning, match="^(self.scale|an argument of the partial) has"):
+            list(as_yielded(sweep.jobs("scale"), function))

@@ -11,8 +11,9 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from inspect import isgeneratorfunction
 from itertools import chain, islice
-from types import FrameType, FunctionType, GeneratorType, ModuleType
+from types import FrameType, FunctionType, GeneratorType, MethodType, ModuleType
 from typing import Any
 
 from parallelz.serialize.by_value.walk import ATOMS, attributes_of_class, walk
@@ -25,8 +26,8 @@ from parallelz.system.warn_user import warn_user
 WATCHED_BYTES_MAX = 64 * 1024 * 1024  # of an array that is copied to see whether it changes
 WATCHED_COUNT_MAX = 100_000  # of the objects in an item that is searched for changes
 _IN_VARIABLE_MAX = 2000  # the same for a variable, which each map searches four times
+_WRAPPED_MAX = 8  # of the inputs of a `zip` that are searched for a generator
 _COUNTED = frozenset([bool, int, float, complex, str])
-_CONSTRUCTORS = ("__new__", "__init__", "__post_init__")
 
 Contents = Counter[object] | None
 
@@ -47,14 +48,28 @@ def as_yielded(
     >>> list(as_yielded(rows([0]), sum))
     [[0], [1], [2]]
     """
-    if type(sequence) is not GeneratorType:
+    if type(sequence) is list or not _has_generator(sequence):
         return sequence
     items = chain.from_iterable(_watched(sequence, _Variables(function)))
     return chain.from_iterable(_stretches(items)) if reads_ahead else items
 
 
-def _watched(generator: Iterable[object], read: _Variables) -> Iterator[Iterable[object]]:
+def _has_generator(source: object, depth: int = 4) -> bool:
+    """Return whether an iterable is a generator, or wraps one as `zip` and tqdm do."""
+    kind = type(source)
+    if kind is GeneratorType:
+        return True
+    if kind.__module__ in ("builtins", "itertools"):
+        parts = gc.get_referents(source) if depth and isinstance(source, Iterator) else []
+        parts += [k for p in parts if type(p) in (tuple, list) for k in p[:_WRAPPED_MAX]]
+        return any(_has_generator(k, depth - 1) for k in parts)
+    is_lazy = _is_data(kind) and not hasattr(kind, "__getitem__")
+    return is_lazy and isgeneratorfunction(getattr(kind, "__iter__", None))
+
+
+def _watched(source: Iterable[object], read: _Variables) -> Iterator[Iterable[object]]:
     """Look at the first two steps, too, because a generator may restore what it has set."""
+    generator = iter(source)
     for is_first in (True, False):
         step = tuple(islice(generator, 1))
         read.check()
@@ -69,10 +84,21 @@ class _Variables:
     """The variables of the program that a function reads, and the values that they had."""
 
     def __init__(self, function: object) -> None:
-        self._watched: list[tuple[str, Callable[[], object], object, Contents]] = []
-        self._words: set[str] = set()  # the globals and attributes that the code uses
+        self._watched: list[tuple[str, Callable[[], object], object, Contents, int]] = []
         self._has_warned = False
+        carried: list[Any] = [function, *walk(function, is_carried=True)]
+        # The globals and attributes that the code uses.
+        self._words = {each.__name__ for each in carried if type(each) is FunctionType}
         self.add(function)
+        for each in carried:
+            owner = each.__self__ if type(each) is MethodType else each
+            if type(each) is partial:
+                for value in (*each.args, *each.keywords.values()):
+                    self._watch("an argument of the partial", partial(_first_in, [value]))
+            elif is_sent_by_value(type(owner)):
+                state = getattr(owner, "__dict__", {})
+                for name in self._words.intersection(state):
+                    self._watch(f"self.{name}", partial(state.get, name))
 
     def add(self, root: object) -> None:
         """Add those of a function or of an item's classes.
@@ -82,30 +108,40 @@ class _Variables:
         """
         reached: list[Any] = [*walk(root, _class_of)]
         own = [k for k in reached if isinstance(k, FunctionType | type) and is_sent_by_value(k)]
-        functions = {k: facts_of(k.__code__) for k in own if type(k) is FunctionType}
-        self._words.update(*(facts.words for facts in functions.values()))
+        classes = {each: attributes_of_class(each) for each in own if isinstance(each, type)}
+        methods = {name for names in classes.values() for name in names if name[:2] != "__"}
+        methods -= self._words  # these are not called, as far as is known yet
+        left = [each for each in own if type(each) is FunctionType]
         readers: dict[str, Callable[[], object]] = {}
         set_by_code: set[str] = set()
-        for function, facts in functions.items():
+        while function := next((k for k in left if k.__name__ not in methods), None):
+            left.remove(function)
+            facts = facts_of(function.__code__)
+            self._words |= facts.words
+            methods -= facts.words
+            set_by_code.update(facts.bound, facts.changed, facts.bound_attributes)
             readers |= {k: partial(function.__globals__.get, k) for k in facts.global_names}
             cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
-            readers |= {name: partial(_in_cell, cell) for name, cell in cells}
-            if function.__name__ in self._words or function.__name__ in _CONSTRUCTORS:
-                set_by_code.update(facts.bound, facts.changed, facts.bound_attributes)
-        for kind in (each for each in own if isinstance(each, type)):
-            for name in self._words.intersection(attributes_of_class(kind)):
+            readers |= {name: partial(_first_in, cell) for name, cell in cells}
+        for kind, names in classes.items():
+            for name in self._words.intersection(names):
                 readers[f"{kind.__name__}.{name}"] = partial(vars(kind).get, name)
         for name, read in readers.items():
             if name.rpartition(".")[2] not in set_by_code:
-                value = read()
-                self._watched.append((name, read, value, _contents(value, _IN_VARIABLE_MAX)))
+                self._watch(name, read)
+
+    def _watch(self, name: str, read: Callable[[], object]) -> None:
+        value = read()
+        contents = _contents(value, _IN_VARIABLE_MAX)
+        self._watched.append((name, read, value, contents, _length_of(value)))
 
     def check(self) -> None:
         """Warn, once, if one has changed."""
-        for name, read, before, contents in () if self._has_warned else self._watched:
+        for name, read, before, contents, length in () if self._has_warned else self._watched:
             now = read()
             is_equal = type(now) is type(before) in ATOMS and now == before
-            if not (now is before or is_equal) or _has_lost(now, contents):
+            is_same = (now is before or is_equal) and _length_of(now) == length
+            if not is_same or _has_lost(now, contents):
                 self._has_warned = True
                 warn_user(
                     f"{name} has changed while this map read its generator, and tasks do not"
@@ -118,8 +154,12 @@ def _class_of(value: object) -> list[object]:
     return [type(value)]
 
 
-def _in_cell(cell: object) -> object:
+def _first_in(cell: object) -> object:
     return next(iter(gc.get_referents(cell)), None)  # it may be empty
+
+
+def _length_of(value: Any) -> int:  # noqa: ANN401 - any object
+    return len(value) if type(value) in (list, dict, set) else 0
 
 
 def _stretches(generator: Iterable[object]) -> Iterator[Iterable[object]]:

@@ -145,7 +145,9 @@ class Feed:
         self._kind = kind
         indices = () if streams is None else [streams.indices]
         self.chunksize = size = 1 if chunksize is None else check_chunksize(chunksize)
-        columns = as_arguments(as_yielded(k, function, reads_ahead=size > 1) for k in sequences)
+        if function is not None:
+            sequences = [as_yielded(k, function, reads_ahead=size > 1) for k in sequences]
+        columns = as_arguments(sequences)
         count = known_count(columns)  # another map's items come one by one anyway
         self.is_short = 0 < count <= SPLIT_COUNT_MAX or Arriving in map(type, columns)
         self._chunks = _chunks_of(zip(*columns, *indices, strict=False), size)
