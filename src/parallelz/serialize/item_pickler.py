@@ -9,6 +9,7 @@ up its classes. The items of a map are alike, so both happen once here:
   travels once, in their `head`; `item_loader` loads many of them behind it, and they still
   share nothing but code. Other items begin with a copy of it.
 * Arrays with the same layout differ only in their data, which fills a `_Template`.
+* Calls without nested or shared objects need no rules, so `dump_flat` pickles them in one pass.
 
 Whatever is large or contains code that cannot be imported is left to `payload.dump`.
 """

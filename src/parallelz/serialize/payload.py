@@ -232,15 +232,19 @@ def dump_simple_call(call: Call) -> bytes | None:
     return stream if len(stream) < INLINE_BYTES_MAX else None
 
 
-def dump_array_call(call: Call, watched: Set[int]) -> bytes | None:
-    """Do the same if the other arguments are small arrays, whose ids are not `watched`."""
+def dump_array_call(call: Call, watched: Callable[[], Set[int]]) -> bytes | None:
+    """Pickle a call like `dump_simple_call`, if it also has small arrays; otherwise None.
+
+    `watched` returns the ids of objects that must be pickled together with the function.
+    """
     _, args, kwargs = call
     arrays = [k for k in (*args, *kwargs, *kwargs.values()) if type(k) not in SIMPLE_TYPES]
     kind = array_type()
     if serializers or {*map(type, arrays)} != {kind} or kind in copyreg.dispatch_table:
         return None
     if not (
-        are_small_and_numeric(arrays, INLINE_BYTES_MAX) and watched.isdisjoint(map(id, arrays))
+        are_small_and_numeric(arrays, INLINE_BYTES_MAX)
+        and watched().isdisjoint(map(id, arrays))
     ):
         return None
     pickler = pickle.Pickler(file := io.BytesIO(), 5)

@@ -294,13 +294,14 @@ def test_items_keep_their_classes_between_others_that_need_none(lv: LoadBalanced
     assert lv.map_sync(repr, items)[30:70] == [*map(repr, fractions)]
 
 
-def test_the_collector_runs_while_a_map_reads_a_lazy_sequence(lv: LoadBalancedView) -> None:
+@pytest.mark.parametrize("first", [True, lambda: 1], ids=["slices", "single tasks"])
+def test_the_collector_runs_while_a_map_reads_a_lazy_sequence(lv: LoadBalancedView, first):
     class Loader:
         def __len__(self):
             return 3000
 
         def __iter__(self):
-            return (gc.isenabled() for _ in range(3000))
+            return (gc.isenabled() if number else first for number in range(3000))
 
     assert all(lv.map_sync(bool, Loader()))
 

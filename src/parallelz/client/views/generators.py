@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from inspect import isgeneratorfunction
 from itertools import chain, islice
-from types import FrameType, FunctionType, GeneratorType, MethodType, ModuleType
+from types import CellType, FrameType, FunctionType, GeneratorType, MethodType, ModuleType
 from typing import Any
 
 from parallelz.serialize.by_value.walk import ATOMS, attributes_of_class, walk
@@ -68,7 +68,10 @@ def _has_generator(source: object, depth: int = 4) -> bool:
 
 
 def _watched(source: Iterable[object], read: _Variables) -> Iterator[Iterable[object]]:
-    """Look at the first two steps, too, because a generator may restore what it has set."""
+    """Yield the items in parts; check the variables after the first two items and at the end.
+
+    The end alone would not do, because a generator may restore what it has set.
+    """
     generator = iter(source)
     for is_first in (True, False):
         step = tuple(islice(generator, 1))
@@ -94,17 +97,19 @@ class _Variables:
             owner = each.__self__ if type(each) is MethodType else each
             if type(each) is partial:
                 for value in (*each.args, *each.keywords.values()):
-                    self._watch("an argument of the partial", partial(_first_in, [value]))
+                    self._watch(
+                        "an argument of the partial", partial(_value_in, CellType(value))
+                    )
             elif is_sent_by_value(type(owner)):
                 state = getattr(owner, "__dict__", {})
                 for name in self._words.intersection(state):
                     self._watch(f"self.{name}", partial(state.get, name))
 
     def add(self, root: object) -> None:
-        """Add those of a function or of an item's classes.
+        """Watch the variables that a function, or the methods of an item, may read.
 
         What the code sets itself, such as a counter of objects or a table that is filled at its
-        first use, is no parameter.
+        first use, is left out.
         """
         reached: list[Any] = [*walk(root, _class_of)]
         own = [k for k in reached if isinstance(k, FunctionType | type) and is_sent_by_value(k)]
@@ -122,7 +127,7 @@ class _Variables:
             set_by_code.update(facts.bound, facts.changed, facts.bound_attributes)
             readers |= {k: partial(function.__globals__.get, k) for k in facts.global_names}
             cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
-            readers |= {name: partial(_first_in, cell) for name, cell in cells}
+            readers |= {name: partial(_value_in, cell) for name, cell in cells}
         for kind, names in classes.items():
             for name in self._words.intersection(names):
                 readers[f"{kind.__name__}.{name}"] = partial(vars(kind).get, name)
@@ -154,8 +159,8 @@ def _class_of(value: object) -> list[object]:
     return [type(value)]
 
 
-def _first_in(cell: object) -> object:
-    return next(iter(gc.get_referents(cell)), None)  # it may be empty
+def _value_in(cell: CellType) -> object:
+    return next(iter(gc.get_referents(cell)), None)  # `cell_contents` raises if it is empty
 
 
 def _length_of(value: Any) -> int:  # noqa: ANN401 - any object
@@ -201,7 +206,7 @@ def _contents(item: object, count_max: int = WATCHED_COUNT_MAX) -> Contents:
         seen |= new
         level = [*new.values()]
         arrays: list[Any] = [each for each in level if type(each) is array_type()]
-        # `flat` damages numpy's strings of any length.
+        # `flat` raises memory errors for numpy's `StringDType`.
         found.update(
             k.flat[:: k.size // 1000 | 1].tobytes() for k in arrays if k.dtype.kind != "T"
         )

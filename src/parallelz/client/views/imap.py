@@ -119,7 +119,7 @@ class Feed:
     submit
         Submits a task for each of its arguments, which are calls; all or none.
     function
-        Which the tasks call; see `as_yielded`.
+        What the tasks call; see `as_yielded`. None: the caller has applied that already.
     may_group
         Whether several tasks may be read and submitted together.
     """

@@ -321,7 +321,7 @@ class Connection:
             function, call = without_partial(function, call)
         definition = self.definitions.of(function)
         data: bytes | SharedBuffer | None = dump_simple_call(call) or dump_array_call(
-            call, self.definitions.ids_reached_by(function)
+            call, partial(self.definitions.ids_reached_by, function)
         )
         buffers, found = NO_BUFFERS, None
         if data is None:
@@ -480,8 +480,6 @@ class Connection:
         definition = self.definitions.of(function)
         with self._open_map(function, options) as sent:
             sent.expected_count = known_count(sequences)
-            # Searching tiny calls for cycles takes longer than pickling them. But reading other
-            # sequences may leave much garbage.
             pauses = sent.expected_count > SLICE_COUNT_MAX and are_in_memory(sequences)
             for numbers in number_slices(kind, sequences):
                 if sent.count:
@@ -516,12 +514,15 @@ class Connection:
     ) -> Iterator[list[tuple[Definition, Part]]]:
         """Pickle calls; yield each slice, or all that are left once one fits into no slice.
 
-        `count` items of the map come before these.
+        `count` items of the map come before these. `pauses_gc` is for calls that are in memory:
+        searching tiny ones for cycles takes longer than pickling them, but reading a lazy
+        sequence may leave much garbage.
         """
         joint = CallPickler(self.definitions, function, ())
         slicer = Slicer(calls, self._sharing.pack, joint)
+        reading = collection_paused if pauses_gc else contextlib.nullcontext
         while True:
-            with collection_paused() if pauses_gc else contextlib.nullcontext():
+            with reading():
                 if not slicer.read():
                     return
                 if count:
@@ -535,8 +536,9 @@ class Connection:
                 del slicer.calls[: len(items)]
             count += len(items)
             yield [(self.definitions.with_classes(definition, slicer.classes), items)]
-        with collection_paused():
+        with reading():
             rest = [*slicer.calls, *calls]
+        with collection_paused():
             parts = slices_of(self._dumped(function, definition, rest, count))
         yield parts
 
