@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import pickle
 import signal
 from collections.abc import Iterator
 
@@ -227,6 +228,16 @@ def test_each_result_is_read_with_its_head_while_chunks_are_reused(
             started.settle(settled_count := max(settled_count, start - open_count))
         found = [m.data or frames[0] for m, frames in started.finished(pytest.fail)]
         assert found == expected[settled_count:]
+
+
+@pytest.mark.parametrize("place", [0, 60_000])
+def test_a_series_may_begin_at_any_index_of_its_columns(started: CrashLog, place: int) -> None:
+    series = Series(started.add(SessionId("a"), 0), 1, 1.0, code="d")
+    started.begin(series, 1, 0)
+    cells, times_s = started.columns_of(series, place)
+    cells[place], times_s[place] = 0.5, 2.0
+    ((result, _),) = started.finished(pytest.fail)
+    assert (pickle.loads(result.data), result.completed_s) == (0.5, 2.0)
 
 
 def test_expected_tasks_count_only_once_they_start(started: CrashLog) -> None:

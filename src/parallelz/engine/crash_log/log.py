@@ -289,6 +289,13 @@ class CrashLog:
         self._is_in_series = True
         return self._mapped_end
 
+    def columns_of(self, series: Series, place: int) -> tuple[Any, Any]:
+        """Return `cells` and `completed_s` so that a series begins at this index in them."""
+        shift = CELL_BYTES * (slot_of(series.first) - place)  # it may lead out of the column
+        times, cells = (_COLUMNS_START + at * _COLUMN_BYTES + shift for at in (2, 3))
+        view = memoryview(self._memory)
+        return view[cells:_SLOTS_END].cast(series.code or "q"), view[times:_SLOTS_END].cast("d")
+
     def append(self, data: bytes | Sequence[Frame]) -> int:
         """Add a pickle to the series; return the position after it, or 0 without room."""
         parts = (data,) if isinstance(data, bytes) else data

@@ -300,9 +300,8 @@ class BatchRunner:
         runner, log, clock, kind = self._runner, self._started, time.time, type(self._sample)
         after_task, to_interrupt, write = runner.after_task, runner.to_interrupt, log.write
         first, count = self._first, len(self._expected)
-        origin = slot_of(self._origin + first) - first  # the slot of place 0
         is_simple = isinstance(batch.items, Numbers | RangeCalls) and self._sample is not None
-        if not is_simple or after_task or origin < 0:
+        if not is_simple or after_task:
             return None
         arguments, is_single = number_arguments(batch.items[first:])  # type: ignore[arg-type]
         began_s, code, codes = clock() or EPOCH_S, CODES.get(kind), codes_of(self._sample)
@@ -311,11 +310,7 @@ class BatchRunner:
         if not log.begin(series, count, count * row.size):
             return None
         self._results.begin(LoggedResults(log, series, batch.session_id, self._expected))
-        cells, times_s, pack = (
-            log.cells[code or "q"][origin:],
-            log.completed_s[origin:],
-            row.pack,
-        )
+        (cells, times_s), pack = log.columns_of(series, first), row.pack
         place, started_s, end_s = first - 1, began_s, began_s + period_s
         log.begin_turn(count)
         for task.number, place, argument in zip(
