@@ -13,8 +13,8 @@ np = pytest.importorskip("numpy")
 pd = pytest.importorskip("pandas")
 
 
-def sent(value):
-    pickler = ItemPickler(has_head=True)
+def sent(value, pickler=None):
+    pickler = pickler or ItemPickler(has_head=True)
     item = pickler.dump(value)
     return pickler.head + item if type(item) is bytes else b"".join(item)
 
@@ -43,6 +43,15 @@ def frames(rows):
         plain.astype(str),
         plain.set_flags(allows_duplicate_labels=False),
         with_attrs(plain.copy()),
+        pd.DataFrame(numbers, copy=False),
+        plain.set_axis([*"abc"], axis=1),
+        plain.set_axis([*"abd"], axis=1),
+        plain.set_axis([*"abc"], axis=1).astype({"b": "i4"}),
+        plain.set_axis([*"abc"], axis=1).rename_axis(columns="letter"),
+        plain.set_axis([*"abc"], axis=1).T,
+        *(plain.set_axis(pd.Index([*"abc"], kind), axis=1) for kind in (object, "string")),
+        plain.set_axis(pd.Index(["a", "b", None], "string"), axis=1),
+        plain.set_axis(range(1, rows + 1)),
     ]
 
 
@@ -58,6 +67,39 @@ def test_frames_and_their_columns_arrive_unchanged(rows):
         series = payload.load(*payload_of(sent(column)))
         pd.testing.assert_series_equal(series, column, check_index_type=True, check_exact=True)
         assert series.attrs == column.attrs
+
+
+@pytest.mark.parametrize("rows", [200, 1100])
+def test_a_table_does_not_take_anything_from_those_before_it(rows):
+    column = pd.Series(np.arange(float(rows * 2)))
+    names = [None, "a", "b", 1, 1.0, True, (0, 3, 1)]
+    tables = [*frames(rows), *map(column.rename, names), column.to_numpy()]
+    expected, filled_count = [seen(payload.load(sent(each))) for each in tables], 0
+    for usual in tables:
+        pickler = ItemPickler(has_head=True)
+        for other, alone in zip(tables, expected, strict=True):
+            for each in (usual, usual, usual):
+                pickler.dump(each)
+            filled_count += pickler._template is not None
+            assert seen(payload.load(sent(other, pickler))) == alone
+    assert filled_count > 10 * len(tables)
+
+
+def seen(table):
+    if isinstance(table, np.ndarray):
+        return table.tobytes(), table.flags.writeable
+    axes = [(type(axis), repr(axis), repr(axis.dtype)) for axis in table.axes]
+    name, values = repr(getattr(table, "name", "")), table.to_numpy().tolist()
+    return axes, name, repr(table.dtypes), table.attrs, repr(table.flags), values
+
+
+def test_renaming_the_columns_of_one_item_changes_no_other():
+    data = sent(pd.DataFrame([[1.0, 2.0]], columns=pd.Index(["a", "b"], object)))
+    first = payload.load(data)
+    first.columns.name = "letter"
+    np.asarray(first.columns._data)[0] = "changed"
+    second = payload.load(data)
+    assert (first.columns[0], second.columns[0], second.columns.name) == ("changed", "a", None)
 
 
 @pytest.mark.parametrize("rows", [4, 3000])

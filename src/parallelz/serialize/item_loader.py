@@ -13,7 +13,7 @@ from itertools import chain, repeat, starmap, takewhile
 from operator import itemgetter
 from typing import Any
 
-from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer
+from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer, Frame
 from parallelz.protocol.slices import Items, Numbers, Pickles, RangeCalls, payload_of
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.class_cache import prefix_in, prefix_of
@@ -117,10 +117,8 @@ def _calls(group: Items) -> Iterable[Loaded]:
     if isinstance(group, Pickles) and group.head:
         head, group = group.head, Pickles(group.bounds, group.data)
     if (items := all_bytes(group)) is None:
-        ahead: list[Loaded] = []
-        if isinstance(group, Pickles) and group.nbytes <= AHEAD_BYTES_MAX:
-            calls = map(functools.partial(_call_in, is_ahead=True), group)
-            ahead += takewhile(bool, _until_failure(calls, len(group)))
+        is_near = isinstance(group, Pickles) and group.nbytes <= AHEAD_BYTES_MAX
+        ahead = _loaded_ahead(group) if is_near else []
         rest = group[len(ahead) :]
         return chain(ahead, _until_failure(map(_call_in, rest), len(rest)))
     start, first = _alike(items)
@@ -137,17 +135,31 @@ def _calls(group: Items) -> Iterable[Loaded]:
     return repeat(None, len(items))
 
 
-def _call_in(item: Buffer, *, is_ahead: bool = False) -> object:
-    """Unpickle a call of any size; None if it may have a `Reference`, or has to wait."""
+def _loaded_ahead(group: Items) -> list[Loaded]:
+    """Return the first of some large calls, as far as no task could see them being loaded."""
+    parts = starmap(payload.pickle_in, map(payload_of, group))
+    try:
+        calls = payload.load_together([*takewhile(lambda part: _is_inert(part[0]), parts)])
+    except Exception as error:  # noqa: BLE001 - it comes again in the turn of its task
+        pass_on_signal_error(error)
+        return []
+    return [*_until_failure(iter(calls), len(calls))]
+
+
+def _call_in(item: Buffer) -> object:
+    """Unpickle a call of any size; None if it may have a `Reference`."""
     pickled, buffers = payload.pickle_in(*payload_of(item))
+    if not _is_inert(pickled) and may_mention_reference(bytes(pickled)):
+        return None
+    return payload.load_parts(pickled, buffers)
+
+
+def _is_inert(pickled: Frame) -> bool:
+    """Return whether an item names nothing but what `_names_only_libraries` allows."""
     prefix = prefix_in(bytes(pickled[:_PREFIX_BYTES_MAX]))
     rest = bytes(pickled[len(prefix) : len(prefix) + len(OTHER_START) + 1])
     is_complete = rest.startswith(PLAIN_START) or (prefix and not rest.endswith(pickle.PROTO))
-    if not (is_complete and _names_only_libraries(prefix)) and (
-        is_ahead or may_mention_reference(bytes(pickled))
-    ):
-        return None
-    return payload.load_parts(pickled, buffers)
+    return bool(is_complete) and _names_only_libraries(prefix)
 
 
 @functools.lru_cache(maxsize=64)

@@ -8,7 +8,7 @@ up its classes. The items of a map are alike, so both happen once here:
 * Small items use protocol 3, which numbers the entries of the memo explicitly. So their prefix
   travels once, in their `head`; `item_loader` loads many of them behind it, and they still
   share nothing but code. Other items begin with a copy of it.
-* Arrays with the same layout differ only in their data, which fills a `_Template`.
+* Arrays or tables with the same layout differ only in their data, which fills a `_Template`.
 * Calls without nested or shared objects need no rules, so `dump_flat` pickles them in one pass.
 
 Whatever is large or contains code that cannot be imported is left to `payload.dump`.
@@ -39,13 +39,18 @@ from parallelz.serialize.reducers.arrays import (
     are_small_and_numeric,
     array_type,
     is_numeric,
+    is_private,
     reduce_bare_array,
     reduce_inner_array,
     reduce_scalar,
     reduce_small_array,
     reducers_of_scalars,
 )
-from parallelz.serialize.reducers.dataframes import reducers_of_dataframes
+from parallelz.serialize.reducers.dataframes import (
+    reduce_table,
+    reducers_of_dataframes,
+    values_in,
+)
 from parallelz.serialize.reducers.files import reducers_of_mapped_files
 from parallelz.serialize.reducers.table import reducers, serializers
 from parallelz.serialize.writable_arrays import WRITABLE
@@ -118,7 +123,7 @@ def dump_flat(
 
 
 class _Template(NamedTuple):
-    """What surrounds the data in the item of an array, or of a call with only that."""
+    """What surrounds the data in the item of an array or table, or of a call with only that."""
 
     layout: tuple[object, ...]  # see `ItemPickler._layout_of`
     before: bytes
@@ -133,7 +138,7 @@ class _Template(NamedTuple):
         if isinstance(made, list):
             is_simple = len(made) == 4 and len(made[2]) == array.nbytes
             return cls(layout, b"".join(made[:2]), bytes(made[3]), None) if is_simple else None
-        data = array.tobytes()
+        data = bytes(pickle.PickleBuffer(array).raw())
         length = len(data).to_bytes(1 if len(data) < 256 else 4, "little")
         opcode = pickle.SHORT_BINBYTES if len(data) < 256 else pickle.BINBYTES
         start = made.find(opcode + length + data)
@@ -198,11 +203,10 @@ class ItemPickler:
         """Return an item of a slice, or None if it cannot be one. Arrays are not copied."""
         if self._template is not None:
             layout, before, after, head = self._template
-            array: Array = item if self._has_head else _only_argument(item)
-            if self._layout_of(item, array) == layout:
-                if head is None:
-                    return [before, memoryview(array).cast("B"), after]
-                return b"".join((before, array, after))
+            array, found = self._layout_of(item)
+            if found == layout:
+                filled: list[Frame] = [before, pickle.PickleBuffer(array).raw(), after]
+                return filled if head is None else b"".join(filled)
             self._template, self.head = None, self.head if self._rules.has_objects else b""
         rules, parts, pickler = self._rules, self._parts, self._pickler
         rules.item, rules.is_bare = item, None
@@ -270,35 +274,29 @@ class ItemPickler:
         elif len(stream) >= INLINE_BYTES_MAX:
             is_item = len(self.head) + len(stream) <= ITEM_BYTES_MAX
             made = [self.head, stream] if is_item else None
-        if rules.is_bare and is_known and made is not None and not count:
+        if rules.is_bare is not None and is_known and made is not None and not count:
             self._learn(item, made)
         return made
 
-    def _layout_of(self, item: Any, array: Array) -> tuple[object, ...] | None:  # noqa: ANN401 - a call
-        """Return all but the data that an array's item depends on; None if it is special."""
-        kind = type(array)
-        if (kind is not self._array_type and kind is not array_type()) or id(
-            array
-        ) in self._watched:
-            return None
-        self._array_type = kind
-        if (base := array.base) is not None and (
-            type(base) is not kind or base.base is not None
-        ):
-            return None  # it may be memory that processes share
-        return (
-            id(array.dtype),
-            array.shape,
-            array.strides,
-            self._has_head or (item[0], len(item[2])),
-        )
+    def _layout_of(self, item: Any) -> tuple[Array, tuple[object, ...] | None]:  # noqa: ANN401 - a call
+        """Return an item's only array, and all else that its pickle depends on, or None."""
+        array, around = item if self._has_head else _only_argument(item), None
+        if (kind := type(array)) is not self._array_type:
+            if self._rules.types.get(kind) is reduce_table and id(array) not in self._watched:
+                array, around = values_in(array)
+            if (kind := type(array)) is not array_type():
+                return None, None
+            self._array_type = kind
+        if not (array.base is None or is_private(array)) or id(array) in self._watched:
+            return None, None
+        call = self._has_head or (item[0], len(item[2]))
+        return array, (id(array.dtype), array.shape, array.strides, call, around)
 
     def _learn(self, item: object, made: Pickled) -> None:
-        """Make a template if this item is the second array in a row with its layout."""
-        array: Array = item if self._has_head else _only_argument(item)
-        before, layout = self._layout, self._layout_of(item, array)
+        """Make a template if this item is the second in a row with its layout."""
+        before, (array, layout) = self._layout, self._layout_of(item)
         self._layout = layout
-        if layout is None or layout != before or not array.flags.c_contiguous:
+        if layout is None or layout != before or not array.flags.forc:
             return
         if is_numeric(array.dtype) and array.size:
             self._template = _Template.of(layout, array, made, self.head)

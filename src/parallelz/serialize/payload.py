@@ -57,6 +57,7 @@ from parallelz.serialize.mutable_members import Memo
 from parallelz.serialize.reducers.arrays import (
     are_small_and_numeric,
     array_type,
+    has_bare_array,
     reduce_small_array,
     with_fixed_arrays,
 )
@@ -273,10 +274,7 @@ def load(data: bytes, frames: Sequence[Buffer] = (), *, are_ours: bool = False) 
         and otherwise a copy.
     """
     if data and not frames and data[0] == _PICKLE:
-        try:
-            loaded = pickle.loads(data)
-        except (ImportError, AttributeError) as error:
-            loaded = _load_own(data, [], error)
+        loaded = _unpickled(data, [])
         has_arrays = data[1] != PLAIN_PROTOCOL and data.find(NUMPY_MARK) >= 0
         return with_fixed_arrays(loaded) if has_arrays else loaded
     return load_parts(*pickle_in(data, frames, are_ours=are_ours))
@@ -284,24 +282,38 @@ def load(data: bytes, frames: Sequence[Buffer] = (), *, are_ours: bool = False) 
 
 def load_parts(pickled: Frame, buffers: list[memoryview]) -> object:
     """Unpickle what `pickle_in` has returned."""
-    try:
-        loaded = pickle.loads(pickled, buffers=buffers)
-    except (ImportError, AttributeError) as error:
-        loaded = _load_own(pickled, buffers, error)
-    has_writable = pickled[1] != PLAIN_PROTOCOL and (
+    loaded = _unpickled(pickled, buffers)
+    return with_fixed_arrays(loaded) if _may_have_writable(pickled, buffers) else loaded
+
+
+def load_together(parts: Sequence[tuple[Frame, list[memoryview]]]) -> list[Any]:
+    """Do `load_parts` for many, step by step, so that its code stays in the CPU cache."""
+    loaded = [_unpickled(*each) for each in parts]
+    doubts = [*itertools.starmap(_may_have_writable, parts)]
+    if not has_bare_array([*itertools.compress(loaded, doubts)]):
+        return loaded
+    return [
+        with_fixed_arrays(k) if doubt else k for k, doubt in zip(loaded, doubts, strict=True)
+    ]
+
+
+def _may_have_writable(pickled: Frame, buffers: list[memoryview]) -> bool:
+    return pickled[1] != PLAIN_PROTOCOL and (
         len(pickled) >= INLINE_BYTES_MAX
         or not all(map(_is_read_only, buffers))
         or bytes(pickled).find(NUMPY_MARK) >= 0
     )
-    return with_fixed_arrays(loaded) if has_writable else loaded
 
 
-def _load_own(pickled: Frame, buffers: list[memoryview], error: Exception) -> object:
-    """Unpickle an item again without the code that only other items need, or raise `error`."""
-    if not prefix_in(bytes(pickled[:64])):  # without a copy of a large pickle
-        raise error
-    if (own := without_unused(data := bytes(pickled))) == data:
-        raise error
+def _unpickled(pickled: Frame, buffers: list[memoryview]) -> object:
+    """Unpickle an item; if that fails, again without the code that only other items need."""
+    try:
+        return pickle.loads(pickled, buffers=buffers)
+    except (ImportError, AttributeError):
+        if not prefix_in(bytes(pickled[:64])):  # without a copy of a large pickle
+            raise
+        if (own := without_unused(data := bytes(pickled))) == data:
+            raise
     return pickle.loads(own, buffers=buffers)
 
 

@@ -28,7 +28,7 @@ from parallelz.protocol.slices import Numbers, payload_of
 from parallelz.serialize.exceptions import FailedItem, rebuild
 from parallelz.serialize.execute_reply import ExecuteReply
 from parallelz.serialize.item_loader import all_bytes, are_plain, load_items
-from parallelz.serialize.payload import load
+from parallelz.serialize.payload import load, load_together, pickle_in
 from parallelz.system.gc_pause import collection_paused
 from parallelz.system.signal_errors import pass_on_signal_error
 
@@ -187,7 +187,7 @@ def values_of(answer: SliceAnswer) -> list[object]:
     try:
         with collection_paused():
             if not inline:
-                values = [load(*payload_of(item, head)) for item in items]
+                values = load_together([pickle_in(*payload_of(item, head)) for item in items])
             elif not head and are_plain(inline):
                 return load_items(inline)
             else:

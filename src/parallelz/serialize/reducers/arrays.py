@@ -46,12 +46,23 @@ def is_constant(value: Array) -> bool:
 
 def reduce_bare_array(array: Array) -> tuple[object, ...]:
     """Return, for pickle, how to create an equal, read-only array."""
-    return _reduce(array, is_bare=True)
+    return reduce_inner_array(array, is_bare=True)
 
 
-def reduce_inner_array(array: Array) -> tuple[object, ...]:
+def reduce_inner_array(array: Array, *, is_bare: bool = False) -> tuple[object, ...]:
     """Return, for pickle, how to create an equal, writable array."""
-    return _reduce(array, is_bare=False)
+    if array.dtype.hasobject or not array.itemsize:
+        return array.__reduce_ex__(5)  # type: ignore[no-any-return]
+    reduce = reduce_small_array if array.nbytes < INLINE_BYTES_MAX else _reduce_large
+    if is_private(array):
+        return reduce(array, is_bare=is_bare)
+    copy = functools.partial(reduce, array, is_bare=is_bare)
+    return reduce_shared_array(array, copy) or copy()
+
+
+def is_private(array: Array) -> bool:
+    """Return whether numpy owns its memory; another owner may share it with processes."""
+    return (base := array.base) is None or (type(base) is type(array) and base.base is None)
 
 
 def reducers_of_subclasses() -> dict[type, Callable[[Array], object]]:
@@ -101,19 +112,7 @@ def _make_masked(data: Array, mask: Array, state: dict[str, object]) -> Array:
     return made
 
 
-def _reduce(array: Array, *, is_bare: bool) -> tuple[object, ...]:
-    if array.dtype.hasobject or not array.dtype.itemsize:
-        return array.__reduce_ex__(5)  # type: ignore[no-any-return]
-    if array.base is not None:
-        copy = functools.partial(_reduce_copy, array, is_bare=is_bare)
-        if (shared := reduce_shared_array(array, copy)) is not None:
-            return shared
-    return _reduce_copy(array, is_bare=is_bare)
-
-
-def _reduce_copy(array: Array, *, is_bare: bool) -> tuple[object, ...]:
-    if array.nbytes < INLINE_BYTES_MAX:
-        return reduce_small_array(array, is_bare=is_bare)
+def _reduce_large(array: Array, *, is_bare: bool) -> tuple[object, ...]:
     if not array.flags.forc:
         array = array.copy("C")
     is_fortran = not array.flags.c_contiguous
@@ -129,14 +128,12 @@ def _reduce_copy(array: Array, *, is_bare: bool) -> tuple[object, ...]:
 
 def are_small_and_numeric(arrays: Sequence[Array], total_bytes_max: int) -> bool:
     """Return whether `reduce_small_array` suits all, and names nothing but one function."""
-    sizes, bases = [each.nbytes for each in arrays], [each.base for each in arrays]
-    kind = type(arrays[0])
+    sizes = [each.nbytes for each in arrays]
     return (
         max(sizes) < INLINE_BYTES_MAX
         and sum(sizes) <= total_bytes_max
         and _names_of_types().keys() >= {id(each.dtype) for each in arrays}
-        # Another owner may be memory that processes share.
-        and all(k is None or (type(k) is kind and k.base is None) for k in bases)
+        and all(map(is_private, arrays))
     )
 
 

@@ -1,11 +1,14 @@
 """Pickles the simplest DataFrames and Series as their numbers and their axes.
 
 For a small one, pandas' own pickle takes as long as a typical task does. Only the sender looks
-at private attributes, so every version of pandas can load these pickles.
+at private attributes, so every version of pandas can load these pickles. The names of columns
+are the same in most items, so they are pickled and unpickled once, and then copied.
 """
 
 from __future__ import annotations
 
+import functools
+import pickle
 import sys
 from collections.abc import Callable
 from typing import Any
@@ -15,16 +18,34 @@ from parallelz.serialize.reducers.arrays import Array, array_type, is_numeric
 Pandas = Any
 """An object of pandas, which may not be installed."""
 
+_PLAIN_NAMES = (str, type(None))  # equal ones have the same pickle, unlike 1 and 1.0
+_SHORT = (tuple, bytes)  # see `_short`
+_LABEL_COUNT_MAX = 256
+_LABELS_LENGTH_MAX = 8192  # of all labels of an axis, because the latest axes are kept
+
 
 def reducers_of_dataframes() -> dict[type, Callable[[Pandas], object]]:
     """Return the reducers, if pandas is imported. Before version 2, it would convert axes."""
     pandas = sys.modules.get("pandas")
     if pandas is None or getattr(pandas, "__version__", "0.").startswith(("0.", "1.")):
         return {}
-    return dict.fromkeys((pandas.DataFrame, pandas.Series), _reduce)
+    tables = dict.fromkeys((pandas.DataFrame, pandas.Series), reduce_table)
+    return tables | {pandas.Index: _reduce_index}
 
 
-def _reduce(data: Pandas) -> object:
+def reduce_table(data: Pandas) -> object:
+    """Return, for pickle, how to create an equal DataFrame or Series."""
+    return _simplest(data) or data.__reduce_ex__(5)
+
+
+def values_in(data: Pandas) -> tuple[Array, object]:
+    """Return the only array in a table's pickle and a key for the rest, or twice None."""
+    make, (values, index, other) = _simplest(data) or (None, (None, None, None))
+    is_plain = type(other) in (_SHORT if make is _make_dataframe else _PLAIN_NAMES)
+    return (values, (index, other)) if is_plain and type(index) in _SHORT else (None, None)
+
+
+def _simplest(data: Pandas) -> tuple[object, tuple[Array, object, object]] | None:
     blocks: Any = getattr(getattr(data, "_mgr", None), "blocks", [])
     values: Array = blocks[0].values if len(blocks) == 1 else None
     is_array = type(values) is array_type()
@@ -35,22 +56,50 @@ def _reduce(data: Pandas) -> object:
         or not data.flags.allows_duplicate_labels
         or data._metadata != ([] if values.ndim == 2 else ["_name"])
     ):
-        return data.__reduce_ex__(5)
+        return None
     if values.ndim == 1:
         return _make_series, (values, _short(data.index), data.name)
     places = blocks[0].mgr_locs  # of the columns in the block
     if not places.is_slice_like or places.as_slice != slice(0, len(values), 1):
-        return data.__reduce_ex__(5)
+        return None
     return _make_dataframe, (values, _short(data.index), _short(data.columns))
 
 
+def _reduce_index(axis: Pandas) -> object:
+    short = _short(axis)
+    return axis.__reduce_ex__(5) if short is axis else (_make_index, (short,))
+
+
 def _short(axis: Pandas) -> object:
-    is_range = type(axis) is sys.modules["pandas"].RangeIndex and axis.name is None
-    return (axis.start, axis.stop, axis.step) if is_range else axis
+    """Return the numbers of a range, the pickle of a few strings, or the axis itself."""
+    pandas = sys.modules["pandas"]
+    if type(axis) is pandas.RangeIndex and axis.name is None:
+        return axis.start, axis.stop, axis.step
+    if type(axis) is not pandas.Index or type(axis.name) not in _PLAIN_NAMES:
+        return axis
+    is_text = type(dtype := axis.dtype) is pandas.StringDtype or dtype == "O"
+    labels = axis.tolist() if is_text and len(axis) <= _LABEL_COUNT_MAX else []
+    if {*map(type, labels)} != {str} or sum(map(len, labels)) > _LABELS_LENGTH_MAX:
+        return axis
+    return _pickled_index(tuple(labels), dtype, axis.name)
+
+
+@functools.lru_cache(maxsize=16)
+def _pickled_index(labels: tuple[str, ...], dtype: Pandas, name: str | None) -> bytes:
+    return pickle.dumps(sys.modules["pandas"].Index(labels, dtype, name=name), 5)
+
+
+_loaded_index = functools.lru_cache(maxsize=16)(pickle.loads)
+
+
+def _make_index(pickled: bytes) -> Pandas:
+    return _loaded_index(pickled).copy(deep=True)  # users assign to `columns.values`
 
 
 def _axis(pandas: Pandas, short: Pandas) -> Pandas:
-    return pandas.RangeIndex.from_range(range(*short)) if type(short) is tuple else short
+    if type(short) is tuple:
+        return pandas.RangeIndex.from_range(range(*short))
+    return _make_index(short) if type(short) is bytes else short
 
 
 def _make_series(values: Array, index: object, name: object) -> Pandas:
