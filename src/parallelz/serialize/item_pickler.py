@@ -138,7 +138,7 @@ class _Template(NamedTuple):
         if isinstance(made, list):
             is_simple = len(made) == 4 and len(made[2]) == array.nbytes
             return cls(layout, b"".join(made[:2]), bytes(made[3]), None) if is_simple else None
-        data = bytes(pickle.PickleBuffer(array).raw())
+        data = array.tobytes("A")
         length = len(data).to_bytes(1 if len(data) < 256 else 4, "little")
         opcode = pickle.SHORT_BINBYTES if len(data) < 256 else pickle.BINBYTES
         start = made.find(opcode + length + data)
@@ -205,8 +205,9 @@ class ItemPickler:
             layout, before, after, head = self._template
             array, found = self._layout_of(item)
             if found == layout:
-                filled: list[Frame] = [before, pickle.PickleBuffer(array).raw(), after]
-                return filled if head is None else b"".join(filled)
+                if head is None:
+                    return [before, pickle.PickleBuffer(array).raw(), after]
+                return b"".join((before, array.tobytes("A"), after))
             self._template, self.head = None, self.head if self._rules.has_objects else b""
         rules, parts, pickler = self._rules, self._parts, self._pickler
         rules.item, rules.is_bare = item, None
