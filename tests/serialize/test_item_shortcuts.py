@@ -313,3 +313,19 @@ def test_flat_numbers_of_numpy_keep_their_types() -> None:
     assert repr([*load_calls(items, 0)]) == repr([args for _, args, _ in calls])
     for unknown in (np.int64(1), np.float32(1)):
         assert dump(calls_with([unknown]), pickler) is None
+
+
+def test_arrays_beside_numbers_of_numpy_need_no_search_when_they_arrive() -> None:
+    np = pytest.importorskip("numpy")
+    numbers = [
+        np.float64(-0.0),
+        np.float32(0.1),
+        np.int64(2**62 + 1),
+        np.complex128(1j),
+        np.True_,
+    ]
+    for item in items_of(
+        [{"fit": np.ones(2), "facts": numbers}] * 3, ItemPickler(has_head=True)
+    ):
+        result = pickle.loads(item)
+        assert (result["fit"].flags.writeable, repr(result["facts"])) == (False, repr(numbers))

@@ -17,6 +17,7 @@ Whatever is large or contains code that cannot be imported is left to `payload.d
 from __future__ import annotations
 
 import copyreg
+import functools
 import io
 import mmap
 import pickle
@@ -40,6 +41,7 @@ from parallelz.serialize.reducers.arrays import (
     array_type,
     is_numeric,
     is_private,
+    number_types,
     reduce_bare_array,
     reduce_inner_array,
     reduce_scalar,
@@ -395,7 +397,7 @@ class _Rules:
             return self.code[id(obj)][1]
         if reduce is reduce_inner_array:
             if self.is_bare is None:
-                self.is_bare = obj is self.item or payload.is_bare(self.item)
+                self.is_bare = obj is self.item or payload.is_bare(self.item, _simple_types())
             if self.is_bare:
                 return reduce_bare_array(obj)
         reduced = obj.__reduce_ex__(self._protocol) if reduce is None else reduce(obj)
@@ -419,6 +421,11 @@ class _Pickler(pickle.Pickler):
 
 
 _CODE = object()
+
+
+@functools.cache
+def _simple_types() -> frozenset[type]:
+    return SIMPLE_TYPES | number_types()
 
 
 def _reducer_for(kind: type) -> object:

@@ -547,7 +547,7 @@ def arguments_in(
     return within((*args, *kwargs.values()), _ARGUMENTS_DEPTH)
 
 
-def _survey(items: Iterable[object], depth: int) -> int:
+def _survey(items: Iterable[object], depth: int, simple: Set[type] = SIMPLE_TYPES) -> int:
     """Return which kinds of objects there are, down to `depth`.
 
     0: only objects that need no help from this module. `_RAW`: large bytes and similar objects,
@@ -556,10 +556,10 @@ def _survey(items: Iterable[object], depth: int) -> int:
     found = 0
     for item in items:
         kind = type(item)
-        if kind in SIMPLE_TYPES:
+        if kind in simple:
             continue
         if kind in _SEARCHED_TYPES:
-            found |= _survey_inside(item, depth)
+            found |= _survey_inside(item, depth, simple)
         elif kind in _RAW_TYPES:
             found |= _RAW if memoryview(item).nbytes >= INLINE_BYTES_MAX else 0  # type: ignore[arg-type]
         elif kind is array_type():
@@ -569,7 +569,7 @@ def _survey(items: Iterable[object], depth: int) -> int:
     return found
 
 
-def _survey_inside(container: Any, depth: int) -> int:  # noqa: ANN401 - a tuple, list or dict
+def _survey_inside(container: Any, depth: int, simple: Set[type]) -> int:  # noqa: ANN401 - a tuple, list or dict
     if not container:
         return 0
     if not depth:
@@ -580,7 +580,7 @@ def _survey_inside(container: Any, depth: int) -> int:  # noqa: ANN401 - a tuple
         items = container.values()
         found = 0 if SIMPLE_TYPES.issuperset(map(type, container)) else _OTHERS
     if len(container) <= _SEARCHED_LENGTH_MAX:
-        return found | _survey(items, depth - 1)
+        return found | _survey(items, depth - 1, simple)
     # Long lists usually contain only numbers or only arrays, and checking each item would take
     # as long as pickling it.
     (first,) = itertools.islice(items, 1)
@@ -589,9 +589,9 @@ def _survey_inside(container: Any, depth: int) -> int:  # noqa: ANN401 - a tuple
     return _OTHERS
 
 
-def is_bare(obj: object) -> bool:
-    """Return whether all arrays in an object are certainly bare; see `arrays`."""
-    return not _survey((obj,), _SEARCHED_DEPTH) & _OTHERS
+def is_bare(obj: object, simple: Set[type] = SIMPLE_TYPES) -> bool:
+    """Return whether all arrays in an object are certainly bare; `simple` types have none."""
+    return not _survey((obj,), _SEARCHED_DEPTH, simple) & _OTHERS
 
 
 def may_have_bare_arrays(obj: object) -> bool:

@@ -31,7 +31,7 @@ def wanting_writable(call: Call) -> Call:
 def with_writable_arrays(obj: object) -> object:
     """Return an unpickled object with writable bare arrays. Lists and dicts change in place."""
     array = array_type()
-    if array is None or not has_bare_array([obj]):
+    if array is None or not has_bare_array([obj], is_writable=False):
         return obj
     return _writable(obj, _CONTAINERS | {array}, {})
 

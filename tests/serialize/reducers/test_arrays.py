@@ -145,3 +145,7 @@ def test_a_bare_array_is_found_at_any_depth_and_a_cycle_ends_the_search():
     assert not has_bare_array([cycle])
     assert not has_bare_array([[SimpleNamespace(inner=np.zeros(2))]])
     assert has_bare_array([(cycle, {1: [((np.zeros(2),),)]})])
+    fixed = np.frombuffer(bytes(8))
+    assert not has_bare_array([fixed, [fixed]])
+    assert has_bare_array([fixed, [np.zeros(2)]])
+    assert has_bare_array([np.zeros(2), [fixed]], is_writable=False)

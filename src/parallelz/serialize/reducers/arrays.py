@@ -28,6 +28,7 @@ Array = Any
 """A numpy array. The type is not named, because numpy may not be installed."""
 
 _CONTAINERS = frozenset([list, tuple, dict])
+_IS_WRITABLE = operator.attrgetter("flags.writeable")
 _ONE_REFERENCE = 2  # `sys.getrefcount` also counts its own argument
 
 
@@ -83,7 +84,10 @@ def reducers_of_scalars() -> dict[type, Callable[[Array], object]]:
 
 def reduce_scalar(number: Array) -> tuple[object, ...]:
     """Return, for pickle, how to create an equal number."""
-    return (type(number), (number.item(),))
+    plain = (
+        float if isinstance(number, float) else complex if isinstance(number, complex) else int
+    )
+    return (type(number), (plain(number),))  # `item` takes ten times as long
 
 
 def _reduce_records(records: Array) -> tuple[object, ...]:
@@ -153,6 +157,12 @@ def _names_of_types() -> dict[int, str]:
     codes = numpy.typecodes
     types = map(numpy.dtype, f"?{codes['AllInteger']}{codes['AllFloat']}")
     return {id(each): each.str for each in types}
+
+
+@functools.cache
+def number_types() -> frozenset[type]:
+    """Return the types of numpy's single numbers. It must be imported."""
+    return frozenset(sys.modules["numpy"].dtype(k).type for k in _names_of_types().values())
 
 
 def is_numeric(dtype: Array) -> bool:
@@ -230,13 +240,17 @@ def with_fixed_arrays(obj: object, holders: int = 0) -> object:
     return _fixed(obj, _CONTAINERS | {array}, _ONE_REFERENCE + holders, {})
 
 
-def has_bare_array(level: Sequence[object]) -> bool:
-    """Return whether there is an array among objects, or in their lists, tuples and dicts.
+def has_bare_array(level: Sequence[object], *, is_writable: bool = True) -> bool:
+    """Return whether there is such an array among objects, or in their lists, tuples and dicts.
 
     It looks at one level at a time, which is ten times as fast as visiting each container.
     """
     array, seen = array_type(), set[int]()
-    while array not in (kinds := {*map(type, level)}):
+    while True:
+        kinds = {*map(type, level)}
+        arrays: list[Array] = [k for k in level if type(k) is array] if array in kinds else []
+        if is_writable in map(_IS_WRITABLE, arrays):
+            return True
         if kinds.isdisjoint(_CONTAINERS):
             return False
         new = {
@@ -246,7 +260,6 @@ def has_bare_array(level: Sequence[object]) -> bool:
         }
         seen.update(new)
         level = gc.get_referents(*new.values())
-    return True
 
 
 def _fixed(obj: Any, wanted: frozenset[type], alone: int, views: dict[int, Array]) -> object:  # noqa: ANN401 - any object
