@@ -69,7 +69,7 @@ def test_frames_and_their_columns_arrive_unchanged(rows):
         assert series.attrs == column.attrs
 
 
-@pytest.mark.parametrize("rows", [200, 1100])
+@pytest.mark.parametrize("rows", [3, 200, 1100])
 def test_a_table_does_not_take_anything_from_those_before_it(rows):
     column = pd.Series(np.arange(float(rows * 2)))
     names = [None, "a", "b", 1, 1.0, True, (0, 3, 1)]
@@ -82,7 +82,7 @@ def test_a_table_does_not_take_anything_from_those_before_it(rows):
                 pickler.dump(each)
             filled_count += pickler._template is not None
             assert seen(payload.load(sent(other, pickler))) == alone
-    assert filled_count > 10 * len(tables)
+    assert filled_count > 5 * len(tables)
 
 
 def seen(table):
@@ -91,6 +91,27 @@ def seen(table):
     axes = [(type(axis), repr(axis), repr(axis.dtype)) for axis in table.axes]
     name, values = repr(getattr(table, "name", "")), table.to_numpy().tolist()
     return axes, name, repr(table.dtypes), table.attrs, repr(table.flags), values
+
+
+def test_an_axis_that_an_item_has_twice_stays_one_object():
+    names = pd.Index(["a", "b"])
+    frame = pd.DataFrame(np.eye(2), names.copy(), names)
+    square, pickler = frame.copy(), ItemPickler(has_head=True)
+    square.index = square.columns
+    arrived, columns = payload.load(sent((frame, frame.columns)))
+    assert arrived.columns is columns
+    for each in [*[frame] * 4, *[square] * 4, frame]:  # pandas 3 separates them itself
+        arrived, alone = payload.load(sent(each, pickler)), payload.load(sent(each))
+        assert (arrived.index is arrived.columns) == (alone.index is alone.columns)
+
+
+def test_a_watched_axis_is_noticed_after_tables_like_it():
+    frames = [pd.DataFrame(np.eye(2), columns=["a", "b"]) for _ in range(5)]
+    pickler = ItemPickler(watched={id(frames[-1].columns)})
+    for frame in frames:
+        assert not pickler.has_watched
+        pickler.dump((payload.PLAIN, (frame,), {}))
+    assert pickler.has_watched
 
 
 def test_renaming_the_columns_of_one_item_changes_no_other():

@@ -74,7 +74,7 @@ def _load_alike(head: bytes, start: bytes, items: Sequence[bytes]) -> list[Any]:
         loaded = pickle.loads(b"".join([whole, pickle.MARK, *bodies, pickle.LIST, pickle.STOP]))
     else:
         loaded = [*map(pickle.loads, map(head.__add__, items))]
-    is_final = NUMPY_MARK not in whole or not has_bare_array(loaded)
+    is_final = NUMPY_MARK not in whole or not has_bare_array(loaded, is_writable=True)
     return loaded if is_final else [*map(with_fixed_arrays, loaded)]
 
 

@@ -51,7 +51,7 @@ from parallelz.serialize.reducers.arrays import (
 from parallelz.serialize.reducers.dataframes import (
     reduce_table,
     reducers_of_dataframes,
-    values_in,
+    split_table,
 )
 from parallelz.serialize.reducers.files import reducers_of_mapped_files
 from parallelz.serialize.reducers.table import reducers, serializers
@@ -227,7 +227,7 @@ class ItemPickler:
             if len(stream) > SMALL_BYTES_MAX:
                 pickler.memo = {}  # clearing takes as long as for the largest memo so far
             elif not rules.has_objects or (
-                len(rules.code) == self._settled_count and not rules.is_bare
+                len(rules.code) == self._settled_count and not (rules.is_bare or self._layout)
             ):
                 return stream
             return self._completed(item, stream)
@@ -277,23 +277,24 @@ class ItemPickler:
         elif len(stream) >= INLINE_BYTES_MAX:
             is_item = len(self.head) + len(stream) <= ITEM_BYTES_MAX
             made = [self.head, stream] if is_item else None
-        if rules.is_bare is not None and is_known and made is not None and not count:
+        has_array = rules.is_bare is not None
+        if has_array and is_known and made is not None and not count:
             self._learn(item, made)
         return made
 
     def _layout_of(self, item: Any) -> tuple[Array, tuple[object, ...] | None]:  # noqa: ANN401 - a call
         """Return an item's only array, and all else that its pickle depends on, or None."""
-        array, around = item if self._has_head else _only_argument(item), None
+        array, rest = item if self._has_head else _only_argument(item), None
         if (kind := type(array)) is not self._array_type:
-            if self._rules.types.get(kind) is reduce_table and id(array) not in self._watched:
-                array, around = values_in(array)
+            if self._rules.types.get(kind) is reduce_table:
+                array, rest = split_table(array, self._watched) or (None, None)
             if (kind := type(array)) is not array_type():
                 return None, None
             self._array_type = kind
         if not (array.base is None or is_private(array)) or id(array) in self._watched:
             return None, None
         call = self._has_head or (item[0], len(item[2]))
-        return array, (id(array.dtype), array.shape, array.strides, call, around)
+        return array, (id(array.dtype), array.shape, array.strides, call, rest)
 
     def _learn(self, item: object, made: Pickled) -> None:
         """Make a template if this item is the second in a row with its layout."""

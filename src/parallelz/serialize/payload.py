@@ -57,7 +57,6 @@ from parallelz.serialize.mutable_members import Memo
 from parallelz.serialize.reducers.arrays import (
     are_small_and_numeric,
     array_type,
-    has_bare_array,
     reduce_small_array,
     with_fixed_arrays,
 )
@@ -288,13 +287,8 @@ def load_parts(pickled: Frame, buffers: list[memoryview]) -> object:
 
 def load_together(parts: Sequence[tuple[Frame, list[memoryview]]]) -> list[Any]:
     """Do `load_parts` for many, step by step, so that its code stays in the CPU cache."""
-    loaded = [_unpickled(*each) for each in parts]
-    doubts = [*itertools.starmap(_may_have_writable, parts)]
-    if not has_bare_array([*itertools.compress(loaded, doubts)]):
-        return loaded
-    return [
-        with_fixed_arrays(k) if doubt else k for k, doubt in zip(loaded, doubts, strict=True)
-    ]
+    loaded = [(_unpickled(*each), _may_have_writable(*each)) for each in parts]
+    return [with_fixed_arrays(obj) if is_unsure else obj for obj, is_unsure in loaded]
 
 
 def _may_have_writable(pickled: Frame, buffers: list[memoryview]) -> bool:

@@ -142,10 +142,10 @@ def test_memory_that_somebody_else_may_change_is_told_from_the_rest() -> None:
 def test_a_bare_array_is_found_at_any_depth_and_a_cycle_ends_the_search():
     cycle = [{"values": [0.5] * 20}] * 1000
     cycle += [cycle] * 1000
-    assert not has_bare_array([cycle])
-    assert not has_bare_array([[SimpleNamespace(inner=np.zeros(2))]])
-    assert has_bare_array([(cycle, {1: [((np.zeros(2),),)]})])
+    assert not has_bare_array([cycle], is_writable=True)
+    assert not has_bare_array([[SimpleNamespace(inner=np.zeros(2))]], is_writable=True)
+    assert has_bare_array([(cycle, {1: [((np.zeros(2),),)]})], is_writable=True)
     fixed = np.frombuffer(bytes(8))
-    assert not has_bare_array([fixed, [fixed]])
-    assert has_bare_array([fixed, [np.zeros(2)]])
+    assert not has_bare_array([fixed, [fixed]], is_writable=True)
+    assert has_bare_array([fixed, [np.zeros(2)]], is_writable=True)
     assert has_bare_array([np.zeros(2), [fixed]], is_writable=False)

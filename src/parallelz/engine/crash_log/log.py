@@ -290,8 +290,11 @@ class CrashLog:
         return self._mapped_end
 
     def columns_of(self, series: Series, place: int) -> tuple[Any, Any]:
-        """Return `cells` and `completed_s` so that a series begins at this index in them."""
-        shift = CELL_BYTES * (slot_of(series.first) - place)  # it may lead out of the column
+        """Return `cells` and `completed_s` so that a series begins at this index in them.
+
+        Smaller indices must not be used: they may lead into the memory before the column.
+        """
+        shift = CELL_BYTES * (slot_of(series.first) - place)
         times, cells = (_COLUMNS_START + at * _COLUMN_BYTES + shift for at in (2, 3))
         view = memoryview(self._memory)
         return view[cells:_SLOTS_END].cast(series.code or "q"), view[times:_SLOTS_END].cast("d")

@@ -51,7 +51,7 @@ def reduce_bare_array(array: Array) -> tuple[object, ...]:
 
 
 def reduce_inner_array(array: Array, *, is_bare: bool = False) -> tuple[object, ...]:
-    """Return, for pickle, how to create an equal, writable array."""
+    """Return, for pickle, how to create an equal array, writable unless it is bare."""
     if array.dtype.hasobject or not array.itemsize:
         return array.__reduce_ex__(5)  # type: ignore[no-any-return]
     reduce = reduce_small_array if array.nbytes < INLINE_BYTES_MAX else _reduce_large
@@ -235,13 +235,13 @@ def with_fixed_arrays(obj: object, holders: int = 0) -> object:
         How many references to each container do not count, such as that of pickle's memo.
     """
     array = array_type()
-    if array is None or not has_bare_array([obj]):
+    if array is None or not has_bare_array([obj], is_writable=True):
         return obj
     return _fixed(obj, _CONTAINERS | {array}, _ONE_REFERENCE + holders, {})
 
 
-def has_bare_array(level: Sequence[object], *, is_writable: bool = True) -> bool:
-    """Return whether there is such an array among objects, or in their lists, tuples and dicts.
+def has_bare_array(level: Sequence[object], *, is_writable: bool) -> bool:
+    """Return whether objects, or their lists, tuples and dicts, have an array with this flag.
 
     It looks at one level at a time, which is ten times as fast as visiting each container.
     """

@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 import pickle
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from typing import Any
 
 from parallelz.serialize.reducers.arrays import Array, array_type, is_numeric
@@ -18,8 +18,6 @@ from parallelz.serialize.reducers.arrays import Array, array_type, is_numeric
 Pandas = Any
 """An object of pandas, which may not be installed."""
 
-_PLAIN_NAMES = (str, type(None))  # equal ones have the same pickle, unlike 1 and 1.0
-_SHORT = (tuple, bytes)  # see `_short`
 _LABEL_COUNT_MAX = 256
 _LABELS_LENGTH_MAX = 8192  # of all labels of an axis, because the latest axes are kept
 
@@ -38,11 +36,20 @@ def reduce_table(data: Pandas) -> object:
     return _simplest(data) or data.__reduce_ex__(5)
 
 
-def values_in(data: Pandas) -> tuple[Array, object]:
-    """Return the only array in a table's pickle and a key for the rest, or twice None."""
-    make, (values, index, other) = _simplest(data) or (None, (None, None, None))
-    is_plain = type(other) in (_SHORT if make is _make_dataframe else _PLAIN_NAMES)
-    return (values, (index, other)) if is_plain and type(index) in _SHORT else (None, None)
+def split_table(data: Pandas, watched: Set[int]) -> tuple[Array, object] | None:
+    """Return the only array in a table's pickle, and a key for all the rest.
+
+    Return None if there is no such key, or if the table or an axis has a `watched` id.
+    """
+    if (reduced := _simplest(data)) is None or id(data) in watched:
+        return None
+    values, *axes = reduced[1]
+    if (name := axes.pop() if values.ndim == 1 else None) is not None and type(name) is not str:
+        return None  # equal names may have different pickles, as 1 and 1.0 do
+    keys = [each if type(each) is tuple else _pickled_labels(each) for each in axes]
+    if None in keys or not watched.isdisjoint(map(id, axes)):
+        return None
+    return values, (*keys, name, axes[0] is axes[-1])
 
 
 def _simplest(data: Pandas) -> tuple[object, tuple[Array, object, object]] | None:
@@ -65,22 +72,29 @@ def _simplest(data: Pandas) -> tuple[object, tuple[Array, object, object]] | Non
     return _make_dataframe, (values, _short(data.index), _short(data.columns))
 
 
-def _reduce_index(axis: Pandas) -> object:
-    short = _short(axis)
-    return axis.__reduce_ex__(5) if short is axis else (_make_index, (short,))
-
-
 def _short(axis: Pandas) -> object:
-    """Return the numbers of a range, the pickle of a few strings, or the axis itself."""
+    is_range = type(axis) is sys.modules["pandas"].RangeIndex and axis.name is None
+    return (axis.start, axis.stop, axis.step) if is_range else axis
+
+
+def _axis(pandas: Pandas, short: Pandas) -> Pandas:
+    return pandas.RangeIndex.from_range(range(*short)) if type(short) is tuple else short
+
+
+def _reduce_index(axis: Pandas) -> object:
+    pickled = _pickled_labels(axis)
+    return axis.__reduce_ex__(5) if pickled is None else (_make_index, (pickled,))
+
+
+def _pickled_labels(axis: Pandas) -> bytes | None:
+    """Return the pickle of an axis that has a few strings; None for any other."""
     pandas = sys.modules["pandas"]
-    if type(axis) is pandas.RangeIndex and axis.name is None:
-        return axis.start, axis.stop, axis.step
-    if type(axis) is not pandas.Index or type(axis.name) not in _PLAIN_NAMES:
-        return axis
+    if type(axis) is not pandas.Index or type(axis.name) not in (str, type(None)):
+        return None
     is_text = type(dtype := axis.dtype) is pandas.StringDtype or dtype == "O"
     labels = axis.tolist() if is_text and len(axis) <= _LABEL_COUNT_MAX else []
     if {*map(type, labels)} != {str} or sum(map(len, labels)) > _LABELS_LENGTH_MAX:
-        return axis
+        return None
     return _pickled_index(tuple(labels), dtype, axis.name)
 
 
@@ -94,12 +108,6 @@ _loaded_index = functools.lru_cache(maxsize=16)(pickle.loads)
 
 def _make_index(pickled: bytes) -> Pandas:
     return _loaded_index(pickled).copy(deep=True)  # users assign to `columns.values`
-
-
-def _axis(pandas: Pandas, short: Pandas) -> Pandas:
-    if type(short) is tuple:
-        return pandas.RangeIndex.from_range(range(*short))
-    return _make_index(short) if type(short) is bytes else short
 
 
 def _make_series(values: Array, index: object, name: object) -> Pandas:
