@@ -51,6 +51,19 @@ def test_a_generator_that_changes_another_kind_of_object_causes_a_warning(kind, 
         list(as_yielded(filled(), len))
 
 
+@pytest.mark.parametrize("is_item", [True, False])
+def test_a_change_of_one_cell_of_a_large_table_causes_a_warning(is_item) -> None:
+    table = pytest.importorskip("pandas").DataFrame({"a": np.zeros(50_000)})
+
+    def changed():
+        for number in range(3):
+            table.iloc[1234, 0] = number
+            yield table if is_item else number
+
+    with pytest.warns(UserWarning, match="Yield a copy" if is_item else "table has changed"):
+        list(as_yielded(changed(), len if is_item else lambda _: table.sum()))
+
+
 @pytest.mark.filterwarnings("error")
 def test_reading_what_a_generator_has_yielded_causes_no_warning() -> None:
     pd = pytest.importorskip("pandas")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import gc
 import sys
+import zlib
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
@@ -26,6 +27,8 @@ from parallelz.system.warn_user import warn_user
 WATCHED_BYTES_MAX = 64 * 1024 * 1024  # of an array that is copied to see whether it changes
 WATCHED_COUNT_MAX = 100_000  # of the objects in an item that is searched for changes
 _IN_VARIABLE_MAX = 2000  # the same for a variable, which each map searches four times
+_VARIABLE_BYTES_MAX = 4 * 1024 * 1024  # of its arrays; of more, only samples are compared
+_CHECKSUMS = object()  # among `Contents` that have these
 _WRAPPED_MAX = 8  # of the inputs of a `zip` that are searched for a generator
 _COUNTED = frozenset([bool, int, float, complex, str])
 
@@ -137,7 +140,7 @@ class _Variables:
 
     def _watch(self, name: str, read: Callable[[], object]) -> None:
         value = read()
-        contents = _contents(value, _IN_VARIABLE_MAX)
+        contents = _contents(value, _IN_VARIABLE_MAX, _VARIABLE_BYTES_MAX)
         self._watched.append((name, read, value, contents, _length_of(value)))
 
     def check(self) -> None:
@@ -170,7 +173,7 @@ def _length_of(value: Any) -> int:  # noqa: ANN401 - any object
 def _stretches(generator: Iterable[object]) -> Iterator[Iterable[object]]:
     first = tuple(islice(generator, 1))
     before = _copied(first, WATCHED_BYTES_MAX)
-    contents = _contents(before)
+    contents = _contents(before, WATCHED_COUNT_MAX, WATCHED_BYTES_MAX)
     try:
         rest = chain(tuple(islice(generator, 1)), generator)
     except Exception:
@@ -187,17 +190,21 @@ def _stretches(generator: Iterable[object]) -> Iterator[Iterable[object]]:
 
 def _has_lost(item: object, contents: Contents) -> bool:
     """Return whether an item lacks any of its earlier `_contents`."""
-    return bool(contents and (now := _contents(item)) is not None and contents - now)
+    if not contents:
+        return False
+    now = _contents(item, WATCHED_COUNT_MAX, sys.maxsize if _CHECKSUMS in contents else -1)
+    return now is not None and bool(contents - now)
 
 
-def _contents(item: object, count_max: int = WATCHED_COUNT_MAX) -> Contents:
-    """Count the numbers, texts and samples of arrays in an item; None if it has too many.
+def _contents(item: object, count_max: int, bytes_max: int) -> Contents:
+    """Count the numbers, texts and checksums of arrays in an item; None if it has too many.
 
-    This runs no code of the user, and what an item caches only adds to the counts.
+    Of arrays with more than `bytes_max` together, it takes samples. This runs no code of the
+    user, and what an item caches only adds to the counts.
     """
     found, count = Counter[object](), 0
     level: list[Any] = [(item,)]
-    seen: dict[int, object] = {}
+    seen: dict[int, Any] = {}
     while level := gc.get_referents(*level):
         if (count := count + len(level)) > count_max:
             return None
@@ -205,11 +212,13 @@ def _contents(item: object, count_max: int = WATCHED_COUNT_MAX) -> Contents:
         new = {id(k): k for k in level if id(k) not in seen and _is_data(type(k))}
         seen |= new
         level = [*new.values()]
-        arrays: list[Any] = [each for each in level if type(each) is array_type()]
-        # `flat` raises memory errors for numpy's `StringDType`.
-        found.update(
-            k.flat[:: k.size // 1000 | 1].tobytes() for k in arrays if k.dtype.kind != "T"
-        )
+    arrays: list[Any] = [each for each in seen.values() if type(each) is array_type()]
+    # `flat` raises memory errors for numpy's `StringDType`.
+    arrays = [each for each in arrays if each.dtype.kind != "T"]
+    if sum(each.nbytes for each in arrays) <= bytes_max:
+        found.update([_CHECKSUMS, *(zlib.crc32(each.tobytes("A")) for each in arrays)])
+    else:
+        found.update(each.flat[:: each.size // 1000 | 1].tobytes() for each in arrays)
     return found
 
 
