@@ -5,6 +5,7 @@ import warnings
 from dataclasses import make_dataclass
 from functools import partial
 from itertools import chain, islice, repeat
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -62,6 +63,19 @@ def test_a_change_of_one_cell_of_a_large_table_causes_a_warning(is_item) -> None
 
     with pytest.warns(UserWarning, match="Yield a copy" if is_item else "table has changed"):
         list(as_yielded(changed(), len if is_item else lambda _: table.sum()))
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("first", [0, np.zeros(3)], ids=["no array", "an array"])
+def test_a_huge_array_that_an_item_caches_later_is_not_read(first) -> None:
+    item = SimpleNamespace(first=first)
+
+    def caching():
+        yield item
+        item.cached = np.broadcast_to(0.0, 10**14)  # a copy would fit into no memory
+        yield item
+
+    assert len(list(as_yielded(caching(), len))) == 2
 
 
 @pytest.mark.filterwarnings("error")

@@ -28,7 +28,7 @@ WATCHED_BYTES_MAX = 64 * 1024 * 1024  # of an array that is copied to see whethe
 WATCHED_COUNT_MAX = 100_000  # of the objects in an item that is searched for changes
 _IN_VARIABLE_MAX = 2000  # the same for a variable, which each map searches four times
 _VARIABLE_BYTES_MAX = 4 * 1024 * 1024  # of its arrays; of more, only samples are compared
-_CHECKSUMS = object()  # among `Contents` that have these
+_CHECKSUMS = object()  # marks `Contents` that have checksums of arrays instead of samples
 _WRAPPED_MAX = 8  # of the inputs of a `zip` that are searched for a generator
 _COUNTED = frozenset([bool, int, float, complex, str])
 
@@ -215,8 +215,10 @@ def _contents(item: object, count_max: int, bytes_max: int) -> Contents:
     arrays: list[Any] = [each for each in seen.values() if type(each) is array_type()]
     # `flat` raises memory errors for numpy's `StringDType`.
     arrays = [each for each in arrays if each.dtype.kind != "T"]
-    if sum(each.nbytes for each in arrays) <= bytes_max:
-        found.update([_CHECKSUMS, *(zlib.crc32(each.tobytes("A")) for each in arrays)])
+    if arrays and sum(each.nbytes for each in arrays) <= bytes_max:
+        # A larger one was cached later, and has no earlier checksum.
+        compared = (each for each in arrays if each.nbytes <= WATCHED_BYTES_MAX)
+        found.update([_CHECKSUMS, *(zlib.crc32(each.tobytes("A")) for each in compared)])
     else:
         found.update(each.flat[:: each.size // 1000 | 1].tobytes() for each in arrays)
     return found

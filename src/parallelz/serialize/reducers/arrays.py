@@ -87,7 +87,7 @@ def reduce_scalar(number: Array) -> tuple[object, ...]:
     plain = (
         float if isinstance(number, float) else complex if isinstance(number, complex) else int
     )
-    return (type(number), (plain(number),))  # `item` takes ten times as long
+    return (type(number), (plain(number),))  # `item` is slower
 
 
 def _reduce_records(records: Array) -> tuple[object, ...]:
