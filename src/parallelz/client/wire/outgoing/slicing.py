@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import operator
+import struct
 from array import array
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain, islice, repeat
+from itertools import chain, islice, repeat, starmap
 from typing import Any, NamedTuple, cast
 
 from parallelz.client.wire.outgoing import arguments
@@ -29,7 +30,6 @@ from parallelz.protocol.slices import (
     Numbers,
     Pickles,
     RangeCalls,
-    Shape,
     codes_of,
     fits,
     for_message,
@@ -98,13 +98,8 @@ def number_slices(kind: int, sequences: Sequence[Any]) -> Iterator[RangeCalls | 
 
 def _numbers_of(columns: list[Sequence[Any]]) -> Numbers | None:
     """Return calls whose arguments are numbers, or one tuple of numbers; otherwise None."""
-    shape: Shape = "arguments"
-    if len(columns) == 1 and (width := len(codes_of(columns[0][0]))):
-        rows, shape = columns[0], "tuple"
-        if set(map(type, rows)) != {tuple} or set(map(len, rows)) != {width}:
-            return None
-        flat = [*chain.from_iterable(rows)]
-        columns = [flat[place::width] for place in range(width)]
+    if len(columns) == 1 and type(columns[0][0]) is tuple:
+        return _rows_of(columns[0])
     codes = [CODES.get(type(column[0])) for column in columns]
     if None in codes or any(len(set(map(type, column))) > 1 for column in columns):
         return None
@@ -114,7 +109,19 @@ def _numbers_of(columns: list[Sequence[Any]]) -> Numbers | None:
             cells.cast(code)[place :: len(columns)] = array(code, column)
         except OverflowError:
             return None
-    return Numbers("".join(map(str, codes)), bytes(cells), shape)
+    return Numbers("".join(map(str, codes)), bytes(cells), "arguments")
+
+
+def _rows_of(rows: Sequence[Any]) -> Numbers | None:
+    """Return calls whose arguments are tuples with the same types of numbers, or None."""
+    if not (codes := codes_of(rows[0])) or set(map(type, rows)) != {tuple}:
+        return None
+    cells = (map(operator.itemgetter(place), rows) for place in range(len(codes)))
+    with contextlib.suppress(IndexError, struct.error):  # another length, or a large integer
+        if all(len(set(map(type, column))) == 1 for column in cells):
+            packed = starmap(struct.Struct(f"={codes}").pack, rows)
+            return Numbers(codes, b"".join(packed), "tuple")
+    return None
 
 
 class Slicer:
