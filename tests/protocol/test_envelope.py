@@ -5,10 +5,11 @@ from __future__ import annotations
 import hypothesis.strategies as st
 import msgspec
 import numpy
+import pytest
 from hypothesis import given
 
 from parallelz.ids import Digest, TaskId
-from parallelz.protocol.envelope import Envelope, Receiver, Sender, pack
+from parallelz.protocol.envelope import Envelope, Receiver, Sender, pack, with_shared
 from parallelz.protocol.messages import DropTasks, RunTask
 from parallelz.protocol.roles import ToEngine
 
@@ -124,3 +125,16 @@ def test_what_was_meant_for_another_process_is_not_taken_in():
     assert receiver.unsent_ack_count == 0
     receiver.settle()
     assert receiver.unsent_ack_count == 1
+
+
+@given(st.lists(st.booleans()))
+def test_shared_buffers_take_their_places_among_the_frames(are_shared):
+    frames = [place for place, is_shared in enumerate(are_shared) if not is_shared]
+    shared = [(place, -place) for place, is_shared in enumerate(are_shared) if is_shared]
+    assert with_shared(frames, shared, abs) == [*range(len(are_shared))]
+
+
+@pytest.mark.parametrize("places", [[-1], [2], [0, 0], [0, 3], [2**63]])
+def test_shared_buffers_without_a_place_are_refused(places):
+    with pytest.raises(msgspec.ValidationError, match="positions"):
+        with_shared([b"frame"], [(place, None) for place in places], repr)

@@ -409,6 +409,7 @@ def test_the_pools_of_the_dead_are_removed_but_for_what_is_read(
     held: Buffer | None = Leases(directory).hold(ref)
     owner.kill()
     owner.wait()
+    sweeper.sweep(lambda name: True)  # its connection is still open
     sweeper.sweep()
     assert files(directory) == ["0", "0"]  # its last words may be on their way
     sweeper.sweep()

@@ -21,7 +21,7 @@ import zmq
 
 from parallelz.protocol.buffers import view_of
 from parallelz.protocol.connection import Heartbeat
-from parallelz.transport import security, unix_server
+from parallelz.transport import host_router, security, unix_server
 from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.host_router import HostRouter, open_router
 from parallelz.transport.security import ClusterSecrets, new_secrets
@@ -407,3 +407,41 @@ def test_only_the_owner_of_the_directory_uses_them(secrets: ClusterSecrets) -> N
     assert endpoint_for(info).unix_socket_path
     elsewhere = msgspec.structs.replace(info, ipc_url="ipc:///nowhere/controller.sock")
     assert not endpoint_for(elsewhere).unix_socket_path
+
+
+def test_a_message_that_is_partly_read_or_sent_counts_as_streaming(router, path):
+    with socket.socket(socket.AF_UNIX) as peer:
+        peer.connect(path)
+        said = b"".join(header_of([frame]) + frame for frame in (b"bulk", b"one", b"two"))
+        peer.sendall(said[:-1])
+        (first,) = receive(router, 1)
+        assert router.is_streaming()
+        assert router.is_streaming()
+        peer.sendall(said[-1:])
+        receive(router, 1)
+        assert not router.is_streaming()
+        router.send(first.routing_id, [bytes(32 * MIB)])
+        assert router.is_streaming()
+    broken_lines(router)
+    assert not router.is_streaming()
+
+
+def test_spinning_finds_a_message_and_wastes_little_when_none_comes(router, path, monkeypatch):
+    router.may_spin = True
+    line = connected(path)
+    line.send([b"hello"])
+    assert first_frames(receive(router, 1)) == [b"hello"]
+    spun_s = []
+    spin = router._spin
+
+    def timed(began_s):
+        events = spin(began_s)
+        spun_s.append(min(time.monotonic() - began_s, host_router.SPIN_S))
+        return events
+
+    monkeypatch.setattr(router, "_spin", timed)
+    began_s = time.monotonic()
+    until(lambda: router.poll(0.002) or (time.monotonic() - began_s > 0.5 and spun_s))
+    span_s = time.monotonic() - began_s + host_router.SPIN_SPAN_S
+    assert sum(spun_s[1:]) <= host_router.SPIN_WASTE_MAX * span_s
+    line.close(0)

@@ -2,7 +2,8 @@
 
 Each turn handles the messages that have arrived, lets the core decide, and sends at most one
 envelope to each peer. Batches arise because a turn drains the socket. The loop waits for them
-only while many engines are stocked with the tasks of maps, and nothing else goes on.
+only while many engines are stocked with the tasks of maps, and nothing else goes on. While
+a lone task goes back and forth, it stays awake for a moment instead.
 """
 
 from __future__ import annotations
@@ -191,7 +192,11 @@ class Controller:
         """Serve until `stop` is called, a client asks for the end, or the parent has ended."""
         while not self._stop_reason:
             self.turn()
-            if self._turn_s >= self._attentive_until_s:
+            is_attentive = self._turn_s < self._attentive_until_s
+            if isinstance(self._router, HostRouter):
+                is_lone = self._arrived_count > 0 and len(self._scheduler.tasks) <= 1
+                self._router.may_spin = is_attentive and is_lone
+            if not is_attentive:
                 self._pause()
         logger.info("= ends: %s", self._stop_reason)
         self._say_goodbye()
@@ -393,7 +398,7 @@ class Controller:
         self._tasks.lookups.check_timers(now_s)
         self._tasks.data.check_timers(now_s, is_restoring=not self._restoring.is_over)
         self._recording.check_timers(now_s)
-        self._shared.check_timers(now_s)
+        self._shared.check_timers(now_s, self._sessions.is_connected)
         self._deadlock.check_timers(now_s)
         if self._parent_pid is not None and os.getppid() != self._parent_pid:
             self._stop_reason = "the process that started it is gone"

@@ -6,7 +6,7 @@ hosts. Until it has forwarded a buffer, it keeps the memory, even if the owner d
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import msgspec
@@ -50,8 +50,9 @@ class SharedMemory:
         """
         if not envelope.shared:
             return frames
-        if any(ref.pool != source for _, ref in envelope.shared):
-            raise msgspec.ValidationError("it names shared memory that is not its own")
+        for _, ref in envelope.shared:
+            if ref.pool != source:
+                raise msgspec.ValidationError("it names shared memory that is not its own")
         buffers = with_shared(frames, envelope.shared, self._hold)
         if type(envelope.messages[-1] if envelope.messages else None) is BatchFinished:
             self._open[source] = buffers[-1] if isinstance(buffers[-1], SharedBuffer) else None
@@ -62,12 +63,12 @@ class SharedMemory:
             return SharedBuffer(ref, Gone("the controller shares no memory"))
         return self._leases.hold(ref)
 
-    def check_timers(self, now_s: float) -> None:
+    def check_timers(self, now_s: float, is_connected: Callable[[str], bool]) -> None:
         """Remove the memory of dead processes when that is due."""
         if self._sweeper is not None and now_s >= self._sweep_s:
             self._sweep_s = now_s + SWEEP_PERIOD_S
             self._open.clear()
-            self._sweeper.sweep()
+            self._sweeper.sweep(is_connected)
 
     def close(self) -> None:
         """Remove everything. Processes that read a buffer can keep reading it."""

@@ -15,7 +15,6 @@ import mmap
 import os
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from typing import Protocol
 
 import msgspec
@@ -57,8 +56,7 @@ class MemoryHolder(Protocol):
         """Return a private, writable view of the bytes. Raises the same errors as `view`."""
 
 
-@dataclass(slots=True, eq=False)
-class SharedBuffer:
+class SharedBuffer(msgspec.Struct, eq=False):
     """A buffer in shared memory, which stays there while this object exists."""
 
     ref: SharedRef

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
 from typing import Generic, TypeVar
 
 import msgspec
@@ -130,16 +131,18 @@ def with_shared(
     Raises
     ------
     msgspec.ValidationError
-        If a position is out of range or occurs twice.
+        If the positions are out of range or do not increase.
     """
-    if not shared:
-        return frames
-    count = len(frames) + len(shared)
-    refs = dict(shared)
-    if len(refs) < len(shared) or not all(0 <= place < count for place in refs):
-        raise msgspec.ValidationError("the positions of shared buffers are invalid")
+    buffers: list[Buffer] = []
     rest = iter(frames)
-    return [take(refs[place]) if place in refs else next(rest) for place in range(count)]
+    for place, ref in shared:
+        if place > len(buffers):
+            buffers += islice(rest, min(place - len(buffers), len(frames)))
+        if place != len(buffers):
+            raise msgspec.ValidationError("the positions of shared buffers are invalid")
+        buffers.append(take(ref))
+    buffers += rest
+    return buffers
 
 
 def check_counts(messages: Sequence[Message], count: int) -> None:

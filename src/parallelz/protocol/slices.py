@@ -336,7 +336,7 @@ def sizes_of(items: Items) -> list[int]:
         return [CELL_BYTES * len(items.codes)] * len(items)
     if isinstance(items, Pickles):
         bounds = memoryview(items.bounds).cast("q")
-        return [len(items.head) + size for size in map(sub, bounds[1:], bounds)]
+        return [*map(add, map(sub, bounds[1:], bounds), repeat(len(items.head)))]
     return [*map(len, items)]
 
 

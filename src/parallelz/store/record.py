@@ -15,7 +15,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Container, Iterator, Sequence
 from itertools import accumulate, islice, pairwise
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -219,7 +219,7 @@ def _lacks_head(item: Frame) -> bool:
     return len(item) < INLINE_BYTES_MAX and type(item_of(bytes(item))) is bytes
 
 
-class Unencoded(NamedTuple):
+class Unencoded(msgspec.Struct, frozen=True, gc=False):
     """A record that is encoded only when it is sent, so that no task has to wait for that."""
 
     function: Callable[..., msgspec.Raw]

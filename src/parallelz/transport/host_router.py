@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import os
 import select
 import time
 from collections.abc import Iterable, Iterator, Sequence
@@ -15,6 +16,9 @@ from parallelz.transport.unix_server import IN, UnixServer
 from parallelz.transport.zmq_server import Arrival, Line, Router
 
 EVENTS_MAX = 256  # per poll
+SPIN_S = 0.0005  # longer than a short task or the turnaround of a client
+SPIN_WASTE_MAX = 0.05  # of the time, for spinning in vain
+SPIN_SPAN_S = 0.1  # over which that is averaged
 
 
 def open_router(secrets: ClusterSecrets) -> MessageRouter:
@@ -36,6 +40,12 @@ class HostRouter:
     secrets
         The addresses to bind, and the keys to let in.
 
+    Attributes
+    ----------
+    may_spin
+        Whether `poll` may stay awake for a moment, because a message is likely to come at once
+        and no engine needs the core. That takes a tenth off a round trip.
+
     Raises
     ------
     ClusterError
@@ -51,6 +61,8 @@ class HostRouter:
         self._is_zmq_used = self._zmq.has_news()
         self._is_zmq_first = False
         self._is_busy = False  # the last poll found more than one event
+        self.may_spin = False
+        self._spin_from_s = 0.0
         for fd in self._zmq.fds():
             self._epoll.register(fd, IN)
         try:
@@ -114,8 +126,7 @@ class HostRouter:
 
     def is_streaming(self) -> bool:
         """Whether a message is partly read or sent, and needs further turns."""
-        lines = self._unix.by_id.values()
-        return any(line.is_full or not line.stream.reader.is_between for line in lines)
+        return self._unix.is_streaming()
 
     def broken_fds(self) -> list[int]:
         """Return the lines that broke since the last call, in order."""
@@ -151,7 +162,8 @@ class HostRouter:
                 timeout_s = 0.0
         if plain.ready or plain.arrived or plain.broken:
             timeout_s = 0.0
-        events = self._epoll.poll(timeout_s, EVENTS_MAX)
+        spins = self.may_spin and timeout_s > SPIN_S and now_s >= self._spin_from_s
+        events = self._spin(now_s) if spins else self._epoll.poll(timeout_s, EVENTS_MAX)
         self._is_busy = len(events) > 1
         for fd in plain.take_events(events):
             if self._waker is not None and fd == self._waker.fileno():
@@ -159,6 +171,16 @@ class HostRouter:
             else:
                 self._is_zmq_used = True
         return self._is_zmq_used or bool(plain.broken)
+
+    def _spin(self, began_s: float) -> list[tuple[int, int]]:
+        """Poll without sleeping for `SPIN_S`. If that often fails, forgo it for a while."""
+        while not (events := self._epoll.poll(0, EVENTS_MAX)):
+            os.sched_yield()  # the peer may be waiting for this core
+            if (took_s := time.monotonic() - began_s) > SPIN_S:
+                since_s = max(self._spin_from_s, began_s - SPIN_SPAN_S)
+                self._spin_from_s = since_s + took_s / SPIN_WASTE_MAX
+                break
+        return events
 
     def close(self, linger_s: float) -> None:
         """Close all sockets, after at most `linger_s` for messages that are still leaving."""

@@ -32,7 +32,8 @@ import struct
 import sys
 import time
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from itertools import filterfalse
 from pathlib import Path
 
 from parallelz.protocol.buffers import Buffer, Gone, MappedFile, SharedBuffer, SharedRef
@@ -213,14 +214,14 @@ class Sweeper:
             lock(self._fd, shared=True, wait=True)
             _remove_old(directory)
 
-    def sweep(self) -> None:
+    def sweep(self, is_alive: Callable[[str], bool] = lambda name: False) -> None:
         """Remove the segments of dead processes, except those that are still being read.
 
         A pool must be found dead twice, because the last message of its owner may still be on
-        its way and name a segment.
+        its way and name a segment. `is_alive` spares the test of pools whose owner is known.
         """
         dead: set[str] = set()
-        for name in _names_in(self._directory):
+        for name in filterfalse(is_alive, _names_in(self._directory)):
             path = self._directory / name
             with _locked(path) as is_dead:
                 if is_dead and name in self._dead:

@@ -125,6 +125,7 @@ class UnixServer:
         self._peers: dict[int, UnixPeer] = {}
         self._peers_by_fd: dict[int, UnixPeer] = {}
         self._strangers: dict[int, UnixConnection] = {}  # by number, the oldest first
+        self._streaming: set[UnixConnection] = set()  # at some time since `is_streaming`
         self._listener = socket.socket(socket.AF_UNIX)
         self._listener.settimeout(0)
         try:
@@ -243,6 +244,8 @@ class UnixServer:
         except OSError:
             self._drop(line)
             return ()
+        if not line.stream.reader.is_between:
+            self._streaming.add(line)
         if len(messages) == 1:
             return (Arrival(line.routing_id, *messages[0]),)
         for message in messages:
@@ -271,6 +274,8 @@ class UnixServer:
         except OSError:
             self._drop(line)
             return False
+        if not line.stream.reader.is_between:
+            self._streaming.add(line)
         if line.is_ending:
             self.ready[line] = None
         for first, buffers in messages:
@@ -283,9 +288,16 @@ class UnixServer:
                 return False
         return True
 
+    def is_streaming(self) -> bool:
+        """Whether a message is partly read or sent."""
+        lines = self._streaming
+        self._streaming = {k for k in lines if k.is_full or not k.stream.reader.is_between}
+        return bool(self._streaming)
+
     def _drop(self, line: UnixConnection) -> None:
         del self._by_fd[line.stream.fd], self.by_id[line.routing_id]
         self.ready.pop(line, None)
+        self._streaming.discard(line)
         self._strangers.pop(line.number, None)
         self._epoll.unregister(line.stream.fd)
         line.stream.close()
@@ -309,6 +321,7 @@ class UnixServer:
             return False  # its end is read soon
         if not line.is_full:
             line.is_full = True
+            self._streaming.add(line)
             self._epoll.modify(line.stream.fd, IN | OUT)
         elif line.number in self._strangers and len(line.stream.unsent) > ANSWERS_MAX:
             line.is_ending = True

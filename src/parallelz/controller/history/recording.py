@@ -496,7 +496,7 @@ class Recording:
                 continue
             self._keep_unclaimed(client.session.id, len(task_ids), 0)
             if isinstance(item, Unencoded) and item.function is record.ended:
-                item = item._replace(function=record.ended_unclaimed)
+                item = msgspec.structs.replace(item, function=record.ended_unclaimed)
             self._unclaimed.put(item, hold, task_ids)
 
     def _add_unclaimed(self, item: RecordItem) -> int:

@@ -192,6 +192,11 @@ class Sessions:
         self._lives: LRU[SessionId, int] = LRU(PAST_COUNT_MAX)
         self._next_engine_id = 0
 
+    def is_connected(self, session_id: str) -> bool:
+        """Return whether a peer has a connection for its tasks."""
+        session = self.by_id.get(SessionId(session_id))
+        return session is not None and session.bulk.routing_id is not None
+
     def refusal_reason(self, hello: Hello, line: Line) -> str | None:
         """Return why this peer must be refused; None if it may join."""
         if hello.version != PROTOCOL_VERSION:
