@@ -69,10 +69,10 @@ def resolve(connection: Connection, targets: Targets) -> int | list[int]:
         If `targets` is anything else.
     """
     ids = present_ids(connection)
-    if targets is None or isinstance(targets, str):
-        if isinstance(targets, str) and targets.lower() != "all":
-            raise TypeError(f"{targets!r} not valid str target, must be 'all'")
+    if is_all(targets):
         targets = slice(None)
+    elif isinstance(targets, str):
+        raise TypeError(f"{targets!r} not valid str target, must be 'all'")
     if not ids:
         raise NoEnginesRegistered
     if isinstance(targets, slice):
@@ -137,15 +137,11 @@ def present_or_past(
     """The same as `resolve`, but ids may belong to engines that have left."""
     ledger = connection.ledger
     known = {**ledger.past_engines, **ledger.engines}
-    if isinstance(targets, slice | str):
-        chosen = resolve_to_list(connection, targets)
-    else:
-        chosen = []
-        is_one = integer_of(targets) is not None
-        for target in [targets] if is_one else cast("Iterable[SomeTargets]", targets):
-            number = EngineId(integer_of(target) or 0)
-            is_known = integer_of(target) is not None and number in known
-            chosen += [number] if is_known else resolve_to_list(connection, target)
+    chosen: list[EngineId] = []
+    is_one = isinstance(targets, slice | str) or integer_of(targets) is not None
+    for target in [targets] if is_one else cast("Iterable[SomeTargets]", targets):
+        number = integer_of(target)
+        chosen += [EngineId(number)] if number in known else resolve_to_list(connection, target)
     return [(engine_id, known[engine_id].session_id) for engine_id in chosen]
 
 

@@ -7,7 +7,7 @@ function. Nothing is unpickled here.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 import msgspec
 
@@ -146,20 +146,14 @@ def _pages(records: dict[TaskId, Record]) -> Iterator[list[TaskId]]:
         yield page
 
 
-def _inputs_of(connection: Connection, task_ids: Iterable[TaskId]) -> dict[TaskId, Hold]:
+def _inputs_of(connection: Connection, task_ids: set[TaskId]) -> dict[TaskId, Hold]:
     """Return the results that are arguments, for the controller to get from this client.
 
     Results of unfinished tasks reach the controller directly.
     """
     ledger = connection.ledger
-    held: dict[TaskId, Hold] = {}
-    missing: list[TaskId] = []
-    for task_id in sorted(task_ids):
-        place = ledger.find(task_id)
-        if place is None:
-            missing.append(task_id)
-        else:
-            held[task_id] = Hold(*place)
+    held = {each: Hold(*place) for each in task_ids if (place := ledger.find(each))}
+    missing = sorted(task_ids - held.keys())
     for some in chunked(missing, IDS_COUNT_MAX):
         tasks = recorded_tasks(connection, some)
         look_up(connection, tasks)

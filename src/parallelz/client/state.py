@@ -108,7 +108,7 @@ def story(connection: Connection, jobs: Jobs) -> Story | list[Story]:
     task_ids = ids_of(connection, jobs)
     lines = ask_state(connection, list[list[StoryLine]], "story", task_ids)
     untold = [task_ids[place] for place, steps in enumerate(lines) if not steps]
-    outlines = _outlines(connection, untold) if untold else {}
+    outlines = _outlines(connection, untold)
     ended = [t for t, steps in zip(task_ids, lines, strict=True) if _has_ended_there(steps)]
     durations_s = _durations(connection, ended)
     stories = [
@@ -130,9 +130,8 @@ def _durations(connection: Connection, task_ids: list[TaskId]) -> dict[TaskId, f
         place = connection.ledger.find(task_id)
         if place is not None and (answer := place[0].answers[place[1]]) is not None:
             times[task_id] = (answer.started_s, answer.completed_s)
-    if others := [task_id for task_id in task_ids if task_id not in times]:
-        records, _ = _recorded(connection, others)
-        times |= {key: (each["started"], each["completed"]) for key, each in records.items()}
+    records, _ = _recorded(connection, [t for t in task_ids if t not in times])
+    times |= {key: (each["started"], each["completed"]) for key, each in records.items()}
     return {key: end_s - start_s for key, (start_s, end_s) in times.items() if start_s}
 
 
