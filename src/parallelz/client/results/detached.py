@@ -42,17 +42,7 @@ class DetachedResult:
             " value"
         )
 
-    def result(self, timeout: float | None = None) -> NoReturn:
-        """Raise RuntimeError, as `get` does."""
-        self.get(timeout)
-
-    def __iter__(self) -> NoReturn:
-        """Raise RuntimeError, as `get` does."""
-        self.get()
-
-    def __len__(self) -> NoReturn:
-        """Raise RuntimeError, as `get` does."""
-        self.get()
+    result = __iter__ = __len__ = get  # each raises that error
 
     def __bool__(self) -> bool:
         """Return true, as for any object without a length."""
