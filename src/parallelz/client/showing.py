@@ -43,11 +43,10 @@ def client_text(connection: Connection) -> str:
 
 def client_html(connection: Connection, dashboard_html: str = "") -> str:
     """Return the same as a heading, a table of the engines, and the way to the dashboard."""
-    engine_ids = [] if connection.is_closed else list(connection.ledger.engines)
-    rows = _engine_rows(connection.ledger, engine_ids)
-    table = html_table("Client", client_text(connection), rows)
     if connection.is_closed:
-        return table
+        return html_table("Client", client_text(connection))
+    rows = _engine_rows(connection.ledger, list(connection.ledger.engines))
+    table = html_table("Client", client_text(connection), rows)
     return f"{table}<div>{dashboard_html or 'Dashboard: <code>rc.dashboard()</code>'}</div>"
 
 

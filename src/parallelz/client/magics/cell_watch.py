@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import time
 
 from parallelz.client.magics.cell_output import (
@@ -20,6 +19,7 @@ from parallelz.client.views.direct import DirectView
 from parallelz.errors import AlreadyDisplayedError, CompositeError, RemoteError, failure_count
 from parallelz.ipython_shell import is_notebook, running_shell
 from parallelz.options.values import signal_name
+from parallelz.system import streams
 
 POLL_PERIOD_S = 0.05
 
@@ -162,5 +162,4 @@ class CellWatch:
 
 def _print_note(text: str) -> None:
     after_key = "" if is_notebook() else "\n"  # terminals show ^C
-    sys.stderr.write(f"{after_key}{text}\n")
-    sys.stderr.flush()
+    streams.write("stderr", f"{after_key}{text}\n")

@@ -51,13 +51,12 @@ def trace_events(run: PastRun) -> Iterator[Event]:
     names = dict.fromkeys(engine.host for engine in run.engines)
     hosts = {host: number for number, host in enumerate(names, start=1)}
     tracks = {engine: number for number, engine in enumerate(run.engines, start=THREADS_START)}
-    yield _name("process_name", "tasks of the cluster", CLUSTER)
+    yield _about("process_name", CLUSTER, name="tasks of the cluster")
     for host, number in hosts.items():
-        yield _name("process_name", host, number)
+        yield _about("process_name", number, name=host)
     for engine, number in tracks.items():
-        yield _name("thread_name", f"engine {engine.number}", hosts[engine.host], number)
-        order = _name("thread_sort_index", "", hosts[engine.host], number)
-        yield order | {"args": {"sort_index": number}}
+        yield _about("thread_name", hosts[engine.host], number, name=f"engine {engine.number}")
+        yield _about("thread_sort_index", hosts[engine.host], number, sort_index=number)
     yield from _counts(run)
     if run.data is not None:
         yield from _data(run, run.data, hosts)
@@ -91,8 +90,8 @@ def trace_events(run: PastRun) -> Iterator[Event]:
                 yield place(task, task.started_s) | arrow | {"ph": "f", "bp": "e"}
 
 
-def _name(kind: str, name: str, process: int, thread: int = 0) -> Event:
-    return {"ph": "M", "name": kind, "pid": process, "tid": thread, "args": {"name": name}}
+def _about(kind: str, process: int, thread: int = 0, **args: object) -> Event:
+    return {"ph": "M", "name": kind, "pid": process, "tid": thread, "args": args}
 
 
 def _facts(task: PastTask) -> dict[str, object]:

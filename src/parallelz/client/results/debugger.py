@@ -170,13 +170,13 @@ def _answer(connection: Connection, debugged: Debugged, prompt: str) -> None:
 def _output_of(connection: Connection, debugged: Debugged) -> Callable[[], None]:
     """Return a function that shows what the task has printed since its last call."""
     place = connection.ledger.find(debugged.task_id)
-    reader = None if place is None else OutputReader(place)
-    if reader is not None:
-        reader.read()
+    if place is None:
+        return lambda: None
+    reader = OutputReader(place)
+    reader.read()
 
     def show() -> None:
-        new = None if reader is None else reader.read()
-        if new is not None:
+        if (new := reader.read()) is not None:
             sys.stdout.write(new.texts[0])
             sys.stderr.write(new.texts[1])
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shutil
-import sys
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -46,8 +45,7 @@ class TerminalLines:
         up = f"\x1b[{len(self._shown) - 1}A" if len(self._shown) > 1 else ""
         self._shown = lines
         # In one piece, so that nothing flickers.
-        sys.stderr.write(f"\r{up}\x1b[J" + "\n".join(lines))
-        sys.stderr.flush()
+        streams.write("stderr", f"\r{up}\x1b[J" + "\n".join(lines))
 
 
 class NotebookLines:
