@@ -40,7 +40,6 @@ from parallelz.cli.demo_work import (
 from parallelz.client.client import Client
 from parallelz.client.interop.dag import plot_dag, submit_graph, validate_graph
 from parallelz.client.results.async_result import AsyncResult
-from parallelz.client.views.balanced import LoadBalancedView
 from parallelz.cluster import Cluster
 from parallelz.errors import ParallelzError
 
@@ -104,8 +103,8 @@ def _run_on_cluster(
             _say("engines", f"{len(rc)} on {os.cpu_count()} cores, ready after {ready_s:.2f} s")
             # Reading all of it once also warms the disk cache for the later steps.
             size = sum(len((root / file).read_bytes()) for file in files)
-            _say("input", f"{len(files):,} files, {size / 1e6:.1f} MB, Python", end=" ")
-            print(f"{platform.python_version()}, in {root}")
+            origin = f"Python {platform.python_version()}, in {root}"
+            _say("input", f"{len(files):,} files, {size / 1e6:.1f} MB, {origin}")
             counts = map_files(rc, root, files)
             share_array(rc, counts)
             results = run_graph(rc, counts, root, build_dir, output_dir)
@@ -192,18 +191,14 @@ def run_graph(
     _title("3. Graph: compile all modules, each after those that it imports")
     _code("results = submit_graph(lv, imports, jobs)")
     graph = import_graph(counts)
-    view: LoadBalancedView = rc.load_balanced_view()
+    view = rc.load_balanced_view()
     started_s = time.perf_counter()
     results = submit_graph(view, graph, graph_jobs(graph, str(root), str(build_dir)))
     everything = AsyncResult.join(*results.values())
     _watch(everything)
     everything.get()
     wall_s = time.perf_counter() - started_s
-    sizes: dict[str, NodeSize] = {}
-    for node, result in results.items():
-        size = result.get()
-        assert isinstance(size, NodeSize)
-        sizes[node] = size
+    sizes: dict[str, NodeSize] = {node: result.get() for node, result in results.items()}
     check_sizes(graph, sizes)
     validate_graph(graph, results)
     picture = output_dir / "imports.png"
@@ -291,8 +286,8 @@ def _code(text: str) -> None:
     print(f"   >>> {text}")
 
 
-def _say(name: str, text: str, end: str = "\n") -> None:
-    print(f"   {name:<18}{text}", end=end, flush=True)
+def _say(name: str, text: str) -> None:
+    print(f"   {name:<18}{text}", flush=True)
 
 
 def _check(what: str, ok: object) -> None:

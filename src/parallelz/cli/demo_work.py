@@ -83,7 +83,8 @@ def count_file(root: str, path: str) -> FileCounts:
     source = (Path(root) / path).read_bytes()
     line_count = len(source.splitlines())
     try:
-        tree = _parse(source)
+        with warnings.catch_warnings(action="ignore"):  # about the library's own code
+            tree = ast.parse(source)
     except NOT_PARSED:
         return FileCounts(path, 0, 0, line_count, (), is_parsed=False)
     definition_count = 0
@@ -129,16 +130,9 @@ def compile_node(
     return NodeSize(own, sum(sizes.values()))
 
 
-def _parse(source: bytes) -> ast.Module:
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # warnings about the library's own code
-        return ast.parse(source)
-
-
 def _compiled_size(path: Path) -> int:
     source = path.read_bytes()
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")
+    with warnings.catch_warnings(action="ignore"):
         codes = [
             compile(source, str(path), "exec", dont_inherit=True, optimize=level)
             for level in OPTIMIZATION_LEVELS
