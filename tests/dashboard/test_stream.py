@@ -14,7 +14,7 @@ from parallelz.store.rows import Row
 
 
 def row(number: int, name: str | None = "f", *, status: str = "ok", ran_s: float = 2.0) -> Row:
-    return (f"me-{number}", name, status, 3, 1.0, 5.0, 5.0 + ran_s, 9.0)
+    return (f"me-{number}", name, status, 3, 1.0, 5.0, 5.0 + ran_s)
 
 
 def decoded(answer: bytes) -> dict[str, Any]:
@@ -74,8 +74,8 @@ def test_waiting_for_a_core_does_not_multiply_the_pause(monkeypatch) -> None:
 
 
 def test_tasks_that_never_ran_or_lost_their_submission() -> None:
-    never = ("me-0", "f", "aborted", None, 1.0, None, 3.0, 3.0)
-    lost = ("me-1", None, "ok", 0, None, 5.0, 6.0, 6.0)
+    never = ("me-0", "f", "aborted", None, 1.0, None, 3.0)
+    lost = ("me-1", None, "ok", 0, None, 5.0, 6.0)
     tasks = TaskStream(1, lambda: [never, lost])
     tasks.update()
     seen = decoded(tasks.encode(0))

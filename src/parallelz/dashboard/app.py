@@ -200,8 +200,6 @@ class _Gate:
                 " --host-name=NAME, or open it by its IP address.",
                 403,
             )
-        elif scope["path"].startswith("/api/"):
-            refusal = self._access.refusal(headers)
-            if refusal:
-                app = _json({"error": refusal}, 403)
+        elif scope["path"].startswith("/api/") and (refusal := self._access.refusal(headers)):
+            app = _json({"error": refusal}, 403)
         await app(scope, receive, send_more)

@@ -29,10 +29,7 @@ from parallelz.ids import TaskId, number_of, session_of
 from parallelz.store.interface import EngineChange
 from parallelz.store.rows import Row
 
-COLUMNS = (
-    *("msg_id", "name", "status", "engine_id"),
-    *("submitted", "started", "completed", "received"),
-)
+COLUMNS = ("msg_id", "name", "status", "engine_id", "submitted", "started", "completed")
 TASKS_KEPT_MAX = 200_000
 NAMES_COUNT_MAX = 65_000  # functions and clients have numbers of two bytes
 OTHERS = "(others)"
@@ -145,7 +142,7 @@ class TaskStream:
 
     def _add(self, rows: Sequence[Row]) -> None:
         began, ran, waited, numbers, engines, functions, clients, statuses = self._columns
-        for task_id, name, status, engine_id, submitted_s, started_s, completed_s, _ in rows:
+        for task_id, name, status, engine_id, submitted_s, started_s, completed_s in rows:
             if started_s is None or engine_id is None:
                 continue  # it never ran
             duration_s = max((completed_s or started_s) - started_s, 0.0)
