@@ -112,7 +112,7 @@ class EngineSets:
                 engines.n,
                 set_id,
                 engines.options,
-                launcher=engines.to_facts().launcher,
+                launcher=engines.name,
                 launcher_options=engines.launcher_options,
             )
 

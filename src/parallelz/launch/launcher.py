@@ -359,7 +359,7 @@ def launcher_row(part: str, launcher: Launcher) -> dict[str, object]:
         "part": part,
         "state": {"before": "not started", "after": "ended"}.get(launcher.state, "running"),
         "engines": getattr(launcher, "n", ""),
-        "launcher": launcher.to_facts().launcher,
+        "launcher": launcher.name,
         "log": launcher.log,
     }
 

@@ -149,14 +149,13 @@ def keep(order: Order, *, has_log: bool = True) -> Answer:
     Parameters
     ----------
     has_log
-        Whether they write to the log of this engine, or else to this process's stderr.
+        Whether they write to the log of this engine. Otherwise their output is dropped.
     """
-    log_fd = _surroundings[0].log_fd if _surroundings else None
     done = subprocess.run(
         [sys.executable, "-m", "parallelz.sidecars.nanny"],
         input=pickle.dumps(order),
         stdout=subprocess.PIPE,
-        stderr=log_fd if has_log else subprocess.DEVNULL,
+        stderr=_surroundings[0].log_fd if has_log else subprocess.DEVNULL,
         env={**os.environ, OWNER_VARIABLE: ""},  # it outlives an engine that dies
         pass_fds=[order.alive_fd],
         check=False,

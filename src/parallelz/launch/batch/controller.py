@@ -132,7 +132,7 @@ class ControllerInJob(LaunchedController, BatchJobs):
         return (
             f"{late}: its job is running, but no connection files have appeared in"
             f" {self._place.profile_dir / 'security'}. Do all hosts share this directory?"
-            f" The output of the job: {self._log_dir / 'job-1.log'}"
+            f" The output of the job: {self._job_log(1)}"
         )
 
     # -- its end ---------------------------------------------------------------------------

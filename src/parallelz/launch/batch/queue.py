@@ -191,11 +191,9 @@ class BatchQueue:
         if self.is_open:
             raise QueueError(f"{self.system.name} does not answer: {self.last_error}")
         with self._changed:  # also prevents submissions by other threads
-            pause_s = self._submitted_s + SUBMIT_PERIOD_S - time.monotonic()
-            if pause_s > 0:
-                time.sleep(pause_s)
+            time.sleep(max(self._submitted_s + SUBMIT_PERIOD_S - time.monotonic(), 0.0))
             self._submitted_s = time.monotonic()
-        command = list(self.system.submit)
+        command = self.system.submit
         environment = None
         if self.system.copies_environment:  # then everybody can see it
             environment = public_variables(os.environ, self.system.credentials)

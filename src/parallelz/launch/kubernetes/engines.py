@@ -152,7 +152,7 @@ class KubernetesJob(BatchJobs):
         if self.state == "after" and not self.is_stopping:
             self.is_stopping = True
             with contextlib.suppress(QueueError):  # otherwise Kubernetes does so in an hour
-                self.queue.run([*self.system.cancel, self._name])
+                self.queue.cancel([self._name])
 
     # -- what to tell ----------------------------------------------------------------------
 
@@ -184,10 +184,10 @@ class KubernetesJob(BatchJobs):
             # Errors show the end of the file, so pods that have failed come last.
             said = self.system.with_pods_last(said, self._failures())
             # Atomically, because another thread may be reading it for an error.
-            write_private(self._log_dir / "job-1.log", said.encode())
+            write_private(self._job_log(1), said.encode())
 
     def _log_tail(self, job_id: str) -> str:
-        if not last_lines(self._log_dir / "job-1.log"):
+        if not last_lines(self._job_log(1)):
             self._fetch_log()  # just after the end of a pod, there may be no answer yet
         return super()._log_tail(job_id)
 

@@ -142,9 +142,8 @@ class EnginesKeeper:
             socket_path = f"/tmp/parallelz-{secrets.token_hex(16)}.sock"
             option, info = tunnelled(info, socket_path)
             options.append(option)
-        command = server.command(*options)
         remote, first = remote_command(self._options, host, self._engine_options, socket_path)
-        command.append(remote)
+        command = [*server.command(*options), remote]
         log = self._log_dir / f"{host.host.replace('/', '_')}.log"
         with open(log, "ab", opener=settings.open_private) as output:
             log_start = output.tell()
