@@ -323,22 +323,21 @@ class Recorder:
         text = f"records that cannot be written; the first error was: {bad[0]}"
         logger.error("! lost %d %s", len(bad), text)
         self._lost_count += len(bad)
-        if self._trouble is None:
-            self._begin_trouble(text)
+        self._begin_trouble(text)
 
     def _fail(self, error: StoreError, now_s: float) -> None:
         text = str(error)
         if text != self._trouble:
             logger.error("! the history is not written until this is fixed: %s", text)
         is_mended = isinstance(error, DamageError) and self._trouble is None
-        if self._trouble is None:
-            self._begin_trouble(text)
+        self._begin_trouble(text)
         self._trouble = text
         self._retry_s = now_s if is_mended else now_s + RETRY_PERIOD_S
 
     def _begin_trouble(self, text: str) -> None:
-        self._trouble = text
-        self._answers.append((StoreTrouble(text, 0), ()))
+        if self._trouble is None:
+            self._trouble = text
+            self._answers.append((StoreTrouble(text, 0), ()))
 
     def _recover(self) -> None:
         if self._trouble is None:

@@ -74,12 +74,15 @@ def test_nothing_can_be_written_and_nothing_stays(store: SqliteStore, path: Path
     assert [each.name for each in path.parent.iterdir()] == [path.name]
 
 
-def test_a_question_that_takes_too_long_is_given_up(store: SqliteStore, path: Path) -> None:
+def test_a_question_that_takes_too_long_is_given_up(
+    store: SqliteStore, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("parallelz.store.sqlite.reader.TIMEOUT_S", 0.0)
     store.apply([submission(n) for n in range(300)])
     endless = "SELECT count(*) FROM tasks a, tasks b, tasks c, tasks d"
     with (
         pytest.raises(StoreError, match="given up after 0 s"),
-        SqliteReader(path, timeout_s=0.0)._tables() as db,
+        SqliteReader(path)._tables() as db,
     ):
         db.execute(endless).fetchone()
 

@@ -14,11 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from pathlib import Path
 
-from parallelz.store.interface import (
-    RecordedRun,
-    Store,
-    StoreError,
-)
+from parallelz.store.interface import RecordedRun, Store, StoreError
 from parallelz.store.recorder import fold_journal
 from parallelz.store.rows import PENDING, Row
 from parallelz.store.sqlite import schema
@@ -30,7 +26,7 @@ from parallelz.store.tables import listed
 
 OLDEST_VERSION = 4  # of the tables that the queries here work with, without a migration
 PROGRESS_STEPS = 100_000  # instructions of SQLite's virtual machine, about 1 ms
-
+TIMEOUT_S = 30.0  # a query that takes longer is aborted with a `StoreError`
 
 _WITHOUT_SLICES = """
 PRAGMA temp_store = MEMORY;
@@ -59,13 +55,10 @@ class SqliteReader(Store):
     ----------
     path
         The file, which need not exist yet.
-    timeout_s
-        A query that takes longer is aborted with a `StoreError`.
     """
 
-    def __init__(self, path: Path, timeout_s: float = 30.0) -> None:
+    def __init__(self, path: Path) -> None:
         self.path = path
-        self._timeout_s = timeout_s
 
     @contextlib.contextmanager
     def _tables(self, *, writes: bool = False) -> Iterator[SqliteTables]:
@@ -78,7 +71,7 @@ class SqliteReader(Store):
         """
         if not self.path.exists():
             raise StoreError(f"there is no history yet: {self.path} does not exist")
-        until_s = time.monotonic() + self._timeout_s
+        until_s = time.monotonic() + TIMEOUT_S
         try:
             with contextlib.closing(open_for_reading(self.path)) as db:
                 self._adapt(db)
@@ -89,7 +82,7 @@ class SqliteReader(Store):
                 yield SqliteTables(db)
         except sqlite3.Error as error:
             if time.monotonic() > until_s:
-                text = f"the question was given up after {self._timeout_s:g} s"
+                text = f"the question was given up after {TIMEOUT_S:g} s"
                 raise StoreError(f"{text}; ask for fewer tasks") from error
             raise StoreError(f"{self.path}: {error}") from error
 

@@ -341,9 +341,7 @@ def _limit_log(db: sqlite3.Connection, nbytes: int) -> None:
 def _give_back(db: sqlite3.Connection) -> None:
     """Return free pages of the file to the disk, as far as possible."""
     free_count = math.inf
-    while (left_count := int(db.execute("PRAGMA freelist_count").fetchone()[0])) < free_count:
-        if not left_count:
-            break
+    while 0 < (left_count := db.execute("PRAGMA freelist_count").fetchone()[0]) < free_count:
         free_count = left_count
         db.executescript(f"PRAGMA incremental_vacuum({VACUUM_PAGES})")
     db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
