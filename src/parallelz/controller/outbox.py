@@ -26,7 +26,7 @@ class Outbox:
     def __init__(self, router: MessageRouter, sessions: Sessions, recording: Recording) -> None:
         self._router = router
         self._dirty, self._to_ack = sessions.dirty, sessions.to_ack
-        self._recording = recording
+        self._pending_acks = recording.pending_acks
         self.piece_count = 0
         self.ack_by_s = self._ack_check_s = 0.0
 
@@ -59,7 +59,7 @@ class Outbox:
             count = link.receiver.unsent_ack_count
             if count and (is_due or count >= UNSENT_ACKS_MAX) and link.routing_id is not None:
                 self._router.send(link.routing_id, [pack(0, link.receiver.take_ack(), [])])
-            if is_due and not self._recording.is_holding(link):
+            if is_due and not self._pending_acks.is_holding(link):
                 del self._to_ack[link]
         if is_due:
             self.ack_by_s = now_s + ACK_DELAY_S if self._to_ack else 0.0

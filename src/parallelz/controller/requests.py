@@ -131,7 +131,7 @@ class Requests:
                 if (order := self._orders.pop(message.request_key, None)) is not None:
                     order.client.control.put(Reply(order.request_id, message.data))
             case Reply():
-                self._history_answered(message, buffers, now_s)
+                self._recording.answered(message, buffers, now_s)
             case _:
                 self._carry_out(session, message, now_s)
 
@@ -274,7 +274,6 @@ class Requests:
         """Return the core's overview with what only the controller knows."""
         state = overview(self._scheduler, now_s, self._client_of)
         functions, maps = self._tasks.progress(now_s)
-        unrecorded_bytes = self._recording.unrecorded_bytes
         return structs.replace(
             state,
             controller_pid=os.getpid(),
@@ -282,7 +281,7 @@ class Requests:
             totals=structs.replace(
                 state.totals,
                 received_bytes=self.received_bytes,
-                unrecorded_bytes=unrecorded_bytes,
+                unrecorded_bytes=self._recording.unrecorded_bytes,
             ),
             usage=self._usage.latest(now_s),
             functions=functions,
@@ -305,15 +304,6 @@ class Requests:
         if session is None:
             return ""
         return f"{session.peer.user or '?'}@{session.peer.host} pid {session.peer.pid}"
-
-    def _history_answered(self, reply: Reply, buffers: Sequence[Buffer], now_s: float) -> None:
-        """Pass an answer of the recorder on to the client that asked."""
-        if self._recording.answered(reply, buffers, now_s):
-            return
-        asked = self._recording.asker(reply.request_id)
-        if asked is not None:
-            session, request_id = asked
-            session.control.put(msgspec.structs.replace(reply, request_id=request_id), buffers)
 
     def _order(self, session: Session, message: ClearEngines | SignalEngines) -> None:
         """Pass a request on to engines; reply when each has confirmed it or is gone."""

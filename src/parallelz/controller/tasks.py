@@ -555,11 +555,8 @@ class Tasks:
                 self._inputs.offer(task_id, KeptResult(data, buffers))
         else:
             buffers = ()
-        status, engine_id, retries = (
-            action.status,
-            action.engine_id,
-            max(action.run_count - 1, 0),
-        )
+        status, engine_id = action.status, action.engine_id
+        retries = max(action.run_count - 1, 0)
         ended = TaskEnded(
             task_id, status, engine_id, *times_s, data, len(buffers), error, outputs, retries
         )

@@ -310,7 +310,7 @@ def test_an_engine_keeps_a_large_result_until_the_client_has_it(
     recording.ended(ended, result, engine, client)
     recording.when_safe(by, 1)
     client.bulk.sender.take(0)
-    assert recording.is_holding(by)
+    assert recording.pending_acks.is_holding(by)
     assert by.receiver.settled == 0
     client.bulk.sender.acknowledge(1)
     recording.take_acknowledgement(client.bulk, 1)
@@ -320,7 +320,7 @@ def test_an_engine_keeps_a_large_result_until_the_client_has_it(
         recorder.sender.acknowledge(1)
         recording.take_acknowledgement(recorder, 1)
     assert by.receiver.settled == 1
-    assert not recording.is_holding(by)
+    assert not recording.pending_acks.is_holding(by)
 
 
 def test_a_question_about_the_history_does_not_free_a_large_result() -> None:
@@ -410,7 +410,7 @@ def test_the_controller_asks_only_behind_large_results_that_are_still_to_be_reco
         recording.ended(ended, [bytes(PAYLOAD_BYTES_MAX + 1)], engine, None)
         recording.when_safe(engine.bulk, number)
     assert recording.inquire("ends", None, lambda *_: None)
-    assert len(recording._askers | recording._own) == 0
+    assert len(recording._askers) + len(recording._own) == 0
     recorder.sender.take(0)
     if fails:
         now_s = STUCK_S
@@ -418,13 +418,13 @@ def test_the_controller_asks_only_behind_large_results_that_are_still_to_be_reco
     else:
         recorder.sender.acknowledge(1)
         recording.take_acknowledgement(recorder, 1)
-    assert len(recording._askers | recording._own) == int(fails)
+    assert len(recording._askers) + len(recording._own) == int(fails)
     kinds = [type(message) for message in recorder.sender.waiting]
     assert kinds == ([StoreRecords, AskHistory] if fails else [StoreRecords])
     recorder.sender.take(0)
     recorder.sender.acknowledge(2)
     recording.take_acknowledgement(recorder, 2)
-    assert len(recording._askers | recording._own) == 1
+    assert len(recording._askers) + len(recording._own) == 1
     assert engine.bulk.receiver.settled == 2
 
 

@@ -129,6 +129,8 @@ class Recording:
         Stores large arguments of clients that leave.
     notices
         Messages for the users of all clients.
+    unix_time_s
+        Returns the time by the clock that dates all records.
     """
 
     def __init__(
@@ -148,7 +150,7 @@ class Recording:
         self.link: Link | None = None
         self._start = start
         self._clock = clock
-        self._wall_clock = wall_clock
+        self.unix_time_s = wall_clock
         self._process: RecorderProcess | None = None
         self.notices: deque[str] = deque()
         self._check_s = 0.0
@@ -163,7 +165,7 @@ class Recording:
         self._unclaimed = Unclaimed(
             self.pending_acks, self._add_unclaimed, self._has_room_for_more
         )
-        self._askers: dict[int, tuple[Session, int]] = {}
+        self._askers: LRU[int, tuple[Session, int]] = LRU(ASKERS_COUNT_MAX)
         self._own: dict[int, OnAnswer] = {}
         self._next_question = 1
         self._lost_count = 0
@@ -196,7 +198,7 @@ class Recording:
         if is_kept and (buffers or isinstance(message, SubmitMap)):
             is_kept = self._has_room(session_id, message, buffers)
         if self._start is not None:
-            args = (session_id, message, name, buffers, self._wall_clock(), is_kept)
+            args = (session_id, message, name, buffers, self.unix_time_s(), is_kept)
             if isinstance(message, SubmitMap):
                 self._add(Unencoded(record.submitted, args, buffers if is_kept else ()))
             else:
@@ -243,7 +245,7 @@ class Recording:
             if is_large and not (options and options.saved):
                 self._warn_if_omitted(message, size, is_claimed=not is_wanted)
             engine_uuid = "" if engine is None else engine.id
-            args = (message, engine_uuid, buffers, self._wall_clock())
+            args = (message, engine_uuid, buffers, self.unix_time_s())
             item = Unencoded(record.ended, args)
             if not is_present(client):
                 self._keep_unclaimed(session_of(message.task_id), 1, 0 if is_large else size)
@@ -269,7 +271,7 @@ class Recording:
         item: RecordItem | None = None
         if self._start is not None:
             engine_uuid = "" if engine is None else engine.id
-            args = (session_id, message, engine_uuid, self._wall_clock())
+            args = (session_id, message, engine_uuid, self.unix_time_s())
             item = Unencoded(record.batch_ended, args, frames)
         if not is_present(client):
             size = inline_bytes(message.data) + sum(map(size_of, frames))
@@ -322,14 +324,10 @@ class Recording:
         if not self.pending_acks.awaits_records:
             self._progress_s = self._clock()
 
-    def unix_time_s(self) -> float:
-        """Return the time by the clock that dates all records."""
-        return self._wall_clock()
-
     def engine_changed(self, engine: EngineInfo, cause: str) -> None:
         """Record that an engine has joined (`cause` is ""), or why it is gone."""
         if self._start is not None:
-            self._add(record.encode(record.EngineRecord(engine, cause, self._wall_clock())))
+            self._add(record.encode(record.EngineRecord(engine, cause, self.unix_time_s())))
 
     def engine_lost(
         self, engine: Session | None, cause: str, report: PendingAck | None
@@ -518,10 +516,6 @@ class Recording:
         """
         return self.unrecorded_bytes <= UNCLAIMED_WAITING_BYTES_MAX or not self._is_holding_back
 
-    def is_holding(self, link: Link) -> bool:
-        """Whether any envelope of this link is held."""
-        return self.pending_acks.is_holding(link)
-
     def _settle(self) -> None:
         is_idle = not (self._sender.kept_count or self._sender.waiting or self._records)
         acked = self._acked_before + self._acked
@@ -600,9 +594,7 @@ class Recording:
         if self._start is None:
             return False
         question = self._new_question()
-        if len(self._askers) >= ASKERS_COUNT_MAX:
-            del self._askers[next(iter(self._askers))]
-        self._askers[question] = (session, message.request_id)
+        self._askers.put(question, (session, message.request_id))
         self._put(msgspec.structs.replace(message, request_id=question))
         return True
 
@@ -627,20 +619,13 @@ class Recording:
         self._next_question += 1
         return self._next_question
 
-    def answered(self, reply: Reply, buffers: Sequence[Buffer], now_s: float) -> bool:
-        """Handle the answer to one of the controller's own queries.
-
-        Return whether it was one.
-        """
-        on_answer = self._own.pop(reply.request_id, None)
-        if on_answer is None:
-            return False
-        on_answer(reply, buffers, now_s)
-        return True
-
-    def asker(self, question: int) -> tuple[Session, int] | None:
-        """Return who sent a query, and the request id; forget both."""
-        return self._askers.pop(question, None)
+    def answered(self, reply: Reply, buffers: Sequence[Buffer], now_s: float) -> None:
+        """Handle the answer to the controller's own query, or pass it on to who has asked."""
+        if (on_answer := self._own.pop(reply.request_id, None)) is not None:
+            on_answer(reply, buffers, now_s)
+        elif (asked := self._askers.pop(reply.request_id, None)) is not None:
+            session, request_id = asked
+            session.control.put(msgspec.structs.replace(reply, request_id=request_id), buffers)
 
     @property
     def unrecorded_count(self) -> int:

@@ -38,7 +38,7 @@ class Unclaimed:
 
     Parameters
     ----------
-    holding
+    pending_acks
         Holds the envelopes of the engines that keep them.
     add
         Sends a record to the recorder; returns the number of the envelope that contains it.

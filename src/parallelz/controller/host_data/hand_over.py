@@ -102,6 +102,5 @@ class HandOver:
             )
             text += error and f" (the controller cannot write them to its disk: {error})"
             logger.warning("! %s", text)
-            for client in self._sessions.of_role("client"):
-                client.control.put(Notice(text))
+            self._sessions.tell_clients(Notice(text))
         return state == "done"

@@ -192,13 +192,11 @@ class Lineage:
         loss = f"{FREED if lost is None else lost.loss}, and running it again failed ({cause})"
         if lost is not None:
             lost.loss = loss
-        for client in self._sessions.of_role("client"):
-            client.control.put(ResultLost(task_id, loss))
+        self._sessions.tell_clients(ResultLost(task_id, loss))
         self._inputs.answer(task_id)
 
     def _announce(self, task_id: TaskId, result: KeptResult) -> None:
-        for client in self._sessions.of_role("client"):  # any of them may wait for a copy
-            message = ResultReplaced(task_id, result.data, len(result.buffers))
-            client.control.put(message, result.buffers)
+        message = ResultReplaced(task_id, result.data, len(result.buffers))
+        self._sessions.tell_clients(message, result.buffers)  # any of them may wait for a copy
         self._inputs.replace(task_id, result)
         self._inputs.answer(task_id)

@@ -25,7 +25,6 @@ from parallelz.protocol.messages import (
     PROTOCOL_VERSION,
     EngineInfo,
     Hello,
-    LinkName,
     Message,
     PeerInfo,
     Role,
@@ -65,12 +64,11 @@ class Definition(NamedTuple):
 class Link:
     """The controller's end of one link of a session."""
 
-    __slots__ = ("_dirty", "fd", "name", "receiver", "routing_id", "sender", "session")
+    __slots__ = ("_dirty", "fd", "receiver", "routing_id", "sender", "session")
 
-    def __init__(self, session: Session, name: LinkName, dirty: dict[Link, None]) -> None:
+    def __init__(self, session: Session, dirty: dict[Link, None]) -> None:
         self._dirty = dirty
         self.session = session
-        self.name = name
         self.sender = Sender()
         self.receiver = Receiver()
         self.routing_id: bytes | None = None  # None: there is no connection
@@ -112,8 +110,8 @@ class Session:
         self.role = role
         self.peer = peer
         self.secret: str | None = None  # None: expected to return after a restart
-        self.bulk = Link(self, "bulk", dirty)
-        self.control = Link(self, "control", dirty)
+        self.bulk = Link(self, dirty)
+        self.control = Link(self, dirty)
         self.result_holder = self.bulk
         self.engine: EngineInfo | None = None
         self.has_joined = False  # the core knows this engine
@@ -230,10 +228,8 @@ class Sessions:
         session = self.by_id.get(hello.session_id)
         if session is None:
             session = self._new(hello.session_id, hello.role, hello.peer)
-            session.is_returning = bool(hello.controller_id) and hello.role in (
-                "client",
-                "engine",
-            )
+            has_tasks = hello.role in ("client", "engine")
+            session.is_returning = has_tasks and bool(hello.controller_id)
             if session.role == "engine":
                 self._name_engine(session, hello)
         if session.may_report:
@@ -364,7 +360,7 @@ class Sessions:
         """Return the sessions of a role, in the order in which they joined."""
         return [session for session in self.by_id.values() if session.role == role]
 
-    def tell_clients(self, message: Message) -> None:
+    def tell_clients(self, message: Message, buffers: Sequence[Buffer] = ()) -> None:
         """Send a message to all clients."""
         for client in self.of_role("client"):
-            client.control.put(message)
+            client.control.put(message, buffers)

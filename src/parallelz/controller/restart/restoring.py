@@ -39,7 +39,7 @@ class Restoring:
 
     Parameters
     ----------
-    tasks, sessions, attendance, returning, recording
+    tasks, sessions, membership, rejoining, recording
         The parts of the controller that it works with.
     """
 
