@@ -53,8 +53,7 @@ from parallelz.serialize.reducers.dataframes import (
     reducers_of_dataframes,
     split_table,
 )
-from parallelz.serialize.reducers.files import reducers_of_mapped_files
-from parallelz.serialize.reducers.table import reducers, serializers
+from parallelz.serialize.reducers.table import imported_class, reducers, serializers
 from parallelz.serialize.writable_arrays import WRITABLE
 from parallelz.system.signal_errors import pass_on_signal_error
 
@@ -433,7 +432,7 @@ def _reducer_for(kind: type) -> object:
     """Return the reducer for objects of a type, `_CODE`, or None if they have their own."""
     if kind is FunctionType or issubclass(kind, type):
         return _CODE
-    if kind in reducers_of_mapped_files():  # whether they are copied depends on the caller
+    if kind is imported_class("numpy", "memmap"):  # the caller decides whether they are copied
         return _refuse
     quick = reducers_of_scalars() | reducers_of_dataframes()
     found = reducers(is_bare=False).get(kind) or quick.get(kind)

@@ -34,8 +34,8 @@ from parallelz.serialize.reducers import unsendable
 from parallelz.serialize.reducers.annotations import reduce_forward_ref
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.shared import attach_array
-from parallelz.serialize.reducers.table import by_name, reducers
-from parallelz.serialize.reducers.tensors import reducers_of_tensors
+from parallelz.serialize.reducers.table import by_name, imported_class, reducers
+from parallelz.serialize.reducers.tensors import reduce_tensor
 from parallelz.serialize.references import Reference
 from parallelz.system.signal_errors import pass_on_signal_error
 
@@ -96,10 +96,11 @@ class ValueHasher:
         self._is_former = is_former
         self._name_of = name_of
         self._outer = outer or {}
+        tensor = imported_class("torch", "Tensor")
         self._reducers: Mapping[type, Callable[[Any], object]] = {
             **cloudpickle.Pickler.dispatch_table,
             **reducers(is_bare=False),
-            **reducers_of_tensors(attaches=False),
+            **({} if tensor is None else {tensor: reduce_tensor}),  # also in shared memory
             **dict.fromkeys(unsendable.kinds, unsendable.reduce_unsendable),
             object: lambda _: (object, ()),
             memoryview: lambda view: (memoryview, (view.tobytes(), view.format, view.shape)),

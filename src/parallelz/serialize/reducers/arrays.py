@@ -66,15 +66,6 @@ def is_private(array: Array) -> bool:
     return (base := array.base) is None or (type(base) is type(array) and base.base is None)
 
 
-def reducers_of_subclasses() -> dict[type, Callable[[Array], object]]:
-    """Return how pickle can send the arrays of numpy's own subclasses without a copy."""
-    kinds = {
-        getattr(sys.modules.get("numpy.ma"), "MaskedArray", None): _reduce_masked,
-        getattr(sys.modules.get("numpy"), "recarray", None): _reduce_records,
-    }
-    return {kind: reduce for kind, reduce in kinds.items() if kind is not None}
-
-
 def reducers_of_scalars() -> dict[type, Callable[[Array], object]]:
     """Return how pickle can send the usual numbers of numpy without their dtypes."""
     numpy = sys.modules.get("numpy")
@@ -90,7 +81,8 @@ def reduce_scalar(number: Array) -> tuple[object, ...]:
     return (type(number), (plain(number),))  # `item` is slower
 
 
-def _reduce_records(records: Array) -> tuple[object, ...]:
+def reduce_records(records: Array) -> tuple[object, ...]:
+    """Return how pickle can send a `numpy.recarray` without a copy."""
     return (_make_records, (records.view(array_type()), records.dtype))
 
 
@@ -100,7 +92,8 @@ def _make_records(array: Array, dtype: Array) -> Array:
     return array.view(dtype, numpy.recarray)
 
 
-def _reduce_masked(masked: Array) -> tuple[object, ...]:
+def reduce_masked(masked: Array) -> tuple[object, ...]:
+    """Return how pickle can send a masked array without a copy."""
     if type(masked.data) is not array_type():
         return masked.__reduce__()  # type: ignore[no-any-return]
     mask = masked._mask

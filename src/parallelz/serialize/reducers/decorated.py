@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import functools
 import pickle
-import sys
 from collections.abc import Callable, Mapping
 from types import FunctionType
 from typing import Any
@@ -74,16 +73,8 @@ def _set_cached(cached: Any, values: tuple[Any, ...]) -> None:  # noqa: ANN401 -
     vars(cached).update(attributes)
 
 
-def reducers_of_compiled() -> dict[type, Callable[[Any], object]]:
-    """Return how to pickle the ufuncs of numba, which would be compiled at each arrival."""
-    kinds = (
-        getattr(sys.modules.get(f"numba.np.ufunc.{name.lower()}"), name, None)
-        for name in ("DUFunc", "GUFunc")
-    )
-    return {kind: _reduce_compiled for kind in kinds if kind is not None}
-
-
-def _reduce_compiled(ufunc: Any) -> Reduced:  # noqa: ANN401 - of numba
+def reduce_compiled(ufunc: Any) -> Reduced:  # noqa: ANN401 - of numba
+    """Return how to create a ufunc of numba, which would be compiled at each arrival."""
     return (_compiled, (cloudpickle.dumps(ufunc.__reduce__()),))
 
 

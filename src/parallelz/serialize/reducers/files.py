@@ -39,13 +39,8 @@ def copied() -> Iterator[None]:
         _are_copied.reset(token)
 
 
-def reducers_of_mapped_files() -> dict[type, Callable[[Array], object]]:
-    """Return how to pickle arrays of `numpy.memmap`, if numpy is imported."""
-    kind = getattr(sys.modules.get("numpy"), "memmap", None)
-    return {} if kind is None else {kind: _reduce_mapped}
-
-
-def _reduce_mapped(array: Array) -> tuple[object, ...]:
+def reduce_mapped(array: Array) -> tuple[object, ...]:
+    """Return how to map the file of a `numpy.memmap` again, or how to copy the array."""
     is_shared = array.mode in ("r+", "w+") and array.flags.writeable and array.size
     inode = _inode_of(array.filename) if is_shared and not _are_copied.get() else None
     if inode is None:
@@ -101,10 +96,9 @@ def close_files_in(after_task: list[Callable[[], object]]) -> None:
     _after_task = after_task
 
 
-def reducers_of_open_files() -> dict[type, Callable[[Any], object]]:
-    """Return how to pickle the files of xarray, if it is imported."""
-    kind = getattr(sys.modules.get("xarray.backends.file_manager"), "CachingFileManager", None)
-    return {} if kind is None else {kind: lambda file: (_make, (kind, file.__getstate__()))}
+def reduce_open_file(manager: Any) -> tuple[object, ...]:  # noqa: ANN401 - of xarray
+    """Return how to create the manager of a file, which engines close after each task."""
+    return (_make, (type(manager), manager.__getstate__()))
 
 
 def _make(kind: Any, state: object) -> object:  # noqa: ANN401 - a class of xarray

@@ -257,9 +257,3 @@ def _fetch(address: str, key: bytes, name: tuple[int, int], is_optional: bool) -
             "a Pipe, Queue or RawArray works only on the computer of the process that sent it,"
             " while that has it open. Send a copy of the data instead, and return results"
         ) from error
-
-
-def reducers_of_pipes() -> dict[type, Any]:
-    """Return how to pickle the ends of pipes, which pickle would send as bare numbers."""
-    kind = getattr(sys.modules.get("multiprocessing.connection"), "Connection", None)
-    return {} if kind is None else {kind: reduce_handle}

@@ -22,13 +22,14 @@ from parallelz.serialize.reducers.arrays import (
     array_type,
     reduce_bare_array,
     reduce_inner_array,
-    reducers_of_subclasses,
+    reduce_masked,
+    reduce_records,
 )
-from parallelz.serialize.reducers.decorated import reducers_of_compiled
-from parallelz.serialize.reducers.files import reducers_of_mapped_files, reducers_of_open_files
+from parallelz.serialize.reducers.decorated import reduce_compiled
+from parallelz.serialize.reducers.files import reduce_mapped, reduce_open_file
 from parallelz.serialize.reducers.sentinels import reduce_sentinel
-from parallelz.serialize.reducers.shared import reducers_of_pipes
-from parallelz.serialize.reducers.tensors import reducers_of_tensors
+from parallelz.serialize.reducers.shared import reduce_handle
+from parallelz.serialize.reducers.tensors import reduce_shared_tensor
 
 Reducer = Callable[[Any], object]
 
@@ -39,6 +40,18 @@ MAIN_MODULES = (None, "__main__", "__mp_main__", RUN_PATH)
 
 serializers: dict[type, tuple[Callable[..., object], Callable[..., object]]] = {}
 """By exact type: how to convert an object for sending, and back."""
+
+_OF_LIBRARIES: dict[tuple[str, str], Reducer] = {
+    ("numpy.ma", "MaskedArray"): reduce_masked,
+    ("numpy", "recarray"): reduce_records,
+    ("numpy", "memmap"): reduce_mapped,
+    ("xarray.backends.file_manager", "CachingFileManager"): reduce_open_file,
+    ("multiprocessing.connection", "Connection"): reduce_handle,  # pickle would send a number
+    ("torch", "Tensor"): reduce_shared_tensor,
+    ("numba.np.ufunc.dufunc", "DUFunc"): reduce_compiled,
+    ("numba.np.ufunc.gufunc", "GUFunc"): reduce_compiled,
+}
+"""By the module and name of a class. Each counts once the program has imported its class."""
 
 _HIDDEN_GENERATORS = (
     ("random", "_inst"),
@@ -114,12 +127,7 @@ def _make_tables(
         object: reduce_sentinel,
         **dict.fromkeys(_types_of_generators(), _reduce_generator),
         SystemRandom: lambda _: (SystemRandom, ()),  # it has no state
-        **reducers_of_subclasses(),
-        **reducers_of_mapped_files(),
-        **reducers_of_open_files(),
-        **reducers_of_pipes(),
-        **reducers_of_tensors(),
-        **reducers_of_compiled(),
+        **{kind: each for at, each in _OF_LIBRARIES.items() if (kind := imported_class(*at))},
         **general,
         **dict.fromkeys(registered, reduce_registered),
     }
@@ -129,6 +137,11 @@ def _make_tables(
     )
     made_of = (array, hidden, dict(general), dict(registered))
     return _Tables(made_of, bare, inner, len(sys.modules))
+
+
+def imported_class(module: str, name: str) -> type | None:
+    """Return a class of a library, or None if the program has not imported it."""
+    return getattr(sys.modules.get(module), name, None)
 
 
 def reduce_registered(obj: object) -> tuple[object, ...]:
@@ -207,5 +220,4 @@ def is_copied_generator(value: object) -> bool:
 
 def _types_of_generators() -> list[type]:
     """Return those that are imported."""
-    found = (getattr(sys.modules.get(module), name, None) for module, name in _GENERATORS)
-    return [kind for kind in found if kind is not None]
+    return [kind for where in _GENERATORS if (kind := imported_class(*where))]

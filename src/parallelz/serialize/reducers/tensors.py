@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable
 from typing import Any
 
 from parallelz.serialize.reducers.arrays import Array, array_type
@@ -19,35 +18,24 @@ Tensor = Any
 """A tensor. The type is not named, because torch may not be installed."""
 
 
-def reducers_of_tensors(*, attaches: bool = True) -> dict[type, Callable[[Tensor], object]]:
-    """Return how to pickle tensors, if torch is imported. A `Parameter` contains one.
-
-    Parameters
-    ----------
-    attaches
-        Whether receivers attach to tensors in shared memory; see `shared`.
-    """
-    kind = getattr(sys.modules.get("torch"), "Tensor", None)
-    return {} if kind is None else {kind: _reduce_shared if attaches else _reduce_tensor}
-
-
-def _reduce_shared(tensor: Tensor) -> object:
+def reduce_shared_tensor(tensor: Tensor) -> object:
+    """Return how to attach to a tensor in shared memory (see `shared`), or to copy another."""
     is_plain = tensor.is_cpu and tensor.layout is sys.modules["torch"].strided
     is_lazy = tensor.is_conj() or tensor.is_neg() or tensor.is_quantized or tensor.is_nested
     if lenders or not is_plain or is_lazy or not tensor.is_shared():
-        return _reduce_tensor(tensor)
+        return reduce_tensor(tensor)
     storage = tensor.untyped_storage()
     try:
         fd = storage._get_shared_fd()
     except RuntimeError:  # the sharing strategy is not "file_descriptor"
         fd = None
     if fd is not None and fd < 0:  # a file that `torch.load` has mapped
-        return _reduce_tensor(tensor)
+        return reduce_tensor(tensor)
     layout = (tensor.storage_offset(), tuple(tensor.shape), tensor.stride())
     may_copy = fd is None or heirs.get() is None  # forks can always attach
     memory = None if fd is None else Descriptor(storage, fd, is_optional=may_copy)
     form = (storage.nbytes(), tensor.dtype, layout, tensor.requires_grad)
-    return (_attach_tensor, (memory, form, _reduce_tensor(tensor) if may_copy else None))
+    return (_attach_tensor, (memory, form, reduce_tensor(tensor) if may_copy else None))
 
 
 def _attach_tensor(fd: int | None, form: tuple[Any, ...], copy: tuple[Any, Any]) -> Tensor:
@@ -66,7 +54,8 @@ def _attach_tensor(fd: int | None, form: tuple[Any, ...], copy: tuple[Any, Any])
     return torch.empty(0, dtype=dtype).set_(storage, *layout).requires_grad_(requires_grad)
 
 
-def _reduce_tensor(tensor: Tensor) -> object:
+def reduce_tensor(tensor: Tensor) -> object:
+    """Return how to create a copy of a tensor. A `Parameter` contains one."""
     torch = sys.modules["torch"]
     is_dense = tensor.layout is torch.strided and not (tensor.is_quantized or tensor.is_nested)
     # An expanded tensor is larger than its storage.
