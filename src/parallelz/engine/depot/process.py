@@ -53,7 +53,6 @@ class DepotProcess:
         self._bytes_max = bytes_max
         self._port = port
         self._pid = 0  # 0: there is no process now
-        self._process: subprocess.Popen[bytes] | None = None
         self._start_s = 0.0  # when the next one may start
 
     @classmethod
@@ -99,14 +98,11 @@ class DepotProcess:
 
     def _poll(self) -> int | None:
         """Return the exit code of the process if it has just ended."""
-        if self._process is not None:
-            code = self._process.poll()
-        else:
-            pid, status = os.waitpid(self._pid, os.WNOHANG)
-            code = os.waitstatus_to_exitcode(status) if pid else None
-        if code is not None:
-            self._pid, self._process = 0, None
-        return code
+        pid, status = os.waitpid(self._pid, os.WNOHANG)
+        if not pid:
+            return None
+        self._pid = 0
+        return os.waitstatus_to_exitcode(status)
 
     def replace_if_dead(self, now_s: float, alive_fd: int) -> None:
         """Start another process if the last one was killed or has failed."""
@@ -121,7 +117,7 @@ class DepotProcess:
         self._start_s = now_s + REPLACE_PERIOD_S
         arguments = [str(self.files.directory), str(alive_fd), json.dumps(self._port)]
         try:
-            self._process = process = subprocess.Popen(
+            process = subprocess.Popen(
                 [sys.executable, "-m", __name__, *arguments],
                 pass_fds=[alive_fd, self._fd],
                 stdin=subprocess.PIPE,
@@ -131,6 +127,7 @@ class DepotProcess:
             logger.error("! cannot start a depot yet; trying again: %s", error)
             return
         self._pid = process.pid
+        process.returncode = 0  # so that `subprocess` leaves the waiting to `_poll`
         assert process.stdin is not None
         with contextlib.suppress(BrokenPipeError), process.stdin as first:
             first.write(msgspec.json.encode(self._info))
