@@ -14,6 +14,7 @@ import selectors
 import sys
 import threading
 import time
+import traceback
 from collections.abc import Callable, Sequence
 from itertools import dropwhile
 from pathlib import Path
@@ -92,15 +93,12 @@ def _current() -> list[tuple[str, list[StackEntry]]]:
     return found
 
 
-def _calls(frame: FrameType | None) -> list[StackEntry]:
+def _calls(innermost: FrameType) -> list[StackEntry]:
     calls = []
-    while frame is not None:
-        code = frame.f_code
-        name = code.co_qualname.rpartition("<locals>.")[2]
-        calls.append((code.co_filename, frame.f_lineno or 0, name))
-        frame = frame.f_back
-    calls.reverse()
-    return calls
+    for frame, line in traceback.walk_stack(innermost):
+        name = frame.f_code.co_qualname.rpartition("<locals>.")[2]
+        calls.append((frame.f_code.co_filename, line or 0, name))
+    return calls[::-1]
 
 
 def calls_in_task(calls: Sequence[StackEntry]) -> list[StackEntry]:

@@ -69,7 +69,7 @@ def describe(
     if isinstance(error, NameError) and isinstance(error.name, str):
         _add_note(error, current_injected_globals().hint(error.name))
     report = traceback.TracebackException.from_exception(error)
-    _trim(report, (PACKAGE_DIR, *skip_frames_of), set())
+    _trim(report, (PACKAGE_DIR, *skip_frames_of))
     text = "".join(report.format())
     info = ErrorInfo(type(error).__name__, clip(text_of(error)), clip(text))
     return info, _pickle(error)
@@ -144,19 +144,14 @@ class FailedItem(NamedTuple):
         return rebuild(self.error, data, frames, engine, **where)
 
 
-def _trim(
-    report: traceback.TracebackException, skipped: tuple[str, ...], seen: set[int]
-) -> None:
-    if id(report) in seen:
-        return
-    seen.add(id(report))
+def _trim(report: traceback.TracebackException, skipped: tuple[str, ...]) -> None:
     while report.stack and report.stack[0].filename.startswith(skipped):
         del report.stack[0]
     for frame in report.stack:  # a terminal would obey control characters in their names
         frame.filename, frame.name = printable(frame.filename), printable(frame.name)
     for other in (report.__cause__, report.__context__, *(report.exceptions or ())):
         if other is not None:
-            _trim(other, skipped, seen)
+            _trim(other, skipped)
 
 
 def add_read_only_hint(error: BaseException) -> bool:
