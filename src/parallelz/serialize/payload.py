@@ -19,6 +19,7 @@ others. `arrays` decides which arrays are writable.
 from __future__ import annotations
 
 import array
+import contextlib
 import copyreg
 import functools
 import io
@@ -611,10 +612,8 @@ def _explained(obj: object, error: Exception) -> SerializationError:
     path: tuple[str, ...] = ()
     cause = error
     if not _is_recursion(error):
-        try:
+        with contextlib.suppress(Exception):  # the user's __class__ or __dict__ may raise
             path, cause = _locate(obj, (), error, frozenset())
-        except Exception:  # noqa: BLE001 - the user's __class__ or __dict__ may raise
-            path, cause = (), error
     reason = _reason(cause) + sharing_advice(error)
     told = path
     match obj:

@@ -98,9 +98,7 @@ def find_malloc_trim() -> Callable[[int], object]:
 
 @functools.cache
 def _malloc_trim() -> Callable[[int], object]:
-    import ctypes  # slow to import
-
-    return ctypes.CDLL(None).malloc_trim
+    return _libc().malloc_trim  # type: ignore[no-any-return]
 
 
 def write_parts(fd: int, parts: Sequence[bytes | bytearray | memoryview], position: int) -> int:

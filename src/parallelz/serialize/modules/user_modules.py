@@ -256,11 +256,9 @@ class _ModuleTracker:
         wanted = frozenset(_top(name) for name in self._wanted if name in sources)
         settings = self._settings.current()
         now = UserModules(sources, wanted | self._uploads.keys(), self._uploads, settings)
-        before = self._now
-        if now.content == before.content:
-            return before
-        self._now = now
-        return now
+        if now.content != self._now.content:
+            self._now = now
+        return self._now
 
     def _read(self, name: str, spec: ModuleSpec) -> _Known | None:
         known, patched = self._known.get(name), _patched_text(name)
