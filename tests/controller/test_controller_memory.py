@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import platform
 import subprocess
 import sys
+
+import pytest
 
 from parallelz.controller.memory import (
     RECEIVED_BYTES_MIN,
@@ -49,6 +52,23 @@ def test_little_data_is_not_worth_a_look() -> None:
     memory = MemoryReturn()
     memory.update(1, RECEIVED_BYTES_MIN - 1, 0.0)
     assert memory.next_deadline_s() is None
+
+
+MESSAGES_TWICE = """
+import resource
+from parallelz.controller.memory import reuse_memory
+
+reuse_memory()
+for _ in range(2):
+    before = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+    [b"x" * size for size in [256 * 1024] * 32]
+print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="others have their own rules")
+def test_later_messages_need_no_new_pages() -> None:
+    assert int(subprocess.check_output([sys.executable, "-c", MESSAGES_TWICE])) < 100  # of 2048
 
 
 WITHOUT_FILES = """

@@ -1,4 +1,4 @@
-"""Returns memory to the system after many tasks or much data.
+"""Reuses memory while tasks flow, and returns it to the system after many tasks or much data.
 
 A few objects in reference cycles keep whole blocks of freed memory alive until the garbage
 collector runs, which is rare here. The C library also keeps freed memory for later use. After a
@@ -16,6 +16,15 @@ WAVE_COUNT_MIN = 50_000  # live tasks; fewer leave too little behind
 RECEIVED_BYTES_MIN = 16 * 1024 * 1024
 EBB = 8  # a wave is over when an eighth of it is left
 DELAYS_S = (1.0, 10.0)  # twice, because the recorder may still need some of it
+REUSED_BYTES = 8 * 1024 * 1024
+
+
+def reuse_memory() -> None:
+    """Keep some freed memory for later messages; new pages take longer than filling them.
+
+    Once a block has been freed, glibc keeps up to twice its size (mallopt(3)).
+    """
+    bytes(REUSED_BYTES)
 
 
 def give_back_memory() -> None:

@@ -22,6 +22,7 @@ import msgspec
 from parallelz import settings
 from parallelz.controller.controller import Controller
 from parallelz.controller.history.recording import Recording
+from parallelz.controller.memory import reuse_memory
 from parallelz.controller.options import ControllerOptions, controller_parser
 from parallelz.core.placement import Room, UnknownScheme, scheme_named
 from parallelz.core.scheduler import Scheduler
@@ -100,6 +101,7 @@ def _serve(
         os.close(args.ready_fd)
     gc.freeze()  # imported objects live as long as the process, so never search them
     gc.set_threshold(*GC_THRESHOLDS)
+    reuse_memory()
     try:
         controller.run()
     except Exception:
