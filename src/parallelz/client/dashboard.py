@@ -37,7 +37,6 @@ class Opened(msgspec.Struct):
     url: str
     port: int
     error: str = ""
-    is_open: bool = False  # whether a browser shows it
 
 
 class Dashboard:

@@ -146,8 +146,9 @@ def main() -> int:
     except ParallelzError as error:
         _tell(Opened("", 0, str(error)))
         return 1
-    is_open = order.opens_browser and server.open_browser()
-    _tell(Opened(server.url, server.port, is_open=is_open))
+    if order.opens_browser:
+        server.open_browser()
+    _tell(Opened(server.url, server.port))
 
     def await_end() -> None:
         sys.stdin.buffer.read()

@@ -161,7 +161,8 @@ def keep(order: Order, *, has_log: bool = True) -> Answer:
         check=False,
     )
     if not done.stdout:
-        return Answer(error="its nanny died; see the log of the engine")
+        hint = "; see the log of the engine" if has_log else ""
+        return Answer(error=f"its nanny died{hint}")
     answer: Answer = pickle.loads(done.stdout)
     return answer
 
