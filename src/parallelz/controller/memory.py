@@ -22,7 +22,8 @@ REUSED_BYTES = 8 * 1024 * 1024
 def reuse_memory() -> None:
     """Keep some freed memory for later messages; new pages take longer than filling them.
 
-    Once a block has been freed, glibc keeps up to twice its size (mallopt(3)).
+    Once a block has been freed, glibc keeps up to twice its size for each thread (mallopt(3)).
+    `give_back_memory` does not return that of ZeroMQ's thread.
     """
     bytes(REUSED_BYTES)
 

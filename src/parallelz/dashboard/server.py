@@ -108,17 +108,16 @@ class DashboardServer:
         """Make `run` return soon. Any thread may call this."""
         self._server.should_exit = True
 
-    def open_browser(self) -> bool:
-        """Open the dashboard in a browser of this desktop; return whether there is one."""
+    def open_browser(self) -> None:
+        """Open the dashboard in a browser of this desktop, if there is one."""
         if sys.platform.startswith("linux") and not (
             os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")
         ):
-            return False  # a browser for terminals would take over the terminal
+            return  # a browser for terminals would take over the terminal
         address = f"{self._address}#code={self._access.single_use_code()}"
         # Some browsers return only when they are closed.
         open_page: Callable[[], object] = lambda: webbrowser.open(address)  # noqa: E731
         threading.Thread(target=open_page, name="parallelz-browser", daemon=True).start()
-        return True
 
 
 def _listen(ip: str, port: int | None) -> socket.socket:
