@@ -25,6 +25,7 @@ from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.closing import close_all, exit_handler
 from parallelz.client.wire.debugger import Debuggers
 from parallelz.client.wire.inbox import Inbox
+from parallelz.client.wire.memory import IdleMemory
 from parallelz.client.wire.outgoing.arguments import OpenCall, pickling, without_partial
 from parallelz.client.wire.outgoing.call_pickler import CallPickler, Seen
 from parallelz.client.wire.outgoing.copies import BYTES_MAX, Copies
@@ -228,14 +229,15 @@ class Connection:
         control.introduction = inbox.introduce_control
         control.is_repeated = False  # unanswered requests are repeated instead
         self.held = held = inbox.held
-        sharing = self._sharing
+        sharing, memory, awaited = self._sharing, IdleMemory(), self.ledger.awaited
 
         def tick(now_s: float) -> float:
-            return min(sharing.tick(now_s), held.tick(now_s))
+            ended_count = registration.next_number - len(awaited)
+            return min(sharing.tick(now_s), held.tick(now_s), memory.tick(now_s, ended_count))
 
         self.pump = held.pump = Pump(bulk, control, inbox.handle, tick, waiting)
         self.at_close.append(held.finish)
-        self.pump.awaited = self.ledger.awaited
+        self.pump.awaited = awaited
         self.receipts = Receipts(lambda: registration.next_number, self.pump.put)
         self.pump.is_handed_over = self.receipts.covers_all
         inbox.pump, inbox.receipts = self.pump, self.receipts

@@ -1,0 +1,33 @@
+"""Returns the memory of earlier calls and results to the system, while the client is idle.
+
+The C library keeps freed memory while anything after it is in use. After a map, that can be
+several times the size of its items, for as long as a notebook stays open.
+"""
+
+from __future__ import annotations
+
+import math
+
+from parallelz.system.calls import find_malloc_trim
+
+IDLE_S = 10.0  # a map that follows sooner is faster with the same pages
+TASK_COUNT_MIN = 1000  # fewer leave too little behind, and a large heap takes long to search
+
+
+class IdleMemory:
+    """Returns freed memory when many tasks have ended, and none for a while."""
+
+    def __init__(self) -> None:
+        self._seen_count = self._returned_count = 0
+        self._due_s = math.inf
+
+    def tick(self, now_s: float, ended_count: int) -> float:
+        """Return freed memory if that is due; return when to call this again."""
+        if ended_count != self._seen_count:
+            self._seen_count = ended_count
+            if ended_count - self._returned_count >= TASK_COUNT_MIN:
+                self._due_s = now_s + IDLE_S
+        elif now_s >= self._due_s:
+            self._returned_count, self._due_s = ended_count, math.inf
+            find_malloc_trim()(0)
+        return self._due_s
