@@ -22,9 +22,9 @@ REUSED_BYTES = 8 * 1024 * 1024
 def reuse_memory() -> None:
     """Keep some freed memory for later messages; new pages take longer than filling them.
 
-    Once a block has been freed, glibc keeps up to twice its size for each thread (mallopt(3)).
-    `give_back_memory` does not return that of ZeroMQ's thread.
+    `give_back_memory` returns it, except for what ZeroMQ's thread has freed.
     """
+    # Once a block has been freed, glibc keeps up to twice its size per thread; see mallopt(3).
     bytes(REUSED_BYTES)
 
 

@@ -42,7 +42,7 @@ class DetachedResult:
             " value"
         )
 
-    result = __iter__ = __len__ = get  # each raises that error
+    result = __iter__ = __len__ = get  # none of them can return a value
 
     def __bool__(self) -> bool:
         """Return true, as for any object without a length."""

@@ -11,23 +11,20 @@ import math
 from parallelz.system.calls import find_malloc_trim
 
 IDLE_S = 10.0  # a map that follows sooner is faster with the same pages
-TASK_COUNT_MIN = 1000  # fewer leave too little behind, and a large heap takes long to search
 
 
 class IdleMemory:
-    """Returns freed memory when many tasks have ended, and none for a while."""
+    """Returns freed memory once no further task has ended for a while."""
 
     def __init__(self) -> None:
-        self._seen_count = self._returned_count = 0
+        self._seen_count = 0
         self._due_s = math.inf
 
     def tick(self, now_s: float, ended_count: int) -> float:
         """Return freed memory if that is due; return when to call this again."""
         if ended_count != self._seen_count:
-            self._seen_count = ended_count
-            if ended_count - self._returned_count >= TASK_COUNT_MIN:
-                self._due_s = now_s + IDLE_S
+            self._seen_count, self._due_s = ended_count, now_s + IDLE_S
         elif now_s >= self._due_s:
-            self._returned_count, self._due_s = ended_count, math.inf
+            self._due_s = math.inf
             find_malloc_trim()(0)
         return self._due_s
