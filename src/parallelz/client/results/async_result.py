@@ -104,6 +104,7 @@ Shown = Any
 PICKLE_WAIT_S = 5.0  # for the controller to confirm the tasks of a result that is pickled
 
 _UNREAD = object()
+SHORT_CALL_S = 0.01  # only a call that takes longer, or has output, prepares for progress bars
 
 _PARTS_OF_A_FUTURE = ("_condition", "_state", "_waiters")
 _becoming_future = threading.Lock()
@@ -377,8 +378,8 @@ class AsyncResult(Future[Any]):
             wait_for_ranks(
                 self._connection, self._places, wait, self._error_so_far, timeout, raises=raises
             )
-        if timeout is None and return_when is None and not self._is_single:
-            self._sliced.load_as_they_come(self._wait_until)
+        is_read_early = timeout is None and return_when is None and not self._is_single
+        first = self._sliced.as_they_come(self._wait_until) if is_read_early else None
         if not self._is_done() and not self.wait(0 if return_when else timeout):
             raise self._not_ready()
         if self._connection.pump.notices:  # they may have come with the last result
@@ -394,7 +395,7 @@ class AsyncResult(Future[Any]):
                     return value.error
                 raise value.error.with_traceback(None)
             return value
-        values, failures = self._sliced.all(self._task_count, self._value)
+        values, failures = self._sliced.all(self._task_count, self._value, first)
         if failures and not return_exceptions:
             raise self._error_of(failures, len(self))
         if failures:
@@ -421,7 +422,12 @@ class AsyncResult(Future[Any]):
             Whether to write the output of the tasks to `sys.stdout` and `sys.stderr`.
         """
         try:
-            with self._bars_of_tasks() if shows_output else contextlib.nullcontext():
+            if shows_output and self._is_single and (task := self._submission) is not None:
+                self._connection.wait(self._is_done, SHORT_CALL_S)
+                shows_output = task.answer is None or task.answer.outputs is not None
+            if not shows_output:
+                return self.get(return_exceptions=return_exceptions)
+            with self._bars_of_tasks():
                 return self.get(return_exceptions=return_exceptions)
         except BaseException as error:
             # This result keeps the error, and the traceback of the error keeps this result.

@@ -53,17 +53,24 @@ class SliceValues:
         found = self.around(index)
         return found[1] if found is not None and found[0] == index else None
 
-    def load_as_they_come(self, wait_until: Callable[[Callable[[], bool]], object]) -> None:
-        """Wait for the tasks in order, and unpickle each slice while later ones run."""
+    def as_they_come(self, wait_until: Callable[[Callable[[], bool]], object]) -> list[object]:
+        """Wait for the tasks in order, and unpickle each slice while later ones run.
+
+        Return the values up to the first task that is in no slice, or fewer.
+        """
         submission, index = self._submission, 0
+        first: list[object] = []
         while submission is not None and submission.pending_count and index < submission.count:
             if submission.is_pending(index):
                 wait_until(partial(submission.has_ended, index))
             values = self.starting_at(index)
+            if values is not None and index == len(first):
+                first += values  # now, while they are in the processor's cache
             index += 1 if values is None else len(values)
+        return first
 
     def all(
-        self, count: int, value_of: Callable[[int], object]
+        self, count: int, value_of: Callable[[int], object], first: list[object] | None = None
     ) -> tuple[list[object], list[Failed]]:
         """Return the values of all tasks, which have ended, and the failures among them.
 
@@ -71,8 +78,10 @@ class SliceValues:
         ----------
         value_of
             Returns the value of a task that is in no slice, or `Failed`.
+        first
+            What `as_they_come` has returned. It becomes the whole list.
         """
-        values: list[object] = []
+        values = first or []
         failures: list[Failed] = []
         with collection_paused():
             while (index := len(values)) < count:

@@ -137,10 +137,10 @@ class TaskMonitor:
     def _end(self) -> None:
         # This runs after most items, with cold caches, so it calls no Python.
         now_s = clock()
-        is_quiet = self._may_glance
+        is_quiet = bool(self._probes)
         for probe, quiet in self._probes:
             is_quiet = is_quiet and probe() == quiet
-        if is_quiet and SHORT_S <= now_s - self._began_s < BRIEF_S:
+        if is_quiet and self._may_glance and SHORT_S <= now_s - self._began_s < BRIEF_S:
             self._began_s = now_s
         else:
             self._look(is_quiet=is_quiet)

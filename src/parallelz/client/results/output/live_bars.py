@@ -129,6 +129,7 @@ class _LiveBars:
     @contextmanager
     def shown(self) -> Iterator[None]:
         try:
+            self._note()
             with watching(self._submissions, self._note, is_live=True):
                 yield
         finally:

@@ -231,7 +231,7 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
         """Add tasks to a map whose items are still being pickled."""
         assert self.several is not None
         self.pending_count += count
-        self.several += itertools.repeat(None, count)
+        self.several += [None] * count
 
     def is_pending(self, index: int) -> bool:
         """Return whether there is a task with this index, and it has not ended."""
