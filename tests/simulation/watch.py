@@ -33,6 +33,7 @@ from parallelz.protocol.messages import (
     SubmitMap,
     SubmitMessage,
     SubmitTask,
+    TaskFinished,
 )
 from simulation.reservations import breaches
 
@@ -250,7 +251,13 @@ class WatchedScheduler(Scheduler):
     ) -> list[Action]:
         """See `Scheduler.handle`."""
         self._watch.see_event(self, event, source, now_s)
+        lone = self.lone_success(event, source) if isinstance(event, TaskFinished) else None
+        foretold = lone and (lone.number, "ok", lone.engine_id, lone.run_count + 1, True)
         actions = super().handle(event, source, now_s, places=places)
+        if foretold:  # the client may have this answer already
+            (end,) = (action for action in actions if isinstance(action, EndBatch))
+            ended = (end.number, end.status, end.engine_id, end.run_count, end.by_result)
+            assert ended == foretold
         self._see(actions, now_s)
         return actions
 

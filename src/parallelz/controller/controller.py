@@ -327,8 +327,11 @@ class Controller:
             case TaskFinished() | BatchFinished() | TasksDropped():
                 if self._rejoining.is_open:
                     self._rejoining.take(link, session.id, message, buffers, now_s)
-                else:
-                    self._tasks.handle(message, session.id, now_s, buffers, places=False)
+                    return
+                tasks = self._tasks
+                if type(message) is TaskFinished and tasks.answer_early(message, session.id):
+                    self._outbox.flush(now_s)
+                tasks.handle(message, session.id, now_s, buffers, places=False)
             case SubmitTask() | SubmitMap() | SubmitDirect():
                 self._tasks.submit(session, message, buffers, now_s)
                 if self._rejoining.is_open:

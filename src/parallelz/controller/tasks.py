@@ -111,6 +111,7 @@ class Tasks:
         self._work: dict[tuple[SessionId, int], Work] = {}  # by client and `Batch.origin`
         self._later: deque[tuple[Event, SessionId]] = deque()  # events caused by actions
         self._is_to_place = False
+        self._answered: TaskEnded | None = None  # by `answer_early`, until the task has ended
         self._tallies = Tallies()
         self._saving = Saving(recording.notify, recording.unix_time_s)
         self.data = HostData(scheduler, sessions, recording, limits, self._later, self._rerun)
@@ -342,6 +343,31 @@ class Tasks:
         if self._later:
             self._catch_up(now_s)
 
+    def answer_early(self, event: TaskFinished, source: SessionId) -> bool:
+        """Put the answer for a lone, plain task on its link; return whether there is one.
+
+        Its client can go on while `handle`, which must follow, takes a tenth of a round trip.
+        """
+        task = self._scheduler.lone_success(event, source)
+        if task is None or event.frame_count or self.data.lineage.reruns:
+            return False
+        client = self._sessions.by_id.get(task.session_id)
+        if client is None or self._work[task.session_id, task.origin].options is not None:
+            return False
+        assert task.engine_id is not None
+        self._answered = TaskEnded(
+            event.task_id,
+            "ok",
+            task.engine_id,
+            event.started_s,
+            event.completed_s,
+            event.data,
+            outputs=event.outputs,
+            retries=task.run_count,
+        )
+        client.bulk.put(self._answered)
+        return True
+
     def _catch_up(self, now_s: float) -> None:
         """Handle the events and the changes of values that other actions have caused."""
         while self._later or self._locations.actions or self.data.staging.is_due:
@@ -563,7 +589,9 @@ class Tasks:
         if self._saving.ending:
             self._saving.save([(ended, buffers)])
         session = self._sessions.by_id.get(action.session_id)
-        if session is not None:
+        if self._answered is not None and self._answered.task_id == task_id:
+            self._answered = None
+        elif session is not None:
             session.bulk.put(ended, buffers)
         engine = self._sessions.by_engine.get(action.engine_id)
         self._recording.ended(ended, buffers, engine, session, options)

@@ -202,6 +202,15 @@ class Scheduler:
 
     # -- ends ------------------------------------------------------------------------------
 
+    def lone_success(self, event: TaskFinished, source: SessionId) -> Batch | None:
+        """Return the only live task if `handle` will end it with this successful result."""
+        engine = self.roster.by_session.get(source)
+        if engine is None or event.status != "ok" or len(self.tasks) != 1:
+            return None
+        task = engine.placed.first
+        is_it = task is not None and (task.id, task.placed_count) == (event.task_id, event.run)
+        return task if is_it else None
+
     def _finish_batch(self, event: BatchFinished, source: SessionId) -> None:
         """End the tasks that an engine has run successfully."""
         engine = self.roster.by_session.get(source)

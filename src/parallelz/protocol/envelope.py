@@ -200,6 +200,11 @@ class Sender:
             self._buffers.extend(buffers)
 
     @property
+    def put_count(self) -> int:
+        """The `taken_count` of the envelope with the message that was added last."""
+        return self.taken_count + bool(self.waiting)
+
+    @property
     def waiting_piece_count(self) -> int:
         """How many pieces of large buffers the next envelope will have."""
         return piece_count_of(self._buffers) if self._buffers else 0

@@ -132,11 +132,6 @@ class LinkEnd(ABC, Generic[M]):
         return self.sender.kept_bytes < self._bytes_max
 
     @property
-    def put_count(self) -> int:
-        """Number of the envelope that contains the message added last."""
-        return self.sender.taken_count + bool(self.sender.waiting)
-
-    @property
     def acknowledged_count(self) -> int:
         """Number of the last envelope that the controller has acknowledged."""
         return self.sender.acknowledged_count

@@ -260,8 +260,9 @@ def test_what_is_taken_in_while_nothing_can_be_recorded_holds_up_nothing_later()
     assert recording.pending_acks.count == 0
 
 
+@pytest.mark.parametrize("is_answered_early", [False, True])
 def test_engines_keep_small_results_too_while_a_client_is_far_behind(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, is_answered_early: bool
 ) -> None:
     monkeypatch.setattr("parallelz.controller.history.unclaimed.BACKLOG_BYTES_MAX", 1000)
     recording = Recording(Running, clock=lambda: 0.0)
@@ -272,10 +273,13 @@ def test_engines_keep_small_results_too_while_a_client_is_far_behind(
     def end(number: int, data: bytes) -> None:
         ended = TaskEnded(TaskId(f"c-{number}"), "ok", EngineId(0), data=data)
         client.bulk.put(ended)
+        if is_answered_early and number == 2:
+            client.bulk.sender.take(0)
         assert engine.bulk.receiver.accept(number)
         recording.ended(ended, (), engine, client)
         recording.when_safe(engine.bulk, number)
-        client.bulk.sender.take(0)
+        if client.bulk.sender.waiting:
+            client.bulk.sender.take(0)
 
     def record() -> None:
         recording.check_timers(RECORD_PERIOD_S)

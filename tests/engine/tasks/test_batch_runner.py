@@ -371,7 +371,8 @@ def test_messages_and_the_crash_log_have_the_same_results(tmp_path, monkeypatch,
     values = [each for _ in range(15) for each in [draw.choice(KINDS)] * draw.choice([1, 1, 5])]
     pool, leases, sent = Pool(tmp_path, ME), Leases(tmp_path), []
     stage = Stage() if memory == "none" else Stage(pool.room_for)
-    link = SimpleNamespace(link="bulk", put_count=1, put=lambda *item: sent.append(item))
+    sender = SimpleNamespace(put_count=1)
+    link = SimpleNamespace(link="bulk", sender=sender, put=lambda *item: sent.append(item))
 
     def report_sometimes():  # as the I/O thread does while a task runs
         if draw.random() < 0.2:

@@ -22,6 +22,7 @@ class FakeLink:
 
     def __init__(self, link: LinkName = "bulk") -> None:
         self.link = link
+        self.sender = self
         self.put_count = 1
         self.acknowledged_count = 0
         self.items: list[Item] = []

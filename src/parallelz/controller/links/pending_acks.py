@@ -134,9 +134,8 @@ class PendingAcks:
         Then, or when the client is gone, the record of the end of these tasks must be written.
         """
         hold = self.hold_for_write(engine)
-        after_count = client.sender.taken_count + 1
         waiting = self._undelivered.setdefault(client, deque())
-        waiting.append(_Undelivered(after_count, record, hold, task_ids))
+        waiting.append(_Undelivered(client.sender.put_count, record, hold, task_ids))
 
     def hold_for_write(self, link: Link) -> PendingAck:
         """Hold the envelope that is being handled until `until_written` is called."""

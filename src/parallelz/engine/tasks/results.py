@@ -220,7 +220,7 @@ class Results:
                 return
             for report in reports:
                 link.put(report.message, report.buffers)
-            self._put[link.link].append((link.put_count, reports))
+            self._put[link.link].append((link.sender.put_count, reports))
 
     def put_at_once(self, start: int, message: TaskFinished, link: LinkEnd[ToEngine]) -> None:
         """Put a result without buffers on a link while no other is in hand.
@@ -233,7 +233,7 @@ class Results:
         report = _Report(start, 1, message)
         with self._lock:
             link.put(message)
-            self._put[link.link].append((link.put_count, [report]))
+            self._put[link.link].append((link.sender.put_count, [report]))
 
     def settle(self, link: LinkEnd[ToEngine]) -> bool:
         """Forget results that the controller has acknowledged; return whether any were."""
@@ -275,7 +275,7 @@ def hand_over(
 
     Without a supervisor, nobody else can report them. The controller may be restarting.
     """
-    count = control.put_count
+    count = control.sender.put_count
     give_up_s = time.monotonic() + settings.HAND_OVER_S
     while results.unsettled() and control.acknowledged_count < count:
         control.flush()
