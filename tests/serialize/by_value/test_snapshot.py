@@ -93,6 +93,29 @@ cached.size = [1]
 numbers = [1, 2]
 count = numbers.count
 
+class Holder:
+    def __init__(self, **parts):
+        vars(self).update(parts)
+
+class Other(Holder):
+    pass
+
+class Slotted(Holder):
+    __slots__ = ("size",)
+
+class Listing(Holder, list):
+    pass
+
+class Outside(Holder):
+    def __getstate__(self):
+        return {"version": np.outside}
+
+FIT = Holder(grid=np.zeros((2, 2)), inner=Holder(rows=([1], {"a": 0.0})), empty=np.ones((0, 2)))
+FIT.inner.outer = FIT
+ODD = Holder(step=np.arange(6)[::2], day=np.zeros(1, "M8[D]"), cells=np.array([[1], None], "O"))
+SLOTTED, LISTING, OUTSIDE = Slotted(), Listing(), Outside()
+MANY = Holder(rows=[[0] for _ in range(50)])
+
 MODEL = Model()
 Base.usual = MODEL
 """
@@ -150,6 +173,21 @@ CHANGES = [
     ("Model", "Model.__bases__ = (type('Base', (Base,), {}),)"),
     ("MODEL", "MODEL.state['a'] = 2"),
     ("MODEL", "MODEL.more = 1"),
+    ("FIT", "FIT.grid[1, 1] = -0.0"),
+    ("FIT", "FIT.grid.shape = (4,)"),
+    ("FIT", "FIT.grid.dtype = 'i8'"),
+    ("FIT", "FIT.inner.rows[0].append(2)"),
+    ("FIT", "FIT.inner.rows[1]['a'] = -0.0"),
+    ("FIT", "FIT.inner.rows[1]['b'] = FIT.inner.rows[1].pop('a')"),
+    ("FIT", "FIT.void = vars(FIT).pop('empty')"),
+    ("FIT", "FIT.inner.__class__ = Other"),
+    ("FIT", "FIT.inner.__dict__ = {}"),
+    ("ODD", "ODD.step[1] = 9"),
+    ("ODD", "ODD.day[0] = '2020-01-01'"),
+    ("ODD", "ODD.cells[0].append(2)"),
+    ("SLOTTED", "SLOTTED.size = 1"),
+    ("LISTING", "LISTING.append(1)"),
+    ("MANY", "MANY.rows[49][0] = 1"),
     ("MODEL", "Model.count = 5"),
     ("MODEL", "FACTOR = 3"),
     ("Point", "FACTOR = 3"),
@@ -200,6 +238,18 @@ def test_changes_of_the_object_of_a_builtin_method_are_noticed(program: Program)
     program.cache.definition_of(program.names["f"])
     assert program.has_definition()
     program.run("numbers.append(1)")
+    assert not program.has_definition()
+
+
+def test_state_that_an_object_adds_to_its_pickle_is_watched(
+    program: Program, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("numpy.outside", 1, raising=False)
+    program.run("def f(): return OUTSIDE")
+    for _ in range(2):
+        program.cache.definition_of(program.names["f"])
+    assert program.has_definition()
+    monkeypatch.setattr("numpy.outside", 2)
     assert not program.has_definition()
 
 

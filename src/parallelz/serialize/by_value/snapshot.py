@@ -2,14 +2,15 @@
 
 The sender must know that before it reuses a pickle. Pickling again is a hundred times slower.
 
-Immutable objects are compared by identity; lists and dicts of them, item by item. Other mutable
-objects, such as a DataFrame, are pickled, which takes microseconds, and the pickles are
-compared. Array data is compared in place, because a copy takes ten times as long.
+Immutable objects are compared by identity; lists, dicts and plain instances, item by item.
+Other mutable objects, such as a DataFrame, are pickled, which takes microseconds, and the
+pickles are compared. Array data is compared in place, because a copy takes ten times as long.
 """
 
 from __future__ import annotations
 
 import abc
+import copyreg
 import enum
 import functools
 import gc
@@ -37,14 +38,18 @@ from parallelz.serialize.inspection import goes_by_value, is_sent_by_value
 from parallelz.serialize.mutable_members import Members
 from parallelz.serialize.namespace.injected import MISSING
 from parallelz.serialize.reducers.annotations import annotations_of, evaluated
-from parallelz.serialize.reducers.arrays import is_constant
+from parallelz.serialize.reducers.arrays import array_type, is_constant
 from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.reducers.table import MAIN_MODULES, by_name, reducers
 from parallelz.system.signal_errors import pass_on_signal_error
 
 _CHANGING_WRAPPERS = (CACHED, functools.cached_property, functools.partial)
 _REFERENCE_BYTES = 8
+_layout_of = operator.attrgetter("dtype", "shape", "strides", "flags.writeable")
 _UNUSED = 2  # references to an object that nothing else needs
+_PLAIN_COUNT_MAX = 16  # with more objects, one pickle is faster than looking at each
+_REDUCING = ("__reduce__", "__reduce_ex__", "__getnewargs__", "__getnewargs_ex__")
+_PICKLING = frozenset([*_REDUCING, "__getstate__", "__slots__", "__getattribute__"])
 
 
 class Snapshot:
@@ -76,7 +81,7 @@ class Snapshot:
         self._globals: list[tuple[dict[str, object], str, object]] = []
         # How to read the parts of an object, the object, and the parts that it had.
         self._parts: list[tuple[Callable[[Any], Any], Any, list[object]]] = []
-        self._data: list[_Snapshot] = []
+        self._data: list[_Snapshot | _ArraySnapshot] = []
         self.nbytes, self._nbytes_max = 0, nbytes_max
         self._module_count: int | None = None  # matters for functions that use a package
         self._abc_token: object = None  # changes with each `register` of an abstract class
@@ -145,19 +150,30 @@ class Snapshot:
         code: Iterable[object] = ()
         try:
             if type(value) in (list, dict) and ATOMS.issuperset(map(type, _items_of(value))):
-                self._add_parts(_items_of, value)
+                self._add_items(value)
                 self.members[id(value)] = value
-                self.nbytes += len(self._parts[-1][2]) * _REFERENCE_BYTES
             elif by_name(value) is None:
                 code = survey.code_in(value)
                 if survey.is_complete:
-                    self._data.append(_Snapshot(value))
-                    self.nbytes += self._data[-1].nbytes
+                    self._add_state(value)
             self.is_complete = survey.is_complete and self.nbytes <= self._nbytes_max
         except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
             pass_on_signal_error(error)
             self.is_complete = False
         return code
+
+    def _add_state(self, value: object) -> None:
+        plain = _plain_objects_in(value)
+        for each in plain or [value]:
+            if plain and type(each) is not array_type():
+                self._add_items(each)
+            else:
+                self._data.append(_ArraySnapshot(each) if plain else _Snapshot(each))
+                self.nbytes += self._data[-1].nbytes
+
+    def _add_items(self, value: object) -> None:
+        self._add_parts(_items_of, value)
+        self.nbytes += len(self._parts[-1][2]) * _REFERENCE_BYTES
 
     def _add_members(self, members: Members) -> None:
         """Notice if a member is replaced by an equal object, which no snapshot shows."""
@@ -198,8 +214,59 @@ def are_same(now: list[object], before: list[object]) -> bool:
     return len(now) == len(before) and all(map(operator.is_, now, before))
 
 
-def _items_of(value: list[object] | dict[object, object]) -> list[object]:
-    return [*value, *value.values()] if isinstance(value, dict) else value
+def _items_of(value: Any) -> list[object]:  # noqa: ANN401 - a list, dict or plain instance
+    if type(value) is list:
+        return value
+    if type(value) is dict:
+        return [*value, *value.values()]
+    return [type(value), *vars(value), *vars(value).values()]
+
+
+def _plain_objects_in(value: object) -> list[object]:
+    """Return the few lists, dicts, instances and arrays of a value; none if it has others."""
+    found: dict[int, object] = {}
+    waiting: list[Any] = [value]
+    while waiting:
+        kind = type(each := waiting.pop())
+        if kind in ATOMS or id(each) in found:
+            continue
+        found[id(each)] = each
+        if kind is array_type():
+            if each.dtype.kind not in "biufc" or not each.flags.forc:
+                return []
+        elif kind in (tuple, list, dict):
+            waiting += each if kind is tuple else _items_of(each)
+        elif _is_plain(kind):
+            waiting += _items_of(each)[1:]
+        else:
+            return []
+        if len(found) > _PLAIN_COUNT_MAX or len(waiting) > _PLAIN_COUNT_MAX**2:
+            return []
+    return [each for each in found.values() if type(each) is not tuple]
+
+
+def _is_plain(kind: type) -> bool:
+    """Return whether the pickle of an instance has nothing but its class and `vars`."""
+    return (
+        kind.__dictoffset__ != 0
+        and kind.__basicsize__ == Snapshot.__basicsize__  # no base keeps state of its own
+        and kind not in copyreg.dispatch_table
+        and all(_PICKLING.isdisjoint(vars(base)) for base in kind.__mro__[:-1])
+    )
+
+
+class _ArraySnapshot:
+    """The state of a contiguous array of numbers."""
+
+    def __init__(self, array: Any) -> None:  # noqa: ANN401 - numpy is optional
+        self._array, self._layout = array, _layout_of(array)
+        self._content = bytes(pickle.PickleBuffer(array).raw())
+        self.nbytes = len(self._content)
+
+    def is_unchanged(self) -> bool:
+        """Return whether the array is as it was."""
+        is_alike = _layout_of(self._array) == self._layout
+        return is_alike and _are_equal(self._content, pickle.PickleBuffer(self._array))
 
 
 class _Snapshot:
