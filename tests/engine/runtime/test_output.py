@@ -20,7 +20,7 @@ def output() -> TaskOutput:
     return TaskOutput()
 
 
-TASK = QueuedTask(SessionId("client"), 1, 1, None, b"")
+TASK = QueuedTask(SessionId("client"), [1], 1, None, b"")
 
 
 def test_silent_task_has_no_outputs(output: TaskOutput) -> None:

@@ -52,7 +52,7 @@ def numbers(link: FakeLink) -> list[int | list[int]]:
 def test_a_batch_stands_for_the_messages_of_its_tasks(order: list[int]) -> None:
     results, link = Results(WorkQueue()), FakeLink()
     for start, number in enumerate(order):
-        results.add(QueuedTask(ME, number, 1, None, b"", start=start), plain(number))
+        results.add(QueuedTask(ME, [number], 1, None, b"", first_start=start), plain(number))
     results.put_on(link)
     ((batch, _),) = link.items
     assert isinstance(batch, BatchFinished)
@@ -75,14 +75,14 @@ def test_what_is_not_alike_travels_alone() -> None:
         (YOU, 12, 2, plain(12, YOU, 2, outputs=Outputs())),
     ]
     for start, (session_id, number, run, result) in enumerate(ended):
-        results.add(QueuedTask(session_id, number, run, None, b"", start=start), result)
+        results.add(QueuedTask(session_id, [number], run, None, b"", first_start=start), result)
     results.put_on(link)
     assert numbers(link) == [[0, 1, 2, 3, 4], 5, [6, 7], 8, [9, 11], 12]
 
 
 def test_a_task_that_waited_for_others_is_reported_after_them() -> None:
     results, link = Results(WorkQueue()), FakeLink()
-    first, second, third = (QueuedTask(ME, n, 1, None, b"", start=n) for n in range(3))
+    first, second, third = (QueuedTask(ME, [n], 1, None, b"", first_start=n) for n in range(3))
     for task in (second, first, third):
         results.add(task, plain(task.number))
     results.put_on(link)

@@ -49,7 +49,7 @@ class Stage:
         self.table.define(definition.digest, definition.name, *definition.payload)
         call = payload.dump((kind, args, kwargs))
         task = QueuedTask(
-            SessionId("t"), 0, 1, self.table.find(definition.digest), *call, self.inputs
+            SessionId("t"), [0], 1, self.table.find(definition.digest), *call, self.inputs
         )
         result, self.buffers = self.runner.run(task)
         return result
@@ -323,7 +323,7 @@ def test_clear_leaves_only_the_names_of_the_start(stage: Stage) -> None:
 
 
 def test_function_that_was_never_sent_is_an_error_of_its_task(stage: Stage) -> None:
-    finished, _ = stage.runner.run(QueuedTask(SessionId("t"), 1, 1, None, b""))
+    finished, _ = stage.runner.run(QueuedTask(SessionId("t"), [1], 1, None, b""))
     assert finished.error.ename == "UnknownFunction"
 
 
@@ -358,7 +358,7 @@ def test_arguments_that_cannot_be_unpickled_are_the_tasks_error(stage: Stage) ->
     stage.run(operator.add, PLAIN, 1, 2)
     definition = stage.cache.definition_of(operator.add)
     task = QueuedTask(
-        SessionId("t"), 2, 1, stage.table.find(definition.digest), b"\x80\x05garbage"
+        SessionId("t"), [2], 1, stage.table.find(definition.digest), b"\x80\x05garbage"
     )
     finished, _ = stage.runner.run(task)
     assert isinstance(finished, TaskFinished)

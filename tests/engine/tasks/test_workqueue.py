@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import tracemalloc
 
 import hypothesis.strategies as st
 from helpers_queue import batch_of, open_ids
@@ -94,6 +95,23 @@ def test_of_a_batch_what_has_started_is_open_and_the_rest_can_be_revoked() -> No
     rest = [*ids(2, 4, 5), B]
     assert [started(queue) for _ in rest] == [(id_, 1) for id_ in rest]
     assert open_ids(queue) == [*ids(0, 1), *rest]
+
+
+def test_a_recall_after_a_long_map_knows_each_start_without_an_entry_for_each() -> None:
+    queue = WorkQueue()
+    queue.extend([*batch(100, 100_000), *batch(100_300, 5)])
+    while (first := queue.first()) is not None:
+        list(first.places)
+    numbers = (99, 100, 255, 256, 100_099, 100_100, 100_299, 100_304, 100_305)
+    tracemalloc.start()
+    try:
+        _, kept = queue.revoke(ids(*numbers), [1] * len(numbers))
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert kept == ids(100, 255, 256, 100_099, 100_304)
+    assert peak_bytes < 500_000
+    assert queue.revoke(ids(256), [2]) == (ids(256), [])
 
 
 def test_starts_may_be_closed_in_any_order() -> None:

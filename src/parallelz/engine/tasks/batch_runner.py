@@ -13,7 +13,7 @@ import struct
 import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import repeat
+from itertools import islice, repeat
 from typing import Any, NamedTuple
 
 from parallelz.engine.crash_log.log import CrashLog, Series, slot_of
@@ -177,7 +177,7 @@ class BatchRunner:
         left = batch.numbers[first : first + max(TURN_COUNT_MIN, 32 * self._count * goes_on)]
         if not left:  # the I/O thread has taken the last ones
             return None
-        task = batch.task(first, is_loaded=False)  # is changed into each task in turn
+        task = batch.task(first, is_loaded=False)
         self._expected = left[: self._started.expect(batch.session_id, left)]
         self._is_kept = self._kept is not None and self._kept.is_required(task)
         self._prepare_pickler(goes_on=goes_on)
@@ -205,7 +205,6 @@ class BatchRunner:
         if outcome is None:
             output.pause()
             return None
-        task.start += self._count - 1
         return LastTask(task, number, outcome)
 
     def _prepare_pickler(self, *, goes_on: bool) -> None:
@@ -238,7 +237,8 @@ class BatchRunner:
         end_s = began_s + period_s
         data: Any
         log.begin_turn(len(self._expected))
-        for task.number, place in zip(self._expected, batch.places, strict=False):
+        for place in islice(batch.places, len(self._expected)):
+            task.place = place
             try:
                 try:
                     runner.running = task
@@ -303,7 +303,7 @@ class BatchRunner:
         is_simple = isinstance(batch.items, Numbers | RangeCalls) and self._sample is not None
         if not is_simple or after_task:
             return None
-        arguments, is_single = number_arguments(batch.items[first:])  # type: ignore[arg-type]
+        arguments, is_single = number_arguments(batch.items[first : first + count])  # type: ignore[arg-type]
         began_s, code, codes = clock() or EPOCH_S, CODES.get(kind), codes_of(self._sample)
         series = Series(self._origin + first, batch.run, began_s, code=code, row=codes)
         row, types = struct.Struct(f"={codes}"), [*map(type, self._sample)] if codes else None
@@ -313,9 +313,8 @@ class BatchRunner:
         (cells, times_s), pack = log.columns_of(series, first), row.pack
         place, started_s, end_s = first - 1, began_s, began_s + period_s
         log.begin_turn(count)
-        for task.number, place, argument in zip(
-            self._expected, batch.places, arguments, strict=False
-        ):
+        for argument, place in zip(arguments, batch.places, strict=False):
+            task.place = place
             try:
                 try:
                     runner.running = task

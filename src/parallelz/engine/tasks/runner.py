@@ -71,7 +71,7 @@ class MainThreadCall(Generic[T]):
     def __init__(self, function: Callable[[], T]) -> None:
         self.function = function
         self.future: Future[T] = Future()
-        self.task = QueuedTask(SessionId("visit"), next(_numbers), 1, None, b"")
+        self.task = QueuedTask(SessionId("visit"), [next(_numbers)], 1, None, b"")
 
 
 class Runner:

@@ -25,7 +25,7 @@ from operator import length_hint
 import msgspec
 from msgspec.structs import replace
 
-from parallelz.ids import SessionId, TaskId, number_of, session_of, task_id_of
+from parallelz.ids import SessionId, TaskId, number_of, series_end, session_of, task_id_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import RunBatch, RunTask
 from parallelz.protocol.slices import Items, payload_of, with_frames
@@ -34,6 +34,7 @@ from parallelz.serialize.inputs import PickledInput
 from parallelz.serialize.item_loader import Loaded
 
 COUNTED_MAX = 16
+BLOCK_BITS = 256
 REMEMBERED_COUNT_MAX = 200_000  # several times what is placed on an engine at once
 
 
@@ -42,19 +43,30 @@ class QueuedTask:
     """A task that starts. `function` is None if the engine never received its definition."""
 
     session_id: SessionId
-    number: int
+    numbers: Sequence[int]  # of its batch
     run: int
     function: DefinedFunction | None
     data: bytes
     buffers: Sequence[Buffer] = ()
     inputs: Sequence[PickledInput] = ()  # results of other tasks that are arguments of this one
-    start: int = 0  # how many tasks the engine had started before
+    first_start: int = 0  # `start` of the first task of its batch
     core_count: int = 0  # as in `RunTask`
+    place: int = 0  # in its batch; `BatchRunner` changes it into each task in turn
+
+    @property
+    def number(self) -> int:
+        """The number of the task."""
+        return self.numbers[self.place]
+
+    @property
+    def start(self) -> int:
+        """How many tasks the engine had started before."""
+        return self.first_start + self.place
 
     @property
     def task_id(self) -> TaskId:
         """The id of the task."""
-        return task_id_of(self.session_id, self.number)
+        return task_id_of(self.session_id, self.numbers[self.place])
 
 
 class QueuedBatch(msgspec.Struct, gc=False):
@@ -111,14 +123,15 @@ class QueuedBatch(msgspec.Struct, gc=False):
         data, frames = payload_of(self.items[place] if is_loaded else b"")
         return QueuedTask(
             self.session_id,
-            self.numbers[place],
+            self.numbers,
             self.run,
             self.function,
             data,
             frames or self.buffers,
             self.inputs,
-            self.first_start + place,
+            self.first_start,
             self.core_count,
+            place,
         )
 
     def part(self, start: int, end: int) -> QueuedBatch:
@@ -142,15 +155,16 @@ class LatestStarts:
     """Answers which run of a task was started last, for the latest tasks.
 
     Starts are frequent and queries are rare. So a start only records its batch, and a query
-    indexes the single tasks.
+    indexes the batches.
     """
 
     def __init__(self) -> None:
         self._new: deque[Started] = deque()  # not in the index yet
         self._new_count = 0
-        # The index has two generations, because forgetting tasks one by one is slow.
-        self._runs: dict[SessionId, dict[int, int]] = {}
-        self._older: dict[SessionId, dict[int, int]] = {}
+        # By client, run and block of numbers: a bit for each task. The index has two
+        # generations, because forgetting tasks one by one is slow.
+        self._runs: dict[SessionId, dict[int, dict[int, int]]] = {}
+        self._older: dict[SessionId, dict[int, dict[int, int]]] = {}
         self._indexed_count = 0  # in `_runs`
 
     def add(self, started: Started) -> None:
@@ -165,17 +179,24 @@ class LatestStarts:
         """Return the last run of a task that was started; 0: none, or long ago."""
         if self._new:
             self._index()
+        (block, bit), last = divmod(number, BLOCK_BITS), 0
         for runs in (self._runs, self._older):
-            if session_id in runs and number in runs[session_id]:
-                return runs[session_id][number]
-        return 0
+            for run, blocks in runs.get(session_id, {}).items():
+                if run > last and blocks.get(block, 0) >> bit & 1:
+                    last = run
+        return last
 
     def _index(self) -> None:
         if self._indexed_count >= REMEMBERED_COUNT_MAX:
             self._older, self._runs, self._indexed_count = self._runs, {}, 0
         for started in self._new:
-            runs = self._runs.setdefault(started.session_id, {})
-            runs.update(zip(started.numbers, repeat(started.run)))
+            blocks = self._runs.setdefault(started.session_id, {}).setdefault(started.run, {})
+            numbers, place = started.numbers, 0
+            while place < len(numbers):
+                block, bit = divmod(numbers[place], BLOCK_BITS)
+                count = series_end(numbers, place, BLOCK_BITS - bit) - place
+                blocks[block] = blocks.get(block, 0) | ((1 << count) - 1) << bit
+                place += count
         self._indexed_count += self._new_count
         self._new.clear()
         self._new_count = 0
@@ -309,22 +330,15 @@ class WorkQueue:
         Return None if others wait or it may have been revoked. Then call `extend`.
         """
         name, _, digits = message.task_id.rpartition("-")
-        session_id, number, run = SessionId(name), int(digits), message.run
+        session_id, numbers, run = SessionId(name), (int(digits),), message.run
         with self._lock:
             if self._waiting or self._revoked or self._controller_id not in ("", controller_id):
                 return None
             start = self._noted_count
-            self._note_started(session_id, (number,), run)
+            self._note_started(session_id, numbers, run)
+        data, core_count = message.data, message.core_count
         return QueuedTask(
-            session_id,
-            number,
-            run,
-            function,
-            message.data,
-            buffers,
-            (),
-            start,
-            message.core_count,
+            session_id, numbers, run, function, data, buffers, (), start, core_count
         )
 
     def start_next(self) -> QueuedTask | None:
