@@ -66,6 +66,8 @@ class SliceValues:
             values = self.starting_at(index)
             if values is not None and index == len(first):
                 first += values  # now, while they are in the processor's cache
+                if self.is_only_reader:
+                    del self._values[index]
             index += 1 if values is None else len(values)
         return first
 
