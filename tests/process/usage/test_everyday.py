@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 import threading
+import time
 import weakref
 from collections import namedtuple
 from dataclasses import dataclass
@@ -416,3 +417,37 @@ with Cluster(1, profile_dir={str(tmp_path)!r}, store="none") as rc:
 """
     command = ["sh", "-c", 'exec "$0" -c "$1" <&- >&- 2>&-', sys.executable, program]
     subprocess.run(command, check=True, timeout=TIMEOUT_S)
+
+
+def test_engines_begin_with_large_items_while_later_ones_are_pickled(
+    lv: LoadBalancedView, tmp_path: Path
+) -> None:
+    class Early:
+        pass
+
+    class Late:
+        def __reduce__(self):
+            give_up_s = time.monotonic() + TIMEOUT_S
+            while not (tmp_path / "begun").exists() and time.monotonic() < give_up_s:
+                time.sleep(0.01)
+            return bool, ((tmp_path / "begun").exists(),)
+
+    class Last:
+        pass
+
+    def look(array, other, path=tmp_path / "begun"):
+        path.touch()
+        return array[0], other if isinstance(other, bool) else type(other).__name__
+
+    arrays = [np.full(500_000, float(number)) for number in range(3)]
+    found = lv.map_sync(look, arrays, [Early(), Late(), Last()])
+    assert found == [(0, "Early"), (1, True), (2, "Last")]
+
+
+def test_a_large_item_that_cannot_be_pickled_is_named_and_cancels_the_map(
+    lv: LoadBalancedView,
+) -> None:
+    items = [[np.full(500_000, 1.0), other] for other in (0, 1, threading.Lock())]
+    with pytest.raises(parallelz.SerializationError, match="item 2") as caught:
+        lv.map_sync(len, items)
+    assert "The tasks of this call were cancelled." in caught.value.__notes__

@@ -48,6 +48,7 @@ from parallelz.client.wire.outgoing.outbox import (
 )
 from parallelz.client.wire.outgoing.rng_warning import SentGenerators
 from parallelz.client.wire.outgoing.slicing import (
+    SLICE_BYTES,
     OpenMap,
     Part,
     PreparedTask,
@@ -440,27 +441,33 @@ class Connection:
         first_index: int = 0,
         *,
         is_direct: bool = False,
-    ) -> list[PreparedTask]:
-        """Pickle calls. Errors have the index of the call."""
+    ) -> Iterator[list[PreparedTask]]:
+        """Pickle calls; yield them whenever they fill a slice. Errors have the call's index."""
         made: list[PreparedTask] = []
+        nbytes = 0
         pickler = CallPickler(
             self.definitions, function, calls, self._seen, is_direct=is_direct
         )
-        try:
-            for call in calls:
-                opened = OpenCall(self.ledger, is_direct=True) if is_direct else self.ledger
+        for count, call in enumerate(calls, 1):
+            if count > 1 and not made:
+                self.spin()  # the engines can begin
+            opened = OpenCall(self.ledger, is_direct=True) if is_direct else self.ledger
+            try:
                 (called, payload), found = pickling(opened, pickler.dump, definition, call)
-                made.append(PreparedTask(called, self._placed(payload), found))
-        except SerializationError as error:
-            error.call_index = first_index + len(made)
-            raise
-        self.generators.check(definition.name, calls, function=function)
-        brings = self.definitions.with_classes(definition, pickler.classes or {})
-        if brings is definition:
-            return made
-        return [
-            t._replace(definition=brings) if t.definition is definition else t for t in made
-        ]
+            except SerializationError as error:
+                error.call_index = first_index + count - 1
+                raise
+            made.append(PreparedTask(called, self._placed(payload), found))
+            nbytes += payload.nbytes
+            if count == len(calls):
+                self.generators.check(definition.name, calls, function=function)
+            elif is_direct or nbytes < SLICE_BYTES:
+                continue
+            full = self.definitions.with_classes(definition, pickler.classes or {})
+            if full is not definition:
+                made = [t._replace(definition=full) if t[0] is definition else t for t in made]
+            yield made
+            made, nbytes = [], 0
 
     def submit_items(
         self,
@@ -514,7 +521,7 @@ class Connection:
         *,
         pauses_gc: bool = False,
     ) -> Iterator[list[tuple[Definition, Part]]]:
-        """Pickle calls; yield each slice, or all that are left once one fits into no slice.
+        """Pickle calls; yield each slice, and tasks of their own once one fits into none.
 
         `count` items of the map come before these. `pauses_gc` is for calls that are in memory:
         searching tiny ones for cycles takes longer than pickling them, but reading a lazy
@@ -540,9 +547,13 @@ class Connection:
             yield [(self.definitions.with_classes(definition, slicer.classes), items)]
         with reading():
             rest = [*slicer.calls, *calls]
-        with collection_paused():
-            parts = slices_of(self._dumped(function, definition, rest, count))
-        yield parts
+        groups = self._dumped(function, definition, rest, count)
+        while True:
+            with collection_paused():
+                parts = slices_of(next(groups, ()))
+            if not parts:
+                return
+            yield parts
 
     @contextlib.contextmanager
     def _open_map(self, function: Function, options: TaskOptions | None) -> Iterator[OpenMap]:
@@ -589,7 +600,7 @@ class Connection:
         self._check_room()
         if isinstance(call, list):
             definition = self.definitions.of(function)
-            calls, count = self._dumped(function, definition, call, is_direct=True), 1
+            calls, count = next(self._dumped(function, definition, call, is_direct=True)), 1
         else:
             calls, count = [self.prepare(function, call, is_direct=True)], len(engine_ids)
             self.generators.check(calls[0].definition.name, [call], count, function)
