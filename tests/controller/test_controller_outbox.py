@@ -76,3 +76,16 @@ def test_no_turn_sends_two_very_large_envelopes_and_small_ones_go_first(
     counts = [len(large_in(turn)) for turn in sent]
     assert sum(counts) == 6
     assert max(counts) == 1
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+def test_only_a_large_envelope_is_acknowledged_as_soon_as_it_is_recorded(
+    cluster: Simulation, monkeypatch: pytest.MonkeyPatch, is_large: bool
+) -> None:
+    monkeypatch.setattr("parallelz.controller.controller.HURRIED_BYTES_MIN", 1000)
+    monkeypatch.setattr("parallelz.controller.outbox.ACK_DELAY_S", 5.0)
+    client = cluster.clients[0]
+    count = 100 if is_large else 2
+    client.submit_together([SimWork(1, 10.0)] * count, [None] * count)
+    cluster.advance(0.5)
+    assert client.bulk.sender.kept_count == (0 if is_large else 1)

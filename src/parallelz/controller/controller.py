@@ -25,7 +25,7 @@ from parallelz.controller.links.throttled_log import ThrottledLog
 from parallelz.controller.membership import Membership, Verdict, judge
 from parallelz.controller.memory import MemoryReturn
 from parallelz.controller.options import USUAL_LIMITS, ControllerLimits
-from parallelz.controller.outbox import Outbox
+from parallelz.controller.outbox import HURRIED_BYTES_MIN, Outbox
 from parallelz.controller.requests import Requests
 from parallelz.controller.restart.rejoining import Rejoining
 from parallelz.controller.restart.restoring import Restoring
@@ -292,7 +292,7 @@ class Controller:
         if not self._router.has_arrivals():
             self._flush()  # engines can start while the history is written
         if envelope.number:
-            self._handled(link, envelope.number, now_s)
+            self._handled(link, envelope.number, now_s, len(arrival.first))
 
     def _decoded(
         self, link: Link, arrival: Arrival
@@ -366,7 +366,7 @@ class Controller:
             case _:
                 self._requests.handle(session, message, buffers, now_s)
 
-    def _handled(self, link: Link, number: int, now_s: float) -> None:
+    def _handled(self, link: Link, number: int, now_s: float, nbytes: int = 0) -> None:
         """Acknowledge an envelope when its content is safe; later, if its peer is returning."""
         session = link.session
         if session.is_returning:
@@ -375,6 +375,8 @@ class Controller:
             return
         self._recording.when_safe(link, number)
         self._sessions.to_ack[link] = None
+        if nbytes >= HURRIED_BYTES_MIN:
+            self._outbox.hurried[link] = None
         self._rejoining.handled(link, number, now_s)
 
     def _catch_up(self, session: Session, now_s: float) -> None:

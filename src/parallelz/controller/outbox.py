@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from parallelz.controller.history.recording import Recording
-from parallelz.controller.links.sessions import Sessions
+from parallelz.controller.links.sessions import Link, Sessions
 from parallelz.protocol.envelope import pack
 from parallelz.transport.host_router import MessageRouter
 from parallelz.transport.link import ACK_DELAY_S, UNSENT_ACKS_MAX
 
 PIECES_MAX = 256  # of large buffers in one turn; a single envelope may have more
 ACK_CHECK_PERIOD_S = 0.002  # for each link that is checked, so that it costs next to nothing
+HURRIED_BYTES_MIN = 64 * 1024  # of an envelope; the times and results of 4,096 tasks take that
 
 
 class Outbox:
@@ -21,6 +22,9 @@ class Outbox:
         Pieces of large buffers sent in this turn. The controller resets it.
     ack_by_s
         When acknowledgements are sent on their own, if `Sessions.to_ack` has any.
+    hurried
+        Links whose acknowledgements do not wait for that, because they have sent a large
+        envelope. An engine with the shortest tasks would fill its crash log, and pause.
     """
 
     def __init__(self, router: MessageRouter, sessions: Sessions, recording: Recording) -> None:
@@ -28,6 +32,7 @@ class Outbox:
         self._dirty, self._to_ack = sessions.dirty, sessions.to_ack
         self._pending_acks = recording.pending_acks
         self.piece_count = 0
+        self.hurried: dict[Link, None] = {}
         self.ack_by_s = self._ack_check_s = 0.0
 
     def flush(self, now_s: float) -> None:
@@ -44,6 +49,10 @@ class Outbox:
                         continue
                     self.piece_count += count
                     self._router.send(link.routing_id, sender.take(link.receiver.take_ack()))
+        for link in list(self.hurried) if self.hurried else ():
+            self._send_ack(link, 1)
+            if not self._pending_acks.is_holding(link):
+                del self.hurried[link]
         if not self._to_ack:
             return
         if not self.ack_by_s:
@@ -56,10 +65,12 @@ class Outbox:
         """Send acknowledgements on their own if there are many, or if they have waited long."""
         is_due = now_s >= self.ack_by_s
         for link in list(self._to_ack):
-            count = link.receiver.unsent_ack_count
-            if count and (is_due or count >= UNSENT_ACKS_MAX) and link.routing_id is not None:
-                self._router.send(link.routing_id, [pack(0, link.receiver.take_ack(), [])])
+            self._send_ack(link, 1 if is_due else UNSENT_ACKS_MAX)
             if is_due and not self._pending_acks.is_holding(link):
                 del self._to_ack[link]
         if is_due:
             self.ack_by_s = now_s + ACK_DELAY_S if self._to_ack else 0.0
+
+    def _send_ack(self, link: Link, count_min: int) -> None:
+        if link.receiver.unsent_ack_count >= count_min and link.routing_id is not None:
+            self._router.send(link.routing_id, [pack(0, link.receiver.take_ack(), [])])
