@@ -56,6 +56,22 @@ def test_each_bar_has_its_own_line_in_a_terminal(
     assert values == "['first', 'second']"
 
 
+def test_a_bar_that_arrives_before_a_call_prepares_for_bars_is_shown(
+    cluster_profile_dir: Path, rc: Client, tmp_path: Path
+) -> None:
+    program, go = tmp_path / "program.py", tmp_path / "go"
+    start, _ = PROGRAM.split("print(rc")
+    program.write_text(
+        f"{start}parallelz.client.results.output.live_bars.SHORT_CALL_S = 2.0\n"
+        "print(rc.load_balanced_view().apply_sync(train, 'only'))"
+    )
+    with Terminal([sys.executable, str(program), str(cluster_profile_dir), str(go)]) as shown:
+        shown.wait_until(lambda text: "only:  50%" in text)
+        go.touch()
+        assert shown.wait_end() == 0
+        assert "only: 100%" in shown.text
+
+
 def test_what_a_task_has_shown_outlives_its_engine(tmp_path: Path) -> None:
     def die(path: str) -> None:
         print("begun")

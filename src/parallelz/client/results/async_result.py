@@ -47,7 +47,7 @@ from parallelz.client.results.outcomes import (
 )
 from parallelz.client.results.output.display import GroupBy, show_outputs
 from parallelz.client.results.output.echo import echo_outputs
-from parallelz.client.results.output.live_bars import live_bars
+from parallelz.client.results.output.live_bars import ends_quietly, live_bars
 from parallelz.client.results.output.streaming import OutputStream
 from parallelz.client.results.slice_values import SliceValues, pick
 from parallelz.client.results.task_group import (
@@ -104,7 +104,6 @@ Shown = Any
 PICKLE_WAIT_S = 5.0  # for the controller to confirm the tasks of a result that is pickled
 
 _UNREAD = object()
-SHORT_CALL_S = 0.01  # only a call that takes longer, or has output, prepares for progress bars
 
 _PARTS_OF_A_FUTURE = ("_condition", "_state", "_waiters")
 _becoming_future = threading.Lock()
@@ -422,12 +421,8 @@ class AsyncResult(Future[Any]):
             Whether to write the output of the tasks to `sys.stdout` and `sys.stderr`.
         """
         try:
-            if shows_output and self._is_single and (task := self._submission) is not None:
-                self._connection.wait(self._is_done, SHORT_CALL_S)
-                shows_output = task.answer is None or task.answer.outputs is not None
-            if not shows_output:
-                return self.get(return_exceptions=return_exceptions)
-            with self._bars_of_tasks():
+            shows_output = shows_output and not ends_quietly(self._connection, self._submission)
+            with self._bars_of_tasks() if shows_output else contextlib.nullcontext():
                 return self.get(return_exceptions=return_exceptions)
         except BaseException as error:
             # This result keeps the error, and the traceback of the error keeps this result.

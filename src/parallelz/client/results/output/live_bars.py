@@ -16,14 +16,17 @@ import msgspec
 
 from parallelz.client.results.output.display import WIDGET_VIEW, HeadedWriter, show_bundle
 from parallelz.client.results.task_group import watching
+from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.pending.live_output import LiveTask
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ipython_shell import is_notebook
 from parallelz.system import streams
+from parallelz.system.lending import lenders
 
 LINES_MAX = 16
 
 _COLOUR = re.compile(r"\x1b\[[\d;]*m")
+SHORT_CALL_S = 0.01  # preparing for bars would take a noticeable part of a shorter call
 PERIOD_S = 0.1
 WIDGETS_COUNT_MAX = 20
 """How many widgets of tasks one call displays."""
@@ -95,6 +98,15 @@ def live_lines() -> LiveLines | None:
 
 
 # -- the bars of a call ----------------------------------------------------------------
+
+
+def ends_quietly(connection: Connection, call: Submission | None) -> bool:
+    """Wait for `SHORT_CALL_S` at most; return whether a call has ended without any output."""
+    if call is None or lenders:  # a task would lend its engine so much later
+        return False
+    if not connection.wait(lambda: not call.pending_count, SHORT_CALL_S):
+        return False
+    return not call.unsliced if call.answer is None else call.answer.outputs is None
 
 
 def live_bars(
