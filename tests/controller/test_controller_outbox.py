@@ -1,9 +1,10 @@
-"""What the controller does with large buffers, which come in pieces: it passes them on."""
+"""When the controller sends what: large buffers, acknowledgements and lone tasks."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+import msgspec
 import pytest
 from simulation.faults import Faults
 from simulation.network import PIECE_BYTES_MAX
@@ -14,6 +15,7 @@ from simulation.workload import Workload
 from parallelz.controller.outbox import PIECES_MAX
 from parallelz.protocol.buffers import Pieces
 from parallelz.protocol.envelope import WireFrame
+from parallelz.protocol.messages import RunTask, TaskEnded, TaskOptions
 
 FRAME = b"x" * (PIECES_MAX * PIECE_BYTES_MAX + 1)  # more than goes with others in one turn
 
@@ -89,3 +91,26 @@ def test_only_a_large_envelope_is_acknowledged_as_soon_as_it_is_recorded(
     client.submit_together([SimWork(1, 10.0)] * count, [None] * count)
     cluster.advance(0.5)
     assert client.bulk.sender.kept_count == (0 if is_large else 1)
+
+
+@pytest.mark.parametrize("label", ["", "with options"])
+def test_a_lone_plain_task_and_its_result_leave_before_the_core_has_booked_them(
+    cluster: Simulation, monkeypatch: pytest.MonkeyPatch, label: str
+) -> None:
+    client, tasks = cluster.clients[0], cluster.controllers.scheduler.tasks
+    for _ in range(20):  # so that all engines have the function
+        client.submit(SimWork(1, 0.0))
+        cluster.advance(0.2)
+    send, live_counts = cluster.network.router.send, {}
+
+    def note_and_send(routing_id: bytes, frames: Sequence[WireFrame]) -> bool:
+        for message in msgspec.msgpack.decode(frames[0])[2]:
+            live_counts[message[0]] = len(tasks)
+        return send(routing_id, frames)
+
+    monkeypatch.setattr(cluster.network.router, "send", note_and_send)
+    client.submit(SimWork(2, 0.0), TaskOptions(label=label) if label else None)
+    cluster.advance(0.5)
+    assert client.is_satisfied
+    seen = [live_counts[kind.__struct_config__.tag] for kind in (RunTask, TaskEnded)]
+    assert seen == ([1, 0] if label else [0, 1])

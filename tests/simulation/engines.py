@@ -262,7 +262,8 @@ class SimEngine(SimProcess):
         finish = Finish(now_s, task.run, self.engine_id, result.status)
         self._witness.ended(task.task_id, finish)
         self.timeline.note(self.name, "finishes", f"{task.task_id} {result.status}")
-        if result.status == "ok" and not buffers:
+        is_lone = len(task.numbers) == 1 and not (self._queue or self._results)
+        if result.status == "ok" and not (buffers or is_lone):
             self._add_to_batch(task, result, is_frame=work.value % 5 == 0)
         else:
             self._list = None

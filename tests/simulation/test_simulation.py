@@ -39,6 +39,12 @@ def test_the_contract_holds_where_controllers_are_killed(seed):
     assert simulation.controllers.crashes_s
 
 
+@pytest.mark.parametrize("seed", [*range(200, 204), *extended(*range(204, 220))])
+def test_promises_hold_where_tasks_come_one_at_a_time(seed):
+    lone = Workload(period_s=10.0, tasks_count=40, single=100.0, long=0.0, dependent=0.05)
+    Simulation(seed, workload=lone).run()
+
+
 @pytest.mark.parametrize(("seed", "count"), [(0, 80), *extended((0, 300), (1, 300))])
 def test_results_outlive_engines_that_crash_all_the_time(seed, count):
     batches = Workload(

@@ -253,7 +253,11 @@ class WatchedScheduler(Scheduler):
         self._watch.see_event(self, event, source, now_s)
         lone = self.lone_success(event, source) if isinstance(event, TaskFinished) else None
         foretold = lone and (lone.number, "ok", lone.engine_id, lone.run_count + 1, True)
+        is_sent = places and isinstance(event, SubmitTask)
+        placed = self.lone_placement(event, source) if is_sent else None
         actions = super().handle(event, source, now_s, places=places)
+        if placed is not None:  # the engine may have this task already
+            assert [action for action in actions if isinstance(action, PlaceBatch)] == [placed]
         if foretold:  # the client may have this answer already
             (end,) = (action for action in actions if isinstance(action, EndBatch))
             ended = (end.number, end.status, end.engine_id, end.run_count, end.by_result)

@@ -161,9 +161,9 @@ class Controller:
         self._recording = recording
         self._scheduler = scheduler = Scheduler() if scheduler is None else scheduler
         self._sessions = sessions = Sessions(secrets, self.id)
-        self._outbox = Outbox(self._router, sessions, recording)
+        self._outbox = outbox = Outbox(self._router, sessions, recording)
         self._throttled_log = log = ThrottledLog()
-        self._tasks = tasks = Tasks(scheduler, sessions, recording, log, limits)
+        self._tasks = tasks = Tasks(scheduler, sessions, recording, log, limits, outbox.flush)
         self._deadlock = DeadlockDetector(scheduler, sessions)
         self._requests = Requests(scheduler, sessions, tasks, recording)
         self._membership = membership = Membership(
@@ -327,14 +327,12 @@ class Controller:
             case TaskFinished() | BatchFinished() | TasksDropped():
                 if self._rejoining.is_open:
                     self._rejoining.take(link, session.id, message, buffers, now_s)
-                    return
-                tasks = self._tasks
-                if type(message) is TaskFinished and tasks.answer_early(message, session.id):
-                    self._outbox.flush(now_s)
-                tasks.handle(message, session.id, now_s, buffers, places=False)
+                else:
+                    self._tasks.handle(message, session.id, now_s, buffers, places=False)
             case SubmitTask() | SubmitMap() | SubmitDirect():
-                self._tasks.submit(session, message, buffers, now_s)
-                if self._rejoining.is_open:
+                is_open = self._rejoining.is_open
+                self._tasks.submit(session, message, buffers, now_s, may_have_run=is_open)
+                if is_open:
                     self._rejoining.submitted(session.id, message, now_s)
             case DefineFunction():
                 self._tasks.define(session, message, buffers)

@@ -64,6 +64,7 @@ from parallelz.protocol.messages import (
     ErrorInfo,
     InterruptTask,
     Notice,
+    RunTask,
     StopEngine,
     SubmitDirect,
     SubmitMap,
@@ -89,6 +90,9 @@ class Tasks:
         All peers.
     recording
         Records every submission and every end.
+    flush
+        Sends what waits on the links. A lone task and its result leave before the bookkeeping,
+        which takes a quarter off a round trip.
 
     Attributes
     ----------
@@ -103,6 +107,7 @@ class Tasks:
         recording: Recording,
         throttled_log: ThrottledLog,
         limits: ControllerLimits = USUAL_LIMITS,
+        flush: Callable[[float], None] = lambda now_s: None,
     ) -> None:
         self._scheduler = scheduler
         self._sessions = sessions
@@ -111,7 +116,10 @@ class Tasks:
         self._work: dict[tuple[SessionId, int], Work] = {}  # by client and `Batch.origin`
         self._later: deque[tuple[Event, SessionId]] = deque()  # events caused by actions
         self._is_to_place = False
-        self._answered: TaskEnded | None = None  # by `answer_early`, until the task has ended
+        self._flush = flush
+        # What has left before the core has decided it, until it has.
+        self._sent_early: PlaceBatch | None = None
+        self._answered_id: TaskId | None = None
         self._tallies = Tallies()
         self._saving = Saving(recording.notify, recording.unix_time_s)
         self.data = HostData(scheduler, sessions, recording, limits, self._later, self._rerun)
@@ -153,11 +161,17 @@ class Tasks:
         return is_recorded
 
     def submit(
-        self, session: Session, message: SubmitMessage, buffers: Sequence[Buffer], now_s: float
+        self,
+        session: Session,
+        message: SubmitMessage,
+        buffers: Sequence[Buffer],
+        now_s: float,
+        *,
+        may_have_run: bool = False,
     ) -> None:
         """Accept new tasks of a client. Ignore those that are known already.
 
-        The caller must call `place` afterwards.
+        The caller must call `place` afterwards; if they `may_have_run`, none is placed before.
         """
         if not _is_own(session.id, message):
             text = "dropped a submission of %r: the id is not one of its own"
@@ -168,12 +182,25 @@ class Tasks:
         except UnknownFunction as error:
             self._refuse(session, ids_of(session.id, message), error, now_s)
             return
+        if type(message) is SubmitTask and not may_have_run:
+            self._send_early(message, session.id, now_s)
         is_recorded = self._record(message.digest, definition)
         self._keep(session.id, message, definition, buffers)
         is_kept = self._recording.submitted(session.id, message, definition.name, buffers)
-        self.handle(message, session.id, now_s, places=False)
+        self.handle(message, session.id, now_s, places=self._sent_early is not None)
         if buffers or not (is_recorded and is_kept):
             self._hold_payloads(session, message, is_safe=is_recorded and is_kept)
+
+    def _send_early(self, message: SubmitTask, source: SessionId, now_s: float) -> None:
+        """Send a lone, plain task at once. It must be placed next."""
+        placed = self._scheduler.lone_placement(message, source)
+        if placed is None or message.frame_count or self._later:
+            return
+        engine = self._sessions.by_engine[placed.engine_id]
+        if not self._is_staged(engine) and engine.sent.has(message.digest):
+            engine.bulk.put(RunTask(message.task_id, placed.run, message.digest, message.data))
+            self._flush(now_s)
+            self._sent_early = placed
 
     def _hold_payloads(
         self, session: Session, message: SubmitMessage, *, is_safe: bool
@@ -334,6 +361,8 @@ class Tasks:
         places
             False: ready tasks are placed only when `place` is called.
         """
+        if type(event) is TaskFinished and not places:
+            self._answer_early(event, source, now_s)
         self._is_to_place = not places
         actions = self._scheduler.handle(event, source, now_s, places=places)
         if isinstance(event, BatchFinished):
@@ -343,30 +372,21 @@ class Tasks:
         if self._later:
             self._catch_up(now_s)
 
-    def answer_early(self, event: TaskFinished, source: SessionId) -> bool:
-        """Put the answer for a lone, plain task on its link; return whether there is one.
-
-        Its client can go on while `handle`, which must follow, takes a tenth of a round trip.
-        """
+    def _answer_early(self, event: TaskFinished, source: SessionId, now_s: float) -> None:
+        """Send the small result of a lone, plain task at once. It must be ended next."""
         task = self._scheduler.lone_success(event, source)
         if task is None or event.frame_count or self.data.lineage.reruns:
-            return False
+            return
         client = self._sessions.by_id.get(task.session_id)
         if client is None or self._work[task.session_id, task.origin].options is not None:
-            return False
+            return
         assert task.engine_id is not None
-        self._answered = TaskEnded(
-            event.task_id,
-            "ok",
-            task.engine_id,
-            event.started_s,
-            event.completed_s,
-            event.data,
-            outputs=event.outputs,
-            retries=task.run_count,
+        ran = task.engine_id, event.started_s, event.completed_s, event.data
+        client.bulk.put(
+            TaskEnded(event.task_id, "ok", *ran, outputs=event.outputs, retries=task.run_count)
         )
-        client.bulk.put(self._answered)
-        return True
+        self._flush(now_s)
+        self._answered_id = event.task_id
 
     def _catch_up(self, now_s: float) -> None:
         """Handle the events and the changes of values that other actions have caused."""
@@ -396,6 +416,11 @@ class Tasks:
         self, action: Action, event: Event | None, buffers: Sequence[Buffer]
     ) -> None:
         match action:
+            case PlaceBatch() if self._sent_early is not None:
+                assert action == self._sent_early
+                self._sent_early = None
+                if (tally := self._work[action.session_id, action.origin].tally) is not None:
+                    tally.begin(self._scheduler.board.now_s)
             case PlaceBatch():
                 self._place(action.engine_id, [action])
             case EndBatch():
@@ -457,7 +482,7 @@ class Tasks:
         session = self._sessions.by_engine[engine_id]
         sender: Sender | Stage = session.bulk.sender
         session.bulk.mark_dirty()
-        if session.depot or self._locations.values or self.data.staging.stages:
+        if self._is_staged(session):
             sender = self.data.staging.stage_of(session)
         runs = Runs(
             sender, is_last=len(self._scheduler.tasks) == self._scheduler.roster.load_count
@@ -465,7 +490,7 @@ class Tasks:
         for action in placed:
             client, number, count = action.session_id, action.number, action.count
             work = self._work[client, action.origin]
-            if work.tally is not None and work.tally.began_s is None:
+            if work.tally is not None:
                 work.tally.begin(self._scheduler.board.now_s)
             if not runs.calls(work.digest):
                 runs.put()
@@ -483,6 +508,10 @@ class Tasks:
             else:
                 runs.add(action, work.digest, work.items[start : start + count])
         runs.put()
+
+    def _is_staged(self, engine: Session) -> bool:
+        """Return whether the tasks of an engine may have to wait for values on other hosts."""
+        return bool(engine.depot or self._locations.values or self.data.staging.stages)
 
     def _end(self, action: EndBatch, event: Event | None, buffers: Sequence[Buffer]) -> None:
         """Answer the client, and record the ends."""
@@ -589,8 +618,8 @@ class Tasks:
         if self._saving.ending:
             self._saving.save([(ended, buffers)])
         session = self._sessions.by_id.get(action.session_id)
-        if self._answered is not None and self._answered.task_id == task_id:
-            self._answered = None
+        if task_id == self._answered_id:
+            self._answered_id = None
         elif session is not None:
             session.bulk.put(ended, buffers)
         engine = self._sessions.by_engine.get(action.engine_id)

@@ -46,11 +46,12 @@ class Tally:
         self.mark = self.next_mark = (0.0, 0)
 
     def begin(self, now_s: float) -> None:
-        """Start the clock, because the first of the unfinished tasks has reached an engine."""
-        self.began_s = now_s
-        self.mark = self.next_mark = (now_s, self.total - self.left_count)
-        if self.parent is not None and self.parent.began_s is None:
-            self.parent.begin(now_s)
+        """Start the clock, unless it runs, because a task has reached an engine."""
+        if self.began_s is None:
+            self.began_s = now_s
+            self.mark = self.next_mark = (now_s, self.total - self.left_count)
+            if self.parent is not None:
+                self.parent.begin(now_s)
 
     def time_left_s(self, now_s: float) -> float | None:
         """Return how long the rest should take at the recent rate; None if unknown."""

@@ -31,6 +31,7 @@ from parallelz.core.events import (
     Event,
     InputLost,
     InputsAwaited,
+    PlaceBatch,
     Tick,
     ValueProvided,
     Warn,
@@ -49,7 +50,7 @@ from parallelz.core.roster import (
 from parallelz.core.shortage import Shortage
 from parallelz.core.task import READY, WAITING, Stop
 from parallelz.errors import InitializerFailed
-from parallelz.ids import SessionId, series_end
+from parallelz.ids import SessionId, number_of, series_end
 from parallelz.protocol.messages import (
     AbortTasks,
     BatchFinished,
@@ -200,7 +201,22 @@ class Scheduler:
         stuck_s = self._stuck_check_s + period_s
         return stuck_s if alarm_s is None else min(stuck_s, alarm_s)
 
-    # -- ends ------------------------------------------------------------------------------
+    # -- a lone task, whose messages leave before `handle` is called -----------------------
+
+    def lone_placement(self, event: SubmitTask, source: SessionId) -> PlaceBatch | None:
+        """Return what `handle` will do with a plain task while no other is live, if certain."""
+        board, roster, number = self.board, self.roster, number_of(event.task_id)
+        if (
+            event.options is not None
+            or self.tasks
+            or roster.scheme is not LeastLoad  # others may choose differently each time
+            or (roster.watched or board.planner.is_needed or self.recovery.is_needed)
+            or (self.intake.early_stops or event.digest in board.locality.result_bytes)
+            or not board.ended[source].is_new(number)
+            or (engine := roster.open.room.choose(0)) is None
+        ):
+            return None
+        return PlaceBatch(source, number, 1, number, engine.id, board.first_run + 1)
 
     def lone_success(self, event: TaskFinished, source: SessionId) -> Batch | None:
         """Return the only live task if `handle` will end it with this successful result."""
@@ -210,6 +226,8 @@ class Scheduler:
         task = engine.placed.first
         is_it = task is not None and (task.id, task.placed_count) == (event.task_id, event.run)
         return task if is_it else None
+
+    # -- ends ------------------------------------------------------------------------------
 
     def _finish_batch(self, event: BatchFinished, source: SessionId) -> None:
         """End the tasks that an engine has run successfully."""
