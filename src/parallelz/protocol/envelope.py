@@ -24,35 +24,12 @@ from typing import Generic, TypeVar
 import msgspec
 
 from parallelz.errors import SerializationError
-from parallelz.protocol.buffers import (
-    Buffer,
-    Frame,
-    Pieces,
-    SharedBuffer,
-    SharedRef,
-    WireFrame,
-    size_of,
-    view_of,
-)
+from parallelz.protocol.buffers import Buffer as Buffer
+from parallelz.protocol.buffers import Frame as Frame
+from parallelz.protocol.buffers import Pieces, SharedBuffer, SharedRef, size_of, view_of
+from parallelz.protocol.buffers import WireFrame as WireFrame
 from parallelz.protocol.messages import Message
 from parallelz.protocol.safe_strings import plain, sendable_text
-
-__all__ = [
-    "DECODE_ERRORS",
-    "Buffer",
-    "Envelope",
-    "Frame",
-    "Item",
-    "Receiver",
-    "Sender",
-    "WireFrame",
-    "check_counts",
-    "decode_raw",
-    "encode",
-    "pack",
-    "piece_count_of",
-    "with_shared",
-]
 
 Item = tuple[Message, Sequence[Buffer]]
 M = TypeVar("M", bound=Message)
