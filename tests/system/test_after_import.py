@@ -33,3 +33,11 @@ def test_a_module_that_is_not_installed_is_missed_as_ever() -> None:
     call_after_import("missing_module", lambda: None)
     with pytest.raises(ModuleNotFoundError, match="No module named 'missing_module'"):
         importlib.import_module("missing_module")
+
+
+def test_now_calls_a_function_at_once_only_if_its_module_is_imported() -> None:
+    called: list[str] = []
+    call_after_import("missing_module", lambda: called.append("missing"), now=True)
+    call_after_import(__name__, lambda: called.append("later"))
+    call_after_import(__name__, lambda: called.append("now"), now=True)
+    assert called == ["now"]

@@ -37,8 +37,13 @@ class _Finder:  # no MetaPathFinder, because importlib.abc is slow to import
 _finder = _Finder()
 
 
-def call_after_import(name: str, function: Callable[[], object]) -> None:
-    """Call a function after each import of this dotted name, instead of the earlier one."""
+def call_after_import(name: str, function: Callable[[], object], *, now: bool = False) -> None:
+    """Call a function after each import of this dotted name, instead of the earlier one.
+
+    With `now`, it is also called at once if the module is imported already.
+    """
     _calls[name] = function
     if _finder not in sys.meta_path:
         sys.meta_path.insert(0, _finder)
+    if now and name in sys.modules:
+        function()

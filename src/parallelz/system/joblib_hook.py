@@ -22,8 +22,7 @@ def register_with_joblib(make_backend: Callable[..., object]) -> None:
         if register is not None:
             register(JOBLIB_NAME, make_backend)
 
-    call_after_import("joblib", introduce)
-    introduce()  # if joblib is imported already
+    call_after_import("joblib", introduce, now=True)
 
 
 def check_joblib() -> None:

@@ -57,9 +57,7 @@ class Debugging:
         main.before_clear.append(self.kept.clear)
         sys.breakpointhook = self._on_breakpoint
         for name in WITH_SET_TRACE:
-            if name in sys.modules:
-                _replace_set_trace(name)
-            call_after_import(name, partial(_replace_set_trace, name))
+            call_after_import(name, partial(_replace_set_trace, name), now=True)
 
     def disown(self) -> None:
         """Leave the debuggers in a process that a task has forked to that process."""

@@ -294,10 +294,8 @@ def _watch_h5py() -> None:
 def _install() -> list[tuple[object, str, object]]:
     """Install the hooks that stay; return the functions to replace for each task."""
     sys.addaudithook(_hook)
-    for name, watch in (("h5py._hl.files", _watch_h5py), ("netCDF4._netCDF4", _watch_netcdf)):
-        call_after_import(name, watch)
-        if name in sys.modules:
-            watch()
+    call_after_import("h5py._hl.files", _watch_h5py, now=True)
+    call_after_import("netCDF4._netCDF4", _watch_netcdf, now=True)
     return [
         (os, "stat", _reporting("stat", os.stat)),
         (os, "lstat", _reporting("stat", os.lstat)),

@@ -27,9 +27,9 @@ def watch_imports() -> None:
             sys.modules.get("multiprocessing.resource_tracker"), "_resource_tracker", None
         )
         if getattr(tracker, "_fd", None) is None:  # otherwise the program's tracker knows all
-            call_after_import("multiprocessing.shared_memory", untrack_attached_blocks)
-            if "multiprocessing.shared_memory" in sys.modules:
-                untrack_attached_blocks()
+            call_after_import(
+                "multiprocessing.shared_memory", untrack_attached_blocks, now=True
+            )
         return
     call_after_import("IPython", current_shell)
     call_after_import("matplotlib", _draw_inline)

@@ -67,9 +67,7 @@ def _resize(count: int, by_library: dict[str, int], torch_count: int) -> None:
         torch.set_num_threads(torch_count)
     for pool in _native_pools(len(sys.modules)):
         pool.set_num_threads(by_library.get(pool.filepath, count))
-    call_after_import(NUMBA_POOL, functools.partial(_resize_numba, count))
-    if NUMBA_POOL in sys.modules:
-        _resize_numba(count)
+    call_after_import(NUMBA_POOL, functools.partial(_resize_numba, count), now=True)
 
 
 @functools.lru_cache(maxsize=1)
