@@ -8,8 +8,14 @@ import traceback
 
 import pytest
 
-from parallelz.engine.stack_dump import parse_dump
-from parallelz.engine.stacks import TRANSFER, StackTable, calls_in_task, sample, snapshot
+from parallelz.engine.stacks import (
+    TRANSFER,
+    StackTable,
+    calls_in_task,
+    parse_dump,
+    sample,
+    snapshot,
+)
 from parallelz.engine.tasks import runner
 
 TIMEOUT_S = 30

@@ -41,8 +41,7 @@ from parallelz.engine.options import EngineOptions
 from parallelz.engine.runtime.namespace import Main
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.startup import run_startup
-from parallelz.engine.stack_dump import serve_dumps
-from parallelz.engine.stacks import take_stacks
+from parallelz.engine.stacks import serve_dumps, take_stacks
 from parallelz.engine.tasks import flush_interval
 from parallelz.engine.tasks.batch_runner import BatchRunner
 from parallelz.engine.tasks.import_hooks import watch_imports

@@ -69,7 +69,7 @@ _SERIES = struct.Struct("=qQdQQc")
 _NO_CODE, _ROW_CODE = b" ", b"r"  # rows have their codes in place of a head
 _RESULTS_START = _SLOTS_END + -_SLOTS_END % mmap.PAGESIZE
 SPARE_START = _RESULTS_START + CHUNKS_COUNT * CHUNK_BYTES
-"""From here on, the file is free for `stack_dump`."""
+"""From here on, the file is free for `stacks.StackDump`."""
 MAPPED_COUNT = 16
 """How many chunks are mapped into memory. The others are written by system calls."""
 KEPT_COUNT = 4

@@ -31,7 +31,7 @@ from parallelz.engine.runtime import descriptors
 from parallelz.engine.runtime.output import output
 from parallelz.engine.runtime.startup import EXIT_STARTUP, StartupFailed
 from parallelz.engine.slots import Slot, Slots
-from parallelz.engine.stack_dump import StackDump
+from parallelz.engine.stacks import StackDump
 from parallelz.errors import ClusterError
 from parallelz.ids import SessionId
 from parallelz.options.option import as_arguments, as_flags, as_variables
@@ -80,7 +80,7 @@ class Plan(NamedTuple):
         return Slots(runtime_dir, self.info.server_key, only_looks=only_looks)
 
 
-class Child:
+class Child(msgspec.Struct, eq=False):
     """One engine process, until the supervisor has handled its end.
 
     Attributes
@@ -97,27 +97,20 @@ class Child:
         Its stack, while the supervisor waits for that.
     """
 
-    def __init__(
-        self,
-        session_id: SessionId,
-        pid: int,
-        slot: Slot,
-        started: CrashLog,
-        files: Sequence[int] = (),
-    ) -> None:
-        self.session_id = session_id
-        self.pid = pid
-        self.started = started
-        self.files = files
-        self.slot = slot
-        self.is_restarted = False  # the controller has asked for a replacement
-        self.is_over_limit = False  # of its memory
-        self.end_reason = ""
-        self.backoff = Backoff(PAUSE_MIN_S)  # its successors inherit it
-        self.kill_due_s = math.inf
-        self.dump: StackDump | None = None
-        self._started_s = processes.clock()
-        self._sent: list[int] = []
+    session_id: SessionId
+    pid: int
+    slot: Slot
+    started: CrashLog
+    files: Sequence[int] = ()
+    is_restarted: bool = False  # the controller has asked for a replacement
+    is_over_limit: bool = False  # of its memory
+    end_reason: str = ""
+    # Its successors inherit it.
+    backoff: Backoff = msgspec.field(default_factory=lambda: Backoff(PAUSE_MIN_S))
+    kill_due_s: float = math.inf
+    dump: StackDump | None = None
+    _started_s: float = msgspec.field(default_factory=processes.clock)
+    _sent: list[int] = []
 
     def poll(self) -> int | None:
         """Return the exit code (negative: a signal), or None while it is running.

@@ -32,7 +32,7 @@ from parallelz.engine.isolation import inheriting
 from parallelz.engine.options import PASSED_ON
 from parallelz.engine.runtime.startup import EXIT_STARTUP
 from parallelz.engine.slots import Slot
-from parallelz.engine.stack_dump import CHECK_PERIOD_S, StackDump
+from parallelz.engine.stacks import CHECK_PERIOD_S, StackDump
 from parallelz.engine.supervisor.children import (
     PAUSE_MIN_S,
     Child,
