@@ -1,9 +1,11 @@
-"""Speaks Jupyter's protocol for an engine, in a thread of its own."""
+"""Speaks Jupyter's protocol for an engine in a thread, and runs cells in the main thread."""
 
 from __future__ import annotations
 
 import asyncio
+import builtins
 import contextlib
+import getpass
 import json
 import logging
 import platform
@@ -12,7 +14,7 @@ import shutil
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from importlib.metadata import version
 from pathlib import Path
@@ -21,14 +23,18 @@ from typing import Any
 from ipykernel._version import kernel_protocol_version
 from ipykernel.jsonutil import json_clean
 from ipykernel.kernelbase import Kernel
+from IPython.core.completer import provisionalcompleter, rectify_completions
+from IPython.utils.tokenutil import token_at_cursor
 from jupyter_client.session import Session
 
 from parallelz.engine.engine import Engine
-from parallelz.engine.kernel import cells
-from parallelz.engine.kernel.cells import Reply
 from parallelz.engine.runtime.cell_output import CellOutput
+from parallelz.engine.runtime.hints import add_hint
 from parallelz.engine.runtime.namespace import current_shell
+from parallelz.engine.runtime.output import output
+from parallelz.engine.runtime.user_frames import files_to_skip
 from parallelz.engine.tasks.runner import MainThreadCall
+from parallelz.serialize.exceptions import describe
 from parallelz.transport.kernel_sockets import KernelSockets
 from parallelz.transport.security import write_private
 
@@ -42,6 +48,9 @@ BUSY_TIMEOUT_S = 0.5
 """A busy engine completes and explains no names, so that the frontend does not wait."""
 ANSWER_TIMEOUT_S = 10.0
 """Once it has begun; the first answer imports much."""
+
+Reply = dict[str, Any]
+"""The content of a reply in Jupyter's protocol."""
 
 
 class EngineKernel(Kernel):  # type: ignore[misc]
@@ -104,7 +113,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
         shown = CellOutput()
         self._cell = cell = MainThreadCall(
             partial(
-                cells.run_cell,
+                _run_cell,
                 code,
                 shown,
                 silent=silent,
@@ -127,7 +136,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
         if error is None:
             content = reply.result()
         else:
-            failure = cells.failure_of(error)
+            failure = _failure_of(error)
             shown.add("error", failure)
             self._send(shown)
             content = {"status": "error", "execution_count": self.execution_count, **failure}
@@ -163,7 +172,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
         """Complete a name, unless the engine is busy."""
         nothing = {"matches": [], "cursor_start": cursor_pos, "cursor_end": cursor_pos}
         usual: Reply = {"status": "ok", "metadata": {}, **nothing}
-        return await self._answer(partial(cells.complete, code, cursor_pos), usual)
+        return await self._answer(partial(_complete, code, cursor_pos), usual)
 
     async def do_inspect(
         self,
@@ -174,7 +183,7 @@ class EngineKernel(Kernel):  # type: ignore[misc]
     ) -> Reply:
         """Explain a name, unless the engine is busy."""
         usual: Reply = {"status": "ok", "found": False, "data": {}, "metadata": {}}
-        ask = partial(cells.inspect, code, cursor_pos, detail_level, omit_sections)
+        ask = partial(_inspect, code, cursor_pos, detail_level, omit_sections)
         return await self._answer(ask, usual)
 
     async def _answer(self, function: Callable[[], Reply], usual: Reply) -> Reply:
@@ -274,3 +283,87 @@ class AttachedKernel:
             await self._over.wait()
         finally:
             sockets.close()
+
+
+# -- requests, which run in the engine's main thread ----------------------------------------
+
+
+def _run_cell(
+    code: str,
+    shown: CellOutput,
+    *,
+    silent: bool,
+    expressions: dict[str, str],
+    ask: Callable[..., str] | None,
+) -> Reply:
+    """Run a cell in the engine's shell.
+
+    Parameters
+    ----------
+    shown
+        Receives the output.
+    expressions
+        To evaluate after the cell, by name.
+    ask
+        Replaces `input` and `getpass`. None: the frontend cannot ask its user.
+    """
+    shell = current_shell()
+    reply: Reply = {"status": "ok", "execution_count": shell.execution_count, "payload": []}
+    with output.diverted(shown), _asking(ask):
+        try:
+            shell.run(code, silent=silent)
+            reply["user_expressions"] = shell.user_expressions(expressions)
+        except BaseException as error:  # noqa: BLE001 - the user's code may raise SystemExit
+            failure = _failure_of(error)
+            shown.add("error", failure)
+            reply |= {"status": "error", **failure}
+        finally:
+            result, output.execute_result = output.execute_result, None
+            if result is not None:
+                shown.add("execute_result", result)
+    return reply
+
+
+def _failure_of(error: BaseException) -> Reply:
+    """Describe an error with the user's own lines of its traceback."""
+    add_hint(error)
+    info, _ = describe(error, files_to_skip())
+    lines = info.traceback.splitlines()
+    return {"ename": info.ename, "evalue": info.evalue, "traceback": lines}
+
+
+@contextlib.contextmanager
+def _asking(ask: Callable[..., str] | None) -> Iterator[None]:
+    before = builtins.input, getpass.getpass
+    if ask is not None:
+        builtins.input = getpass.getpass = ask
+    try:
+        yield
+    finally:
+        builtins.input, getpass.getpass = before
+
+
+def _complete(code: str, cursor_pos: int) -> Reply:
+    """Return how the name at the cursor may continue."""
+    with provisionalcompleter():
+        found = list(current_shell().Completer.completions(code, cursor_pos))
+        found = list(rectify_completions(code, found))
+    return {
+        "status": "ok",
+        "matches": [each.text for each in found],
+        "cursor_start": found[0].start if found else cursor_pos,
+        "cursor_end": found[0].end if found else cursor_pos,
+        "metadata": {},
+    }
+
+
+def _inspect(code: str, cursor_pos: int, detail: int, omitted: Collection[str]) -> Reply:
+    """Return the documentation of the name at the cursor."""
+    name = token_at_cursor(code, cursor_pos)
+    try:
+        data = current_shell().object_inspect_mime(
+            name, detail_level=detail, omit_sections=omitted
+        )
+    except KeyError:
+        data = {}
+    return {"status": "ok", "found": bool(data), "data": data, "metadata": {}}
