@@ -26,7 +26,6 @@ import secrets
 import shutil
 import struct
 import sys
-import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
@@ -397,11 +396,6 @@ def _furnish(directory: Path, depot_id: str, disk: Path, bytes_max: int) -> None
     for name, content in ("used", _USED.pack(bytes_max, 0, 0)), ("id", depot_id.encode()):
         (directory / "new").write_bytes(content)  # nobody may read it half written
         (directory / "new").rename(directory / name)
-
-
-def default_spill_dir() -> Path:
-    """Return where values go that do not fit into memory, unless the user says otherwise."""
-    return Path(tempfile.gettempdir())
 
 
 def _measure(path: Path, sizes: dict[str, int]) -> int:

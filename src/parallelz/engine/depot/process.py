@@ -10,6 +10,7 @@ import os
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -25,7 +26,7 @@ from parallelz.system.cores import usable_memory_bytes
 from parallelz.system.log_tee import LOG_FORMAT
 from parallelz.transport.depot_sockets import Port
 from parallelz.transport.sockets import is_this_host, term_context
-from parallelz.transport.value_files import ValueFiles, default_spill_dir
+from parallelz.transport.value_files import ValueFiles
 
 logger = logging.getLogger(__name__)
 
@@ -39,19 +40,20 @@ _IGNORED = ("SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")  # meant for th
 class DepotProcess:
     """The depot of a supervisor's engines, as the supervisor sees it."""
 
-    def __init__(
-        self,
-        info: ConnectionInfo,
-        files: ValueFiles,
-        fd: int,
-        bytes_max: int,
-        port: Port | None,
-    ) -> None:
-        self.files = files
+    def __init__(self, info: ConnectionInfo, options: EngineOptions) -> None:
         self._info = info
-        self._fd = fd  # locks the directory
-        self._bytes_max = bytes_max
-        self._port = port
+        root = settings.shared_memory_root()
+        name = hashlib.sha256(info.token.encode()).hexdigest()[:12]
+        given = options.data_memory
+        self._bytes_max = int(MEMORY_SHARE * usable_memory_bytes()) if given is None else given
+        self.files, self._fd = ValueFiles.claim(  # the descriptor locks the directory
+            root if root.is_dir() else Path(tempfile.gettempdir()),
+            name,
+            Path(options.spill_dir or tempfile.gettempdir()),
+            self._bytes_max,
+        )
+        port = Port(options.listen_interface, *port_range(options.listen_ports))
+        self._port = port if options.listen else None
         self._pid = 0  # 0: there is no process now
         self._start_s = 0.0  # when the next one may start
 
@@ -61,23 +63,11 @@ class DepotProcess:
         is_near = not info.host_id or is_this_host(info.host_id)
         if is_near or settings.shared_memory_bytes_max() == 0:
             return None
-        root = settings.shared_memory_root()
-        name = hashlib.sha256(info.token.encode()).hexdigest()[:12]
-        bytes_max = options.data_memory
-        if bytes_max is None:
-            bytes_max = int(MEMORY_SHARE * usable_memory_bytes())
         try:
-            files, fd = ValueFiles.claim(
-                root if root.is_dir() else default_spill_dir(),
-                name,
-                Path(options.spill_dir or default_spill_dir()),
-                bytes_max,
-            )
+            return cls(info, options)
         except OSError as error:
             logger.warning("! all large data will pass through the controller: %s", error)
             return None
-        port = Port(options.listen_interface, *port_range(options.listen_ports))
-        return cls(info, files, fd, bytes_max, port if options.listen else None)
 
     def fork(self, alive_fd: int, kept_fd: int) -> None:
         """Start the first process, under the same conditions as `children.fork`."""
