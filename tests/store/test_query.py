@@ -15,7 +15,6 @@ from parallelz.store.query import (
     Some,
     column,
     parse,
-    to_sql,
 )
 from parallelz.store.sqlite.tables import SqliteTables
 
@@ -131,7 +130,8 @@ def test_tasks_with_a_label_are_asked_for_as_in_ipyparallel() -> None:
 def test_values_reach_sql_as_parameters_only() -> None:
     evil = "'; DROP TABLE tasks; --"
     query = {"name": evil, "label": {"$regex": evil}, "status": {"$in": [evil]}}
-    sql, values = to_sql(parse(query), SqliteTables(None).compare)
+    values: list[object] = []
+    sql = SqliteTables(None).to_sql(parse(query), values)
     assert "DROP" not in sql
     assert values == [evil, evil, f'["{evil}"]']
 

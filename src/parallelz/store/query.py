@@ -1,8 +1,8 @@
-"""The query language for tasks, and its translation to SQL.
+"""The query language for tasks, and the SQL of its keys.
 
 A query is a dictionary such as ``{"status": "error", "started": {"$gt": yesterday}}``. A task
 matches if all parts hold. `parse` checks every key, operator and value, and returns a tree of
-`Compare`, `Every`, `Some` and `Not`. `to_sql` turns the tree into a WHERE clause.
+`Compare`, `Every`, `Some` and `Not`. `Tables.to_sql` turns it into a WHERE clause.
 
 There is no NULL logic: a comparison with a missing value (None) is false, and its negation is
 true. The text of the SQL comes only from constants, and values are parameters. So a
@@ -14,7 +14,7 @@ from __future__ import annotations
 import fnmatch
 import math
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from enum import Enum
 from typing import NamedTuple, TypeGuard
@@ -329,29 +329,8 @@ def _pattern(key: str, name: str, pattern: object) -> str:
 
 # -- meaning in SQL -----------------------------------------------------------------------
 
-CompareWriter = Callable[[Compare, list[object]], str]
-"""Returns a comparison as SQL that is never NULL, and appends its parameters."""
-
 
 def column(key: str) -> str:
     """Return the SQL expression for a key."""
     check_keys([key])
     return _EXPRESSIONS.get(key, f'"{key}"')
-
-
-def to_sql(condition: Condition, compare: CompareWriter) -> tuple[str, list[object]]:
-    """Return a condition as an SQL expression that is never NULL, and its parameters.
-
-    `compare` writes comparisons in the dialect of the database.
-    """
-    values: list[object] = []
-
-    def written(part: Condition) -> str:
-        if isinstance(part, Compare):
-            return compare(part, values)
-        if isinstance(part, Not):
-            return f"NOT {written(part.part)}"
-        joint = " AND " if isinstance(part, Every) else " OR "
-        return f"({joint.join(map(written, part.parts)) or 'TRUE'})"
-
-    return written(condition), values

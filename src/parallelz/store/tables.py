@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from parallelz.store import shared_values, slices
-from parallelz.store.query import Compare, Condition, column, to_sql
+from parallelz.store.query import Compare, Condition, Every, Not, column
 from parallelz.store.rows import Row, TableRows, legible
 
 _PUT_ENGINE = """
@@ -57,7 +57,7 @@ class Tables(slices.Tables):
 
     @abstractmethod
     def compare(self, condition: Compare, values: list[object]) -> str:
-        """Write one comparison; this is a `query.CompareWriter`."""
+        """Return a comparison as SQL that is never NULL, and append its parameters."""
 
     def number(self, statement: str, *values: object) -> int:
         """Return the number that a statement finds, and 0 for NULL."""
@@ -140,11 +140,22 @@ class Tables(slices.Tables):
 
     def sources(self, condition: Condition, within: str) -> tuple[str, str, list[object]]:
         """Return what follows FROM for matching rows and for slices, and their values."""
-        where, values = to_sql(condition, self.compare)
+        values: list[object] = []
+        where = self.to_sql(condition, values)
         rowids = slices.slices_matching(self, condition)  # the ids in slices have no index
         named = "" if rowids is None else f"stored_row IN ({listed(rowids)}) AND"
         single = f"single_records AS tasks WHERE {within} AND {where}"
         return single, f"sliced_records AS tasks WHERE {named} {within} AND {where}", values
+
+    def to_sql(self, condition: Condition, values: list[object]) -> str:
+        """Do the same as `compare`, for any condition."""
+        if isinstance(condition, Compare):
+            return self.compare(condition, values)
+        if isinstance(condition, Not):
+            return f"NOT {self.to_sql(condition.part, values)}"
+        joint = " AND " if isinstance(condition, Every) else " OR "
+        parts = [self.to_sql(part, values) for part in condition.parts]
+        return f"({joint.join(parts) or 'TRUE'})"
 
     # -- forgetting ------------------------------------------------------------------------
 

@@ -21,7 +21,7 @@ _ARRAYS = {Kind.TEXT: "text[]", Kind.NUMBER: "numeric[]", Kind.TIME: "float8[]"}
 
 
 def compare(condition: Compare, values: list[object]) -> str:
-    """Write one comparison other than $regex; this is a `query.CompareWriter`."""
+    """Write one comparison other than $regex; see `Tables.compare`."""
     key, name, value = condition
     if is_tag(key):
         return _compare_tag(condition, values)
