@@ -10,6 +10,7 @@ from pathlib import Path
 from parallelz.cli import common
 from parallelz.launch.config.files import read_configuration, split_settings
 from parallelz.launch.config.sections import COMMANDS, Command, Configuration, MisusedOption
+from parallelz.options.flags import Parser
 from parallelz.settings import config_file, writable_profile_dir
 
 
@@ -36,9 +37,7 @@ def add_options(parser: argparse.ArgumentParser, command: Command) -> None:
     parser.set_defaults(configures=command)
 
 
-def add_help_all(
-    parser: argparse.ArgumentParser | argparse._ArgumentGroup, command: Command
-) -> None:
+def add_help_all(parser: Parser, command: Command) -> None:
     """Add ``--help-all``."""
     parser.add_argument(
         "--help-all",
@@ -101,14 +100,18 @@ def write_files(
     profile_dir: Path, commands: Sequence[Command], *, overwrite: bool = False
 ) -> bool:
     """Write commented files and print their names; return whether all were written."""
-    from parallelz.launch.config.classes import write_commented_file
+    from parallelz.launch.config.classes import commented_file
 
     is_complete = True
     for command in commands:
         path = config_file(profile_dir, command)
-        is_written = write_commented_file(profile_dir, command, overwrite=overwrite)
-        is_complete &= is_written
-        print(f"{'Wrote' if is_written else 'Kept'} {path}")
+        try:
+            with path.open("w" if overwrite else "x", encoding="utf-8") as file:
+                file.write(commented_file(command))
+            print(f"Wrote {path}")
+        except FileExistsError:
+            is_complete = False
+            print(f"Kept {path}")
     return is_complete
 
 

@@ -16,16 +16,11 @@ from parallelz.core.placement import SchedulerOptions
 from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch.config import loading
-from parallelz.launch.config.classes import (
-    classes_of,
-    commented_file,
-    help_text,
-    write_commented_file,
-)
+from parallelz.launch.config.classes import classes_of, commented_file, help_text
 from parallelz.launch.config.files import read_configuration, split_settings
 from parallelz.launch.config.options import (
+    cluster_config,
     controller_options,
-    engine_options,
     launcher_options_for,
     with_arguments,
 )
@@ -361,7 +356,7 @@ def test_help_shows_type_and_default_of_options() -> None:
 
 @pytest.mark.parametrize("command", COMMANDS)
 def test_a_commented_file_sets_nothing(command: Command, tmp_path: Path) -> None:
-    assert write_commented_file(tmp_path, command, overwrite=False)
+    write(tmp_path, commented_file(command), f"{command}_config.py")
     assert read_configuration(tmp_path) == {}
 
 
@@ -378,14 +373,6 @@ def test_all_that_a_commented_file_offers_can_be_set(
     found = read_configuration(tmp_path)
     assert sum(len(values) for values in found.values()) == len(lines)
     assert caplog.records == []
-
-
-def test_a_commented_file_never_takes_the_place_of_another(tmp_path: Path) -> None:
-    path = write(tmp_path, "c.Cluster.n = 2")
-    assert not write_commented_file(tmp_path, "ipclusterz", overwrite=False)
-    assert path.read_text() == "c.Cluster.n = 2"
-    assert write_commented_file(tmp_path, "ipclusterz", overwrite=True)
-    assert path.read_text() == commented_file("ipclusterz")
 
 
 # -- what it means -----------------------------------------------------------------------------
@@ -464,7 +451,9 @@ def test_numbers_of_numpy_are_numbers() -> None:
 
 def test_engines_have_what_is_configured() -> None:
     configuration = {"Engine": {"n": 3, "labels": ("a",)}, "Cluster": {"stop_grace_s": 9.0}}
-    assert engine_options(configuration) == EngineOptions(("a",), stop_grace_s=9.0)
+    arguments = {"launcher_options": None, "controller_launcher_options": None}
+    engine = cluster_config(configuration, arguments).engine
+    assert engine == EngineOptions(("a",), stop_grace_s=9.0)
 
 
 def test_a_launcher_is_told_what_is_configured_and_given() -> None:

@@ -11,7 +11,6 @@ import inspect
 import types
 import typing
 from collections.abc import Callable, Mapping, Sequence
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -20,7 +19,6 @@ from traitlets.config import Configurable
 
 from parallelz.launch.config.sections import Command, sections_of
 from parallelz.options.option import OptionField, options_of
-from parallelz.settings import config_file
 
 AnyTrait = TraitType[Any, Any]
 
@@ -51,17 +49,6 @@ def commented_file(command: Command) -> str:
     """Return a configuration file that explains every option in comments."""
     sections = [each.class_config_section() for each in classes_of(command).values()]
     return _FILE_HEAD.format(command=command) + "\n".join(sections)
-
-
-def write_commented_file(profile_dir: Path, command: Command, *, overwrite: bool) -> bool:
-    """Write the commented file of a command; return False if there is one already."""
-    path = config_file(profile_dir, command)
-    try:
-        with path.open("w" if overwrite else "x", encoding="utf-8") as file:
-            file.write(commented_file(command))
-    except FileExistsError:
-        return False
-    return True
 
 
 def _class(name: str, struct: type[msgspec.Struct]) -> type[Configurable]:

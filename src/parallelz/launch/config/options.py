@@ -33,7 +33,9 @@ def cluster_config(configuration: Configuration, arguments: Mapping[str, Any]) -
     """Combine a configuration with the arguments of `Cluster`, and check the result."""
     sections = with_arguments(configuration, arguments)
     cluster = ClusterOptions(**sections.get("Cluster", {}))
-    engine = engine_options(sections)
+    section = {**sections.get("Engine", {})}
+    section.pop("n", None)  # only `ipenginez` uses it
+    engine = EngineOptions(**section, stop_grace_s=cluster.stop_grace_s)
     engines = engine_launcher(cluster.engines)
     launcher = controller_launcher(cluster.controller)
     for_engines = launcher_options_for(sections, engines, arguments["launcher_options"])
@@ -101,14 +103,6 @@ def controller_options(
         network = msgspec.structs.replace(options.network, ip=ANY_ADDRESS)
         return msgspec.structs.replace(options, network=network)
     return options
-
-
-def engine_options(configuration: Mapping[str, Mapping[str, Any]]) -> EngineOptions:
-    """Return the configured options of engines, for any launcher."""
-    section = {**configuration.get("Engine", {})}
-    section.pop("n", None)  # only `ipenginez` uses it
-    cluster = ClusterOptions(**configuration.get("Cluster", {}))
-    return EngineOptions(**section, stop_grace_s=cluster.stop_grace_s)
 
 
 def launcher_options_for(
