@@ -17,6 +17,7 @@ from pathlib import Path
 from parallelz import settings
 from parallelz.errors import ClusterError
 from parallelz.store.choice import DATABASE_VARIABLE
+from parallelz.transport import security
 
 PUBLIC_VARIABLES = (
     *("HOME", "LOGNAME", "SHELL", "USER", "TMPDIR", "TZ", "LANG", "LC_*"),
@@ -110,9 +111,7 @@ def write_private(path: Path, variables: Mapping[str, str]) -> None:
     """Write variables as a shell script that only this user can read."""
     for directory in (path.parent.parent, path.parent):
         directory.mkdir(mode=0o700, exist_ok=True)
-    path.unlink(missing_ok=True)
-    with open(path, "wb", opener=settings.open_private) as file:
-        file.write(exporting(variables).encode(errors="surrogateescape"))
+    security.write_private(path, exporting(variables).encode(errors="surrogateescape"))
 
 
 def exporting(variables: Mapping[str, str]) -> str:
