@@ -28,7 +28,7 @@ class Site:
 
     def __init__(self, profile_dir: Path) -> None:
         self.access = Access()
-        cluster = WatchedCluster(str(profile_dir))
+        cluster = WatchedCluster(profile_dir)
         self.watch = LiveState(cluster)
         self._app = make_app(cluster, self.watch, self.access)
 
@@ -181,7 +181,7 @@ def test_pages_that_open_together_share_what_is_read(
         return EndedTasks(*arguments)
 
     monkeypatch.setattr(records, "EndedTasks", open_slowly)
-    cluster = WatchedCluster(str(profile_dir))
+    cluster = WatchedCluster(profile_dir)
     found = records.Records(cluster, LiveState(cluster))
     with ThreadPoolExecutor(4) as pages:
         assert len(set(pages.map(found.stream, [0] * 4))) == 1

@@ -58,7 +58,7 @@ def dashboard(args: argparse.Namespace) -> int:
 
     has_cluster = running_cluster(args, accepts_history=True) is not None
     common.end_on_signals()
-    cluster = WatchedCluster(str(common.chosen_profile_dir(args)), args.cluster_id)
+    cluster = WatchedCluster(common.chosen_profile_dir(args), args.cluster_id)
     token = kept_token(Path(args.token_file).expanduser()) if args.token_file else ""
     server = DashboardServer(cluster, args.ip, args.port, args.host_name, token)
     if not has_cluster:

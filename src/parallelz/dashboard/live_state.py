@@ -50,20 +50,15 @@ class WatchedCluster(msgspec.Struct, frozen=True):
 
     Attributes
     ----------
-    profile_dir, cluster_id
-        Where its files are. An empty `profile_dir` means that they are not on this host.
+    directory, cluster_id
+        Its profile directory and its id there. None: its files are not on this host.
     connection
         How to connect to it. None: as the connection file says, even after a restart.
     """
 
-    profile_dir: str = ""
+    directory: Path | None
     cluster_id: str = ""
     connection: ConnectionInfo | None = None
-
-    @property
-    def directory(self) -> Path | None:
-        """The profile directory, if it is on this host."""
-        return Path(self.profile_dir) if self.profile_dir else None
 
     @property
     def title(self) -> str:

@@ -12,6 +12,7 @@ import threading
 import warnings
 import webbrowser
 from collections.abc import Callable, Iterable
+from pathlib import Path
 
 import msgspec
 
@@ -139,7 +140,8 @@ def main() -> int:
     """
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the client's own work
     order = msgspec.json.decode(sys.stdin.buffer.readline(), type=Order)
-    cluster = WatchedCluster(order.profile_dir, order.cluster_id, order.connection)
+    directory = Path(order.profile_dir) if order.profile_dir else None
+    cluster = WatchedCluster(directory, order.cluster_id, order.connection)
     try:
         server = DashboardServer(cluster, port=order.port)
     except ParallelzError as error:

@@ -237,7 +237,7 @@ def test_the_reason_for_the_end_of_a_cluster_stays(
 ) -> None:
     for name in ("PERIOD_S", "RETRY_PERIOD_S"):
         monkeypatch.setattr(live_state, name, 0.0)
-    with contextlib.closing(LiveState(WatchedCluster(str(tmp_path)))) as watch:
+    with contextlib.closing(LiveState(WatchedCluster(tmp_path))) as watch:
         assert watch.state()["absence"] == "no cluster is running"
         with Cluster(n=1, profile_dir=tmp_path, store="none"):
             assert watch.connection() is not None
