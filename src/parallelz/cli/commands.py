@@ -185,7 +185,6 @@ def status(args: argparse.Namespace) -> int:
         raise common.NothingThere(error) from None
     processes = _processes(facts)
     states = {name: _state_of(facts, each) for name, each in processes.items()}
-    in_order = all(state == "running" for state in states.values())
     asks = states["controller"] == "running"
     engine_ids: list[int] = []
     away_ids: list[int] = []
@@ -213,7 +212,7 @@ def status(args: argparse.Namespace) -> int:
             if away_ids:
                 common.say(f"  {len(away_ids)} out of reach: {away_ids}")
             common.say(f"  {'history':<12} {history_line(recorder, facts)}")
-    in_order = in_order and asks and not recorder["trouble"]
+    in_order = all(state == "running" for state in states.values()) and not recorder["trouble"]
     return common.DONE if in_order else common.FAILED
 
 
@@ -244,10 +243,9 @@ def history_line(recorder: Mapping[str, object], facts: ClusterFacts) -> str:
     where = facts.store
     if where == "sqlite":
         where = f"sqlite  {settings.database_file(Path(facts.profile_dir), facts.cluster_id)}"
-        launcher = "" if facts.controller is None else facts.controller.launcher
-        if facts.controller is not None and launcher == "ssh":
+        if facts.controller and facts.controller.launcher == "ssh":
             where = f"sqlite  on {facts.controller.launcher_options['host']}"
-        elif launcher == "kubernetes":
+        elif facts.controller and facts.controller.launcher == "kubernetes":
             where = "sqlite  in the pod of the controller"
     if not recorder["is_kept"]:
         state = "off"

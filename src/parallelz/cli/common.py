@@ -114,14 +114,10 @@ def arguments(args: argparse.Namespace) -> dict[str, Any]:
     """Return the options that are also arguments of `Cluster`. None means not given."""
     given = {name: each for name, each in vars(args).items() if name in keywords()}
     if getattr(args, "database", None) is not None:
-        given["store"] = _database_of(args)
+        if args.store not in (None, POSTGRESQL) or not is_postgresql(args.database):
+            raise ClusterError(f"--database is the URL of a database of --store {POSTGRESQL}")
+        given["store"] = args.database
     return given
-
-
-def _database_of(args: argparse.Namespace) -> str:
-    if args.store not in (None, POSTGRESQL) or not is_postgresql(args.database):
-        raise ClusterError(f"--database is the URL of a database of --store {POSTGRESQL}")
-    return str(args.database)
 
 
 def chosen_profile_dir(args: argparse.Namespace) -> Path:
