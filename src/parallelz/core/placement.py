@@ -125,12 +125,12 @@ class _Listing(Room):
             for listed in (self._all,) if new else (self._all, self._idle):
                 insort(listed, entry)
 
-    def _pick(self, rank_max: int, avoid: EngineId | None, draw: Draw) -> Candidate | None:
-        """Return the engine at the place that `draw` chooses, or the next if it is `avoid`."""
+    def choose(self, rank_max: int, avoid: EngineId | None = None) -> Candidate | None:
+        """Return the engine at a drawn place in the list, or the next if it is `avoid`."""
         listed = self._all if rank_max else self._idle
         if not listed:
             return None
-        place = draw(len(listed))
+        place = self._draw(len(listed))
         found = (listed[place][2], listed[(place + 1) % len(listed)][2])
         return next((engine for engine in found if engine.id != avoid), None)
 
@@ -138,17 +138,12 @@ class _Listing(Room):
 class Lru(_Listing):
     """Chooses the least recently used engine, whatever its load."""
 
-    def choose(self, rank_max: int, avoid: EngineId | None = None) -> Candidate | None:
-        """See `Room.choose`."""
-        return self._pick(rank_max, avoid, lambda count: 0)
+    def __init__(self, draw: Draw) -> None:
+        super().__init__(lambda count: 0)  # always the first in the list
 
 
 class PlainRandom(_Listing):
     """Chooses any engine at random."""
-
-    def choose(self, rank_max: int, avoid: EngineId | None = None) -> Candidate | None:
-        """See `Room.choose`."""
-        return self._pick(rank_max, avoid, self._draw)
 
 
 class TwoBin(PlainRandom):

@@ -25,7 +25,7 @@ from parallelz.core.events import Warn
 from parallelz.core.fairness import FairQueue, Shares
 from parallelz.core.health import key_of
 from parallelz.core.needs import ANY, Needs, needs_of
-from parallelz.core.placement import Draw, LeastLoad, Room
+from parallelz.core.placement import Draw, Room
 from parallelz.errors import InitializerFailed
 from parallelz.ids import Digest, EngineId, SessionId, TaskId
 from parallelz.lru import LRU
@@ -46,7 +46,7 @@ EMPTY_LANES_MAX = 8  # kept for the next task with the same needs
 class Engine:
     """What the core knows about an engine."""
 
-    def __init__(self, info: EngineInfo, shares: Shares, site: str = "") -> None:
+    def __init__(self, info: EngineInfo, shares: Shares, site: str) -> None:
         self.id = info.engine_id
         self.info = info
         self.site = site  # whose values it can read in place; "": none
@@ -162,12 +162,7 @@ class Roster:
         The source of random numbers, for schemes that need one.
     """
 
-    def __init__(
-        self,
-        scheme: type[Room] = LeastLoad,
-        hwm: int | None = None,
-        draw: Draw = lambda count: 0,
-    ) -> None:
+    def __init__(self, scheme: type[Room], hwm: int | None, draw: Draw) -> None:
         self.scheme = scheme
         self.hwm = hwm
         self.shares = Shares()
@@ -202,7 +197,7 @@ class Roster:
 
     # -- coming and going ------------------------------------------------------------------
 
-    def add(self, info: EngineInfo, site: str = "") -> Engine:
+    def add(self, info: EngineInfo, site: str) -> Engine:
         """Add a new engine."""
         self._note_amounts(info.resources)
         engine = Engine(info, self.shares, site)
