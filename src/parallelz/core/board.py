@@ -68,7 +68,7 @@ class Board:
         Greater than the number of any earlier run of a task.
     """
 
-    def __init__(self, roster: Roster, first_run: int = 0) -> None:
+    def __init__(self, roster: Roster, first_run: int) -> None:
         self.first_run = first_run
         self.tasks = LiveTasks()
         self.roster = roster
@@ -271,8 +271,9 @@ class Board:
         parsed = parse_task_id(task_id)
         return parsed is not None and parsed[1] in self.ended[parsed[0]]
 
-    def news_of(self, session_id: SessionId, number: int, task_id: TaskId) -> News | None:
+    def news_of(self, task_id: TaskId) -> News | None:
         """Return how a task ended; None if it has not, or if that has been forgotten."""
+        session_id, number = parse_task_id(task_id) or (SessionId(""), -1)
         ended = self.ended.get(session_id)
         return None if ended is None else ended.news_of(number, task_id)
 

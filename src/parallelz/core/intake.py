@@ -29,7 +29,7 @@ from parallelz.core.recovery import Recovery
 from parallelz.core.shortage import HOW_TO_START
 from parallelz.core.stopping import EarlyStops
 from parallelz.core.task import READY, WAITING
-from parallelz.ids import NOWHERE, Digest, EngineId, SessionId, TaskId, number_of, parse_task_id
+from parallelz.ids import NOWHERE, Digest, EngineId, SessionId, TaskId, number_of
 from parallelz.protocol.messages import (
     Dependency,
     ErrorInfo,
@@ -216,14 +216,9 @@ class Intake:
         for task_id in ids:
             if task_id == own_id:
                 wait.count(News(task_id, "is that task itself"))
-                continue
-            if task_id in board.waits.by_task:
+            elif task_id in board.waits.by_task or task_id in self._tasks:
                 board.waits.add(wait, task_id)
-                continue
-            client, number = parse_task_id(task_id) or (SessionId(""), -1)
-            if self._tasks.at(client, number) is not None:
-                board.waits.add(wait, task_id)
-            elif (news := board.news_of(client, number, task_id)) is not None:
+            elif (news := board.news_of(task_id)) is not None:
                 wait.count(news)
             else:
                 board.waits.add(wait, task_id)

@@ -133,10 +133,9 @@ class Recovery:
         """Whether tasks must wait until it is known what has started."""
         return self._is_loading or self._waits_for_clients or bool(self._absent)
 
-    def why(self, task_id: TaskId) -> str:
+    def why(self, task: Batch) -> str:
         """Return why a task is held, or ""."""
-        batch = self._board.tasks.find(task_id)
-        if batch is None or batch.hold is None or not self.is_holding:
+        if task.hold is None or not self.is_holding:
             return ""
         engine_ids = sorted(engine.engine_id for engine in self._absent.values())
         missing = f"engines {engine_ids} have" if engine_ids else "some clients may have"

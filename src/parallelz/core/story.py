@@ -22,16 +22,7 @@ from parallelz.core.roster import Engine, Lane, Roster
 from parallelz.core.scheduler import Scheduler
 from parallelz.core.shortage import NO_TIME
 from parallelz.core.task import Stop, TaskState
-from parallelz.ids import (
-    Digest,
-    EngineId,
-    SessionId,
-    TaskId,
-    number_of,
-    parse_task_id,
-    session_of,
-    task_id_of,
-)
+from parallelz.ids import Digest, EngineId, SessionId, TaskId, number_of, session_of, task_id_of
 from parallelz.options.values import size_text
 from parallelz.protocol.answers import NO_ENGINES, EngineQueue, QueueStatus, StoryLine
 from parallelz.protocol.safe_strings import span_text
@@ -134,7 +125,8 @@ def why(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
         case TaskState.WAITING:
             return f"{name} waits: {_why_waiting(scheduler, batch, now_s)}"
         case TaskState.READY:
-            state = "cannot run yet" if _lacks_engines(scheduler, batch) else f"is {QUEUED}"
+            has_engines = batch.is_direct or scheduler.roster.lane_of(batch).engines
+            state = f"is {QUEUED}" if has_engines else "cannot run yet"
             return f"{name} {state}: {_why_ready(scheduler, batch, before_count, now_s)}"
         case TaskState.PLACED | TaskState.ENDED:
             return f"{name} {_why_placed(scheduler, batch, before_count, now_s)}"
@@ -147,10 +139,6 @@ def _name_of(scheduler: Scheduler, batch: Batch, task_id: TaskId) -> str:
         if function
         else batch.name_of(task_id)
     )
-
-
-def _lacks_engines(scheduler: Scheduler, batch: Batch) -> bool:
-    return not batch.is_direct and not scheduler.roster.lane_of(batch).engines
 
 
 def is_running(scheduler: Scheduler, task_id: TaskId) -> bool:
@@ -170,8 +158,7 @@ def _why_over(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
         )
         how = step_text(StoryLine(0.0, "", last.finish.value, last.cause, None))
         return f"{task_id} finished {span_text(now_s - last.now_s)} ago{where}: {how}"
-    parsed = parse_task_id(task_id)
-    end = None if parsed is None else scheduler.board.news_of(*parsed, task_id)
+    end = scheduler.board.news_of(task_id)
     if end is None:
         return ""
     where = "" if end.engine_id < 0 else f" on engine {end.engine_id}"
@@ -179,7 +166,7 @@ def _why_over(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
 
 
 def _why_waiting(scheduler: Scheduler, task: Batch, now_s: float) -> str:
-    if held := scheduler.recovery.why(task.id):
+    if held := scheduler.recovery.why(task):
         return held
     board = scheduler.board
     alarm = board.alarms.by_task.get(task.id)
