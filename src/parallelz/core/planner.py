@@ -27,7 +27,9 @@ from parallelz.core.health import Health, Place, Record
 from parallelz.core.hosts import Host, Hosts, memory_limit_of, options_of
 from parallelz.core.needs import Needs
 from parallelz.core.roster import Engine, Lane, Roster
+from parallelz.core.task import Stop
 from parallelz.ids import Digest, EngineId, SessionId
+from parallelz.protocol.messages import ErrorInfo
 
 LOOKAHEAD_COUNT = 32  # how far behind a task that must wait its lane is searched for others
 PATIENCE_MIN_S = 1.0
@@ -145,16 +147,24 @@ class Planner:
         self.hosts.release(batch, engine)
         self.is_needed = True
 
-    def note_failure(self, task: Batch, engine: Engine, error: str, now_s: float) -> None:
-        """See `Health.fail`."""
-        self.health.fail(self._roster.key_of(task), task, engine.info, error, now_s)
-        self.is_needed = True
-
-    def note_success(self, batch: Batch, engine: Engine, now_s: float) -> list[Warn]:
-        """See `Health.succeed`."""
-        warnings = self.health.succeed(self._roster.key_of(batch), batch, engine.info, now_s)
-        self.is_needed = self.is_needed or self.health.due_s <= now_s
-        return warnings
+    def note_run(
+        self, batch: Batch, engine: Engine, error: ErrorInfo | None, now_s: float
+    ) -> list[Warn]:
+        """Record how a run has ended, so that retries and later tasks avoid broken engines."""
+        if batch.is_direct:
+            return []
+        if error is None:
+            function = self._roster.key_of(batch)
+            warnings = self.health.succeed(function, batch, engine.info, now_s)
+            self.is_needed = self.is_needed or self.health.due_s <= now_s
+            return warnings
+        if batch.stop is Stop.OVERRUN:
+            error = ErrorInfo("TaskTimeout", "it ran longer than max_runtime")
+        if options_of(batch).retries > 0 and batch.stop in (Stop.NO, Stop.OVERRUN):
+            text = f"{error.ename}: {error.evalue}"
+            self.health.fail(self._roster.key_of(batch), batch, engine.info, text, now_s)
+            self.is_needed = True
+        return []
 
     # -- placing ---------------------------------------------------------------------------
 

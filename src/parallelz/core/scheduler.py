@@ -294,8 +294,9 @@ class Scheduler:
         if ran_s > batch.expected_s:
             more_s = (ran_s - batch.expected_s) * batch.count
             self.roster.shares.charge(batch.session_id, more_s)
-        if error is not None or self.board.planner.health.by_function:
-            self._note_run(batch, engine, error)
+        board = self.board
+        if error is not None or board.planner.health.by_function:
+            board.actions += board.planner.note_run(batch, engine, error, board.now_s)
 
     def _release(self, batch: Batch, engine: Engine) -> None:
         """Take a batch from the engine that has answered for it; see `Board.release`."""
@@ -303,21 +304,6 @@ class Scheduler:
         engine.ended_count += batch.count
         batch.run_count += 1
         self.board.release(batch, engine)
-
-    def _note_run(self, batch: Batch, engine: Engine, error: ErrorInfo | None) -> None:
-        """Record how a run has ended, so that retries and later tasks avoid broken engines."""
-        board = self.board
-        if batch.is_direct:
-            return
-        if error is None:
-            board.actions += board.planner.note_success(batch, engine, board.now_s)
-        elif batch.options is not None and batch.options.retries > 0:
-            if batch.stop is Stop.OVERRUN:
-                error = ErrorInfo("TaskTimeout", "it ran longer than max_runtime")
-            if batch.stop in (Stop.NO, Stop.OVERRUN):
-                board.planner.note_failure(
-                    batch, engine, f"{error.ename}: {error.evalue}", board.now_s
-                )
 
     def _reroute(self, task: Batch, engine: Engine, event: TaskFinished) -> None:
         """Send a task that refused this engine to another one, or retry it later on any."""
@@ -553,7 +539,7 @@ class Scheduler:
     def _place_again(self, batch: Batch, engine: Engine, error: ErrorInfo | None) -> None:
         """Queue the tasks of a lost engine; `error` is None if they had not started."""
         if error is not None:
-            self._note_run(batch, engine, error)
+            self.board.planner.note_run(batch, engine, error, self.board.now_s)
             batch.run_count += 1
             self._retry(batch, f"lost {engine.id}")
         else:
