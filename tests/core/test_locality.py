@@ -83,7 +83,7 @@ def test_tasks_whose_large_results_are_combined_run_on_one_host(
 ) -> None:
     hosts = TwoHosts()
     if result_bytes:
-        hosts.scheduler.board.locality.note_result(b"f", result_bytes)
+        hosts.scheduler.board.locality.result_bytes.put(b"f", result_bytes)
     for number in range(4):
         hosts.handle(SubmitTask(f"client-{number}", b"f", 0.0))
     options = TaskOptions(inputs=["client-2", "client-3"])
@@ -208,7 +208,7 @@ def test_engine_with_other_work_of_the_client_is_slow_to_steal() -> None:
 @pytest.mark.parametrize(("full", "count"), [("b", 0), ("ab", 4)])
 def test_full_host_gets_no_kept_tasks_unless_all_are_full(full: str, count: int) -> None:
     hosts = TwoHosts()
-    hosts.scheduler.board.locality.note_result(b"f", 200 * MB)
+    hosts.scheduler.board.locality.result_bytes.put(b"f", 200 * MB)
     for name in full:
         hosts.locations.sites[name].full_bytes = 150 * MB
     ran = run_map(hosts, 8)

@@ -25,7 +25,6 @@ from parallelz.core.events import (
     Action,
     AskValues,
     EndBatch,
-    EndsFound,
     Event,
     KillEngine,
     LookUpTasks,
@@ -114,7 +113,7 @@ class Tasks:
         self._recording = recording
         self._throttled_log = throttled_log
         self._work: dict[tuple[SessionId, int], Work] = {}  # by client and `Batch.origin`
-        self._later: deque[tuple[Event, SessionId]] = deque()  # events caused by actions
+        self._later: deque[Event] = deque()  # events caused by actions
         self._is_to_place = False
         self._flush = flush
         # What has left before the core has decided it, until it has.
@@ -122,10 +121,11 @@ class Tasks:
         self._answered_id: TaskId | None = None
         self._tallies = Tallies()
         self._saving = Saving(recording.notify, recording.unix_time_s)
-        self.data = HostData(scheduler, sessions, recording, limits, self._later, self._rerun)
+        later = self._later.append
+        self.data = HostData(scheduler, sessions, recording, limits, later, self._rerun)
         self._inputs, self._locations = self.data.inputs, self.data.locations
         scheduler.roster.function_of = self.function_of
-        self.lookups = LookUps(scheduler, sessions, recording, self._take_ends)
+        self.lookups = LookUps(scheduler, sessions, recording, later)
 
     def function_of(self, batch: Batch) -> str:
         """Return the name of the function that live tasks call."""
@@ -334,8 +334,7 @@ class Tasks:
     def _rerun(self, task_id: TaskId, work: Work) -> None:
         """Submit a task that computes a lost result again."""
         self._work[session_of(task_id), number_of(task_id)] = work
-        event = SubmitTask(task_id, work.digest, 0.0, options=work.options)
-        self._later.append((event, session_of(task_id)))
+        self._later.append(SubmitTask(task_id, work.digest, 0.0, options=work.options))
 
     def _refuse(
         self, session: Session, ids: list[TaskId], error: UnknownFunction, now_s: float
@@ -394,7 +393,8 @@ class Tasks:
             if not self._later:
                 self.data.advance()
                 continue
-            event, source = self._later.popleft()
+            event = self._later.popleft()
+            source = session_of(event.task_id) if type(event) is SubmitTask else SessionId("")
             for action in self._scheduler.handle(event, source, now_s):
                 self._perform(action, event, ())
 
@@ -438,9 +438,7 @@ class Tasks:
             case ReleaseEngine():
                 self.data.hand_over.release(action.engine_id)
             case LookUpTasks():
-                found = self.lookups.ask(action.task_ids, self._scheduler.board.now_s)
-                if found is not None:
-                    self._later.append((found, SessionId("")))
+                self.lookups.ask(action.task_ids, self._scheduler.board.now_s)
             case AskValues():
                 self._inputs.ask(action)
             case EngineJoined():
@@ -454,9 +452,6 @@ class Tasks:
                     session.control.put(Notice(action.text))
             case _:
                 assert_never(action)
-
-    def _take_ends(self, found: EndsFound, now_s: float) -> None:
-        self.handle(found, SessionId(""), now_s)
 
     def end_engine(
         self, engine_id: EngineId, reason: str, *, grace_s: float, restart: bool = True

@@ -25,6 +25,7 @@ from parallelz.core.locations import Locations, Value, missing_bytes
 from parallelz.core.roster import Engine, Lane, Roster
 from parallelz.core.task import READY
 from parallelz.ids import Digest
+from parallelz.lru import LRU
 
 PERIOD_S = 0.05  # how often to reconsider while tasks wait for their homes
 SIBLINGS_COUNT_MAX = 4  # more would make one host do the work of many
@@ -47,13 +48,7 @@ class Locality:
         self._roster = roster
         self._locations = locations
         self.due_s: float | None = None
-        self.result_bytes: dict[Digest, int] = {}
-
-    def note_result(self, digest: Digest, nbytes: int) -> None:
-        """Remember how large the results of a function are."""
-        self.result_bytes[digest] = nbytes
-        if len(self.result_bytes) > FUNCTIONS_COUNT_MAX:
-            del self.result_bytes[next(iter(self.result_bytes))]
+        self.result_bytes: LRU[Digest, int] = LRU(FUNCTIONS_COUNT_MAX)
 
     def attracts(self, engine: Engine, sibling: Batch) -> bool:
         """Return whether an engine's site should be the home of a sibling of its task."""

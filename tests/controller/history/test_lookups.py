@@ -25,12 +25,7 @@ class Play:
         self.sessions = Sessions(ClusterSecrets("", [], "", {}), "controller")
         self.sessions.by_id[YOU] = Session(YOU, "client", UNKNOWN_PEER, "")
         self.told: list[EndsFound] = []
-        self.lookups = LookUps(
-            self.scheduler,
-            self.sessions,
-            Recording(None),
-            lambda found, now_s: self.told.append(found),
-        )
+        self.lookups = LookUps(self.scheduler, self.sessions, Recording(None), self.told.append)
         options = TaskOptions(Dependency([YOURS]))
         submission = SubmitTask(TaskId("me-0"), Digest(b"f"), 0.0, options=options)
         actions = self.scheduler.handle(submission, ME, 0.0)
@@ -43,7 +38,8 @@ def play() -> Play:
 
 
 def test_a_task_of_a_client_that_is_here_is_waited_for(play: Play) -> None:
-    assert play.lookups.ask([YOURS], 0.0) is None
+    play.lookups.ask([YOURS], 0.0)
+    assert play.told == []
     assert play.lookups.next_deadline_s() == ASK_AGAIN_PERIOD_S
     play.lookups.check_timers(ASK_AGAIN_PERIOD_S)
     assert play.told == []
@@ -53,14 +49,16 @@ def test_a_task_of_a_client_that_is_here_is_waited_for(play: Play) -> None:
 
 
 def test_it_is_not_waited_for_once_that_client_has_left(play: Play) -> None:
-    assert play.lookups.ask([YOURS], 0.0) is None
+    play.lookups.ask([YOURS], 0.0)
+    assert play.told == []
     del play.sessions.by_id[YOU]
     play.lookups.check_timers(ASK_AGAIN_PERIOD_S)
     assert [found.task_ids for found in play.told] == [[YOURS]]
 
 
 def test_once_it_has_come_nothing_is_asked_any_more(play: Play) -> None:
-    assert play.lookups.ask([YOURS], 0.0) is None
+    play.lookups.ask([YOURS], 0.0)
+    assert play.told == []
     play.scheduler.handle(SubmitTask(YOURS, Digest(b"f"), 0.0), YOU, 0.5)
     play.lookups.check_timers(ASK_AGAIN_PERIOD_S)
     assert play.told == []
@@ -69,13 +67,11 @@ def test_once_it_has_come_nothing_is_asked_any_more(play: Play) -> None:
 
 @pytest.mark.parametrize("task_id", ["nobody-3", "you-x", "you", "", "-1"])
 def test_what_no_client_here_can_submit_is_unknown_at_once(play: Play, task_id: str) -> None:
-    found = play.lookups.ask([TaskId(task_id)], 0.0)
-    assert found is not None
-    assert found.task_ids == [task_id]
+    play.lookups.ask([TaskId(task_id)], 0.0)
+    assert [found.task_ids for found in play.told] == [[task_id]]
 
 
 def test_what_a_client_has_left_out_is_unknown_at_once(play: Play) -> None:
     play.scheduler.board.ended[YOU].mark(4)
-    found = play.lookups.ask([YOURS], 0.0)
-    assert found is not None
-    assert found.task_ids == [YOURS]
+    play.lookups.ask([YOURS], 0.0)
+    assert [found.task_ids for found in play.told] == [[YOURS]]

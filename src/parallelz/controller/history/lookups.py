@@ -9,7 +9,7 @@ takes to notice a broken connection and to make a new one.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -53,8 +53,8 @@ class LookUps:
         All peers.
     recording
         Answers the questions.
-    on_found
-        Called with later answers, and the time.
+    later
+        Passes an answer to the core as soon as that is possible.
     """
 
     def __init__(
@@ -62,21 +62,18 @@ class LookUps:
         scheduler: Scheduler,
         sessions: Sessions,
         recording: Recording,
-        on_found: Callable[[EndsFound, float], None],
+        later: Callable[[EndsFound], None],
     ) -> None:
         self._scheduler = scheduler
         self._sessions = sessions
         self._recording = recording
-        self._on_found = on_found
+        self._later = later
         # Tasks that may be on their way: how long to wait.
         self._coming: dict[TaskId, float] = {}
         self._ask_again_s = math.inf
 
-    def ask(self, task_ids: list[TaskId], now_s: float) -> EndsFound | None:
-        """Start to find out how these tasks ended.
-
-        Return the answer if it is known already; otherwise None.
-        """
+    def ask(self, task_ids: list[TaskId], now_s: float) -> None:
+        """Find out how these tasks ended, and tell the core."""
 
         def take(reply: Reply, buffers: Sequence[Buffer], now_s: float) -> None:
             ends: dict[TaskId, PastEnd] = {}
@@ -86,30 +83,22 @@ class LookUps:
             else:
                 found = msgspec.msgpack.decode(content_of(reply, buffers), type=list[_Found])
                 ends = {each.msg_id: each.end for each in found if each.status != PENDING}
-            self._report(self._settled(task_ids, ends, trouble, now_s), now_s)
+            self._report(task_ids, ends, trouble, now_s)
 
         query = {"query": {"msg_id": {"$in": task_ids}}, "keys": KEYS}
-        if self._recording.inquire("query", query, take):
-            return None
-        return self._settled(task_ids, {}, "this cluster keeps no history", now_s)
+        if not self._recording.inquire("query", query, take):
+            self._report(task_ids, {}, "this cluster keeps no history", now_s)
 
-    def _report(self, found: EndsFound | None, now_s: float) -> None:
-        if found is not None:
-            self._on_found(found, now_s)
-
-    def _settled(
-        self,
-        task_ids: list[TaskId],
-        ends: Mapping[TaskId, PastEnd],
-        trouble: str,
-        now_s: float,
-    ) -> EndsFound | None:
+    def _report(
+        self, task_ids: list[TaskId], ends: dict[TaskId, PastEnd], trouble: str, now_s: float
+    ) -> None:
         settled = [each for each in task_ids if each in ends or not self._may_come(each, now_s)]
         for task_id in settled:
             self._coming.pop(task_id, None)
         if self._coming and self._ask_again_s == math.inf:
             self._ask_again_s = now_s + ASK_AGAIN_PERIOD_S
-        return EndsFound(settled, dict(ends), trouble) if settled else None
+        if settled:
+            self._later(EndsFound(settled, ends, trouble))
 
     def _may_come(self, task_id: TaskId, now_s: float) -> bool:
         """Whether the client of this task is connected and may yet submit it."""
@@ -140,4 +129,4 @@ class LookUps:
             if task_id in awaited and task_id not in live
         }
         if self._coming:
-            self._report(self.ask(list(self._coming), now_s), now_s)
+            self.ask(list(self._coming), now_s)

@@ -22,7 +22,7 @@ from parallelz.controller.options import ControllerLimits
 from parallelz.controller.work import Work
 from parallelz.core.events import Event, InputLost, InputsAwaited, PlaceBatch
 from parallelz.core.scheduler import Scheduler
-from parallelz.ids import SessionId, TaskId, number_of, session_of
+from parallelz.ids import TaskId, number_of, session_of
 from parallelz.protocol.answers import DataLog, HostLoad, PastTransfer
 from parallelz.protocol.held import RERUN_MARK
 from parallelz.protocol.messages import RunTask, TaskOptions
@@ -47,7 +47,7 @@ class HostData:
     Parameters
     ----------
     later
-        Gets events for the core, with their sources.
+        Passes an event to the core as soon as that is possible.
     submit
         Submits a rerun; see `Lineage`.
     """
@@ -58,7 +58,7 @@ class HostData:
         sessions: Sessions,
         recording: Recording,
         limits: ControllerLimits,
-        later: deque[tuple[Event, SessionId]],
+        later: Callable[[Event], None],
         submit: Callable[[TaskId, Work], None],
     ) -> None:
         self._scheduler = scheduler
@@ -73,16 +73,11 @@ class HostData:
         self.transfers = transfers = Transfers(
             self.locations, sessions, limits, recording.spilled
         )
-        self.inputs = Inputs(scheduler.board, sessions, recording, transfers, later.append)
+        self.inputs = Inputs(scheduler.board, sessions, recording, transfers, later)
         self.lineage = Lineage(
             sessions, transfers, self.inputs, scheduler.board.locality, submit
         )
-        self.staging = Staging(
-            transfers,
-            sessions,
-            lambda lost: later.append((lost, SessionId(""))),
-            limits.peer_bytes_max,
-        )
+        self.staging = Staging(transfers, sessions, later, limits.peer_bytes_max)
         self._room = Room(transfers, self.staging)
         self.hand_over = HandOver(
             scheduler.roster, sessions, transfers, recording.spilled, limits.peer_bytes_max
@@ -158,7 +153,7 @@ class HostData:
             self.transfers.owners.check_timers(now_s, self._is_needed)
         self.staging.check_timers()
         for task_id in self.staging.waiting_tasks():
-            self._later.append((InputsAwaited(task_id, TIMERS_PERIOD_S), SessionId("")))
+            self._later(InputsAwaited(task_id, TIMERS_PERIOD_S))
         for stage in self.staging.stages.values():
             self._let_others_pass(stage)
         self._room.check_timers(now_s)
@@ -185,7 +180,7 @@ class HostData:
             moves_data = other.options and (other.options.inputs or other.options.keep)
             is_brief = (roster.duration_s(other.digest) or 0.0) <= BRIEF_S
             if is_brief and not moves_data and other.priority >= task.priority:
-                self._later.append((InputLost(task.id, first.message.run), SessionId("")))
+                self._later(InputLost(task.id, first.message.run))
                 return
 
     def _is_needed(self, task_id: TaskId) -> bool:

@@ -19,7 +19,7 @@ from parallelz.core.board import Board
 from parallelz.core.events import AskValues, Event, ValueProvided
 from parallelz.core.gathering import Gathering
 from parallelz.core.locations import Value
-from parallelz.ids import SessionId, TaskId
+from parallelz.ids import TaskId
 from parallelz.protocol.answers import content_of
 from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.held import first_marker
@@ -33,7 +33,7 @@ class Inputs:
     Parameters
     ----------
     later
-        Passes an event and its source to the core as soon as that is possible.
+        Passes an event to the core as soon as that is possible.
 
     Attributes
     ----------
@@ -49,7 +49,7 @@ class Inputs:
         sessions: Sessions,
         recording: Recording,
         transfers: Transfers,
-        later: Callable[[tuple[Event, SessionId]], None],
+        later: Callable[[Event], None],
     ) -> None:
         self._sessions = sessions
         self._recording = recording
@@ -144,9 +144,6 @@ class Inputs:
         """Tell the core whether an input is there, unless it is being computed again."""
         value = self._locations.results.get(task_id)
         if value is None or not value.loss:
-            event = ValueProvided(task_id, is_held=task_id in self.values)
-        elif self._transfers.recompute(task_id):
-            return
-        else:
-            event = ValueProvided(task_id, is_held=False, loss=value.loss)
-        self.later((event, SessionId("")))
+            self.later(ValueProvided(task_id, is_held=task_id in self.values))
+        elif not self._transfers.recompute(task_id):
+            self.later(ValueProvided(task_id, is_held=False, loss=value.loss))

@@ -87,7 +87,7 @@ class Lineage:
         owners, site = self._transfers.owners, self._depot_of(action)
         value = owners.hold(action.session_id, marker.key, marker.value_bytes, site)
         value.task_id = task_id
-        self._locality.note_result(work.digest, value.nbytes)
+        self._locality.result_bytes.put(work.digest, value.nbytes)
         retries = 0 if work.options is None else work.options.retries + 1 - action.run_count
         if retries > 0 and all(each in self._inputs.values for each in work.inputs):
             item = work.items[action.number - action.origin]
@@ -172,7 +172,7 @@ class Lineage:
         task_id, recipe = self.reruns.pop(action.task_ids()[0])
         recipe.rerun_id = TaskId("")
         recipe.retries -= max(action.run_count - 1, 0)
-        self._inputs.later((ClientForgotten(action.session_id), action.session_id))
+        self._inputs.later(ClientForgotten(action.session_id))
         if action.status == "ok" and said is not None:
             recipe.result = KeptResult(said.data, buffers)
             if (marker := first_marker(buffers)) is not None:
