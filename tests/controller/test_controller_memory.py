@@ -15,10 +15,13 @@ from parallelz.controller.memory import (
     give_back_memory,
 )
 
+GIVE_BACK = "parallelz.controller.memory.give_back_memory"
 
-def test_memory_is_given_back_twice_after_a_wave() -> None:
+
+def test_memory_is_given_back_twice_after_a_wave(monkeypatch: pytest.MonkeyPatch) -> None:
     given: list[float] = []
-    memory = MemoryReturn(lambda: given.append(now_s))
+    monkeypatch.setattr(GIVE_BACK, lambda: given.append(now_s))
+    memory = MemoryReturn()
     for now_s, live_count in [(0.0, 0), (1.0, WAVE_COUNT_MIN), (2.0, 10), (2.5, 0)]:
         memory.update(live_count, 0, now_s)
     assert not given
@@ -36,9 +39,12 @@ def test_few_tasks_are_no_wave() -> None:
     assert memory.next_deadline_s() is None
 
 
-def test_memory_is_given_back_after_much_data_has_passed_and_not_while_it_does() -> None:
+def test_memory_is_given_back_after_much_data_has_passed_and_not_while_it_does(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     given: list[float] = []
-    memory = MemoryReturn(lambda: given.append(now_s))
+    monkeypatch.setattr(GIVE_BACK, lambda: given.append(now_s))
+    memory = MemoryReturn()
     for tick in range(50):
         now_s = tick / 10
         memory.update(1, tick * RECEIVED_BYTES_MIN // 2, now_s)

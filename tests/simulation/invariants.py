@@ -121,7 +121,9 @@ def remains(controller: Controller) -> dict[str, int]:
         "messages to send": sum(len(link.sender.waiting) for link in links),
         "envelopes kept": sum(link.sender.kept_count for link in links),
         "envelopes not acknowledged": recording.pending_acks.count,
-        "records": recording.unrecorded_count,
+        "records": recording._sender.kept_count
+        + len(recording._sender.waiting)
+        + len(recording._records),
         "requests": len(requests._orders)
         + len(requests._postponed)
         + len(recording._askers | recording._own),

@@ -8,7 +8,6 @@ million tasks, this amounts to more than 100 MB, possibly on a login node that o
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable
 
 from parallelz.system.calls import find_malloc_trim
 
@@ -35,16 +34,9 @@ def give_back_memory() -> None:
 
 
 class MemoryReturn:
-    """Watches how many tasks are live and how much arrives; returns memory after each wave.
+    """Watches how many tasks are live and how much arrives; returns memory after each wave."""
 
-    Parameters
-    ----------
-    give_back
-        Returns free memory to the system.
-    """
-
-    def __init__(self, give_back: Callable[[], None] = give_back_memory) -> None:
-        self._give_back = give_back
+    def __init__(self) -> None:
         self._peak_count = 0
         self._seen_bytes = 0
         self._due_s: list[float] = []
@@ -61,7 +53,7 @@ class MemoryReturn:
             self._due_s = [now_s + delay_s for delay_s in DELAYS_S]
         if self._due_s and now_s >= self._due_s[0]:
             self._due_s.pop(0)
-            self._give_back()
+            give_back_memory()
 
     def next_deadline_s(self) -> float | None:
         """Return when `update` has something to do."""

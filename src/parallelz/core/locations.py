@@ -182,8 +182,7 @@ class Locations:
         """Remove a site for good; `loss` says what happened to values that only it had."""
         del self.sites[site.id]
         for value in [*{**site.values, **self._moving}.values()]:
-            if site.id in value.arriving:
-                self._end_transfer(value, site)
+            self._end_transfer(value, site)
             self._remove_copy(value, site)
             self._replan(value, loss)
 
@@ -218,18 +217,15 @@ class Locations:
         if value.holders or self.values.get(value.key) is not value:
             return
         del self.values[value.key]
-        for site in [
-            *(each.target for each in value.arriving.values()),
-            *value.copies.values(),
-        ]:
+        targets = [each.target for each in value.arriving.values()]
+        for site in [*targets, *value.copies.values()]:
             self._drop(value, site)
 
     def add_copy(self, value: Value, site: Site) -> None:
         """Note that a site has a complete copy."""
         if site.id in value.copies:
             return
-        if site.id in value.arriving:
-            self._end_transfer(value, site)
+        self._end_transfer(value, site)
         value.copies[site.id], site.values[value.key] = site, value
         site.held_bytes += value.nbytes
         site.full_bytes = max(site.full_bytes, site.held_bytes)
@@ -259,8 +255,7 @@ class Locations:
             value.refused[site.id], site.full_bytes = cause, site.load_bytes
 
     def _drop(self, value: Value, site: Site) -> None:
-        if site.id in value.arriving:
-            self._end_transfer(value, site)
+        self._end_transfer(value, site)
         self._remove_copy(value, site)
         value.dropped.add(site.id)
         self.actions.append(Drop(site, value.key))
@@ -318,6 +313,8 @@ class Locations:
             self.bytes_per_s = 1 / s_per_byte
 
     def _end_transfer(self, value: Value, target: Site) -> None:
+        if target.id not in value.arriving:
+            return
         _unplan(value.arriving.pop(target.id))
         target.arriving_bytes -= value.nbytes
         if not value.arriving:

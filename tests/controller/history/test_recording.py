@@ -89,7 +89,7 @@ def test_a_recorder_is_not_harmed_by_what_its_predecessor_leaves_behind() -> Non
     second = recording.attach(Session(SessionId("2"), "recorder", UNKNOWN_PEER, "").bulk)
     second.sender.take(0)
     first.sender.acknowledge(1)  # read late
-    assert second.sender.kept_count == recording.unrecorded_count == 1
+    assert second.sender.kept_count == recording.dump()["unacknowledged_envelopes"] == 1
     recording.give_up(Running.pid + 1)  # the first one, when its time is over
 
 
@@ -179,7 +179,7 @@ def test_a_definition_that_the_history_may_have_deleted_is_recorded_again(
     counts = []
     for digest in (b"f", b"f", b"g", b"f"):
         recording.function_defined(Digest(digest), "f", b"f" * 600, ())
-        counts.append(recording.unrecorded_count)
+        counts.append(len(recording._records))
     assert counts == [1, 1, 2, 3]
 
 

@@ -176,7 +176,7 @@ class Recording:
         self._defined: OrderedDict[Digest, int] = OrderedDict()  # with their sizes
         self._defined_bytes = 0
         # Latest call of each client: when it was made, and how many of its bytes are recorded.
-        self._calls: OrderedDict[SessionId, tuple[float, int]] = OrderedDict()
+        self._calls: LRU[SessionId, tuple[float, int]] = LRU(CALLS_COUNT_MAX)
         self.trouble = ""
         self._progress_s = 0.0  # last time when something was stored, or nothing waited
         self._failing_since_s = math.inf  # since the recorder died or reported trouble
@@ -217,14 +217,12 @@ class Recording:
 
         One call may arrive in many messages, which all have the same time of submission.
         """
-        call, used = self._calls.pop(session_id, (0.0, 0))
+        call, used = self._calls.get(session_id, (0.0, 0))
         if call != message.submitted_s:
             used = 0
         size = record.payload_bytes(message, buffers)
         has_room = used + size <= record.RECORD_BYTES_MAX
-        self._calls[session_id] = (message.submitted_s, used + size if has_room else used)
-        if len(self._calls) > CALLS_COUNT_MAX:
-            self._calls.popitem(last=False)
+        self._calls.put(session_id, (message.submitted_s, used + size if has_room else used))
         return has_room
 
     def ended(
@@ -626,11 +624,6 @@ class Recording:
         elif (asked := self._askers.pop(reply.request_id, None)) is not None:
             session, request_id = asked
             session.control.put(msgspec.structs.replace(reply, request_id=request_id), buffers)
-
-    @property
-    def unrecorded_count(self) -> int:
-        """Number of records and envelopes that the recorder has not acknowledged."""
-        return self._sender.kept_count + len(self._sender.waiting) + len(self._records)
 
     @property
     def unrecorded_bytes(self) -> int:

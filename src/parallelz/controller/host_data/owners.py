@@ -7,12 +7,12 @@ was computed needs it, and asks that client from time to time.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable, Iterable
 
 from parallelz.controller.links.sessions import PAST_COUNT_MAX, Sessions
 from parallelz.core.locations import Locations, Site, Value
 from parallelz.ids import SessionId, TaskId
+from parallelz.lru import LRU
 from parallelz.protocol.held import owner_of, task_of
 from parallelz.protocol.transfers import CheckResults
 
@@ -34,7 +34,7 @@ class Owners:
         self._grace_s = grace_s
         self._held: dict[SessionId, dict[str, Value]] = {}
         self._presumed: dict[SessionId, dict[str, None]] = {}
-        self._until_s: OrderedDict[SessionId, float] = OrderedDict()  # of absent clients
+        self._until_s: LRU[SessionId, float] = LRU(PAST_COUNT_MAX)  # of absent clients
         self._checked_s = 0.0
 
     def hold(self, client: SessionId, key: str, nbytes: int, site: Site | None = None) -> Value:
@@ -72,9 +72,7 @@ class Owners:
 
     def part(self, client: SessionId) -> None:
         """Note that a client has ended, so that nothing is held for it any more."""
-        self._until_s[client] = 0.0
-        if len(self._until_s) > PAST_COUNT_MAX:
-            self._until_s.popitem(last=False)
+        self._until_s.put(client, 0.0)
 
     def check_timers(self, now_s: float, is_needed: Callable[[TaskId], bool]) -> None:
         """Ask clients about presumed values, and release those of clients that are gone.

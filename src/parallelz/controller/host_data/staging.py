@@ -7,14 +7,15 @@ room, the controller fetches the values and sends their bytes along with the tas
 
 from __future__ import annotations
 
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 
 from parallelz.controller.host_data.transfers import Transfers
 from parallelz.controller.links.sessions import Session, Sessions
 from parallelz.core.events import InputLost
-from parallelz.core.locations import Site, Value, missing_bytes
+from parallelz.core.locations import Site, Value, missing_bytes, stays
 from parallelz.ids import TaskId
+from parallelz.lru import LRU
 from parallelz.options.values import size_text
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.held import marker_in
@@ -107,7 +108,7 @@ class Staging:
         self._admitted: dict[_Staged, None] = {}
         self.stages: dict[Session, Stage] = {}
         self.is_due = False
-        self._detours: OrderedDict[TaskId, str] = OrderedDict()
+        self._detours: LRU[TaskId, str] = LRU(DETOURS_COUNT_MAX)
 
     def stage_of(self, engine: Session) -> Stage:
         """Return the stage of an engine. The caller must call `advance` after using it."""
@@ -186,9 +187,7 @@ class Staging:
         if target is not self._locations.controller or self._admits(stage, staged, value):
             self._locations.want(value, target)
         if isinstance(staged.message, RunTask) and (detour := _detour(stage, value, target)):
-            self._detours[staged.message.task_id] = detour
-            if len(self._detours) > DETOURS_COUNT_MAX:
-                self._detours.popitem(last=False)
+            self._detours.put(staged.message.task_id, detour)
         return target.id in value.copies
 
     def _admits(self, stage: Stage, staged: _Staged, value: Value) -> bool:
@@ -255,8 +254,7 @@ class Staging:
         here = self._locations.controller
         is_crowded = here.load_bytes > self._bytes_max / 2
         for key, value in list(here.values.items()):
-            depots = [site for site in value.copies.values() if site.kind == "depot"]
-            is_spare = any(not (site.is_leaving or site.is_away) for site in depots)
+            is_spare = any(s.kind == "depot" and stays(s) for s in value.copies.values())
             is_used = key in needed or value.arriving or self._transfers.is_shared(key)
             is_input = value.task_id in self._locations.results
             if is_spare and not is_used and (is_crowded or not is_input):
