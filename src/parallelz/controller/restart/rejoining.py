@@ -188,14 +188,18 @@ class Rejoining:
         now_s: float,
     ) -> None:
         """Handle an engine's report about tasks, or keep it until its task is known."""
-        if not isinstance(message, BatchFinished):
-            if not self._keeps(link, engine, message, buffers, now_s):
+        match message:
+            case BatchFinished() if not self._was_placed(message, engine):
+                for place in range(len(message.data)):
+                    self.take(link, engine, *message.single(place, buffers), now_s)
+            case TaskFinished() if not self._is_known(message.task_id):
+                self._keep_stray(link, _Stray(message, engine, buffers), now_s)
+            case TaskFinished() if self._keeps_back(_Stray(message, engine, buffers)):
+                pass
+            case TasksDropped() if self._is_unasked(engine):
+                pass
+            case _:
                 self._tasks.handle(message, engine, now_s, buffers, places=False)
-        elif self._was_placed(message, engine):
-            self._tasks.handle(message, engine, now_s, buffers, places=False)
-        else:
-            for place in range(len(message.data)):
-                self.take(link, engine, *message.single(place, buffers), now_s)
 
     def _was_placed(self, message: BatchFinished, source: SessionId) -> bool:
         """Return whether this controller has placed all of these tasks on their sender."""
@@ -204,29 +208,18 @@ class Rejoining:
             return False
         return self._scheduler.tasks.are_on(engine.id, message.session_id, numbers)
 
-    def _keeps(
-        self,
-        link: Link,
-        engine: SessionId,
-        message: TaskFinished | TasksDropped,
-        buffers: Sequence[Buffer],
-        now_s: float,
-    ) -> bool:
-        """Keep a result whose task is not known yet; return whether it was kept.
+    def _keep_stray(self, link: Link, stray: _Stray, now_s: float) -> None:
+        """Keep a result whose task is not known yet.
 
         The sender, which is the engine or its supervisor, keeps it as well until the end of the
         task is recorded.
         """
-        if isinstance(message, TasksDropped):
-            return self._is_unasked(engine)
-        if self._is_known(message.task_id):
-            return self._keeps_back(_Stray(message, engine, buffers))
-        task_id = message.task_id
+        message, task_id = stray.message, stray.message.task_id
         strays = self._strays.setdefault(session_of(task_id), {})
-        strays.setdefault(task_id, []).append(_Stray(message, engine, buffers))
+        strays.setdefault(task_id, []).append(stray)
         self._recording.pending_acks.until_ended(link, [task_id])
-        self._tasks.handle(ResultKept(task_id, message.run, message.status), engine, now_s)
-        return True
+        kept = ResultKept(task_id, message.run, message.status)
+        self._tasks.handle(kept, stray.engine, now_s)
 
     def _is_unasked(self, engine: SessionId) -> bool:
         """Return whether an engine gives back tasks that an earlier controller had recalled.
