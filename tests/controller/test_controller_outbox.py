@@ -13,8 +13,7 @@ from simulation.work import SimWork
 from simulation.workload import Workload
 
 from parallelz.controller.outbox import PIECES_MAX
-from parallelz.protocol.buffers import Pieces
-from parallelz.protocol.envelope import WireFrame
+from parallelz.protocol.buffers import Pieces, WireFrame
 from parallelz.protocol.messages import RunTask, TaskEnded, TaskOptions
 
 FRAME = b"x" * (PIECES_MAX * PIECE_BYTES_MAX + 1)  # more than goes with others in one turn

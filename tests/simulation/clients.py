@@ -7,7 +7,8 @@ from collections.abc import Sequence
 import msgspec
 
 from parallelz.ids import Digest, EngineId, TaskId, ranges, task_id_of
-from parallelz.protocol.envelope import Buffer, Item
+from parallelz.protocol.buffers import Buffer
+from parallelz.protocol.envelope import Item
 from parallelz.protocol.known_definitions import SentDefinitions
 from parallelz.protocol.messages import (
     BatchEnded,

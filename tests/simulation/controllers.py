@@ -19,8 +19,8 @@ from parallelz.controller.history.recording import Recording
 from parallelz.controller.membership import Verdict
 from parallelz.core.placement import SCHEMES, LeastLoad, Room
 from parallelz.errors import ParallelzError
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import PeerInfo
 from parallelz.store.argument_files import ArgumentFiles
 from parallelz.transport.security import ClusterSecrets

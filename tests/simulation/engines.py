@@ -13,7 +13,8 @@ from parallelz.engine.tasks.results import LoggedResults, Results
 from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
 from parallelz.errors import UnknownFunction
 from parallelz.ids import Digest, EngineId, TaskId, task_id_of
-from parallelz.protocol.envelope import Buffer, Item
+from parallelz.protocol.buffers import Buffer
+from parallelz.protocol.envelope import Item
 from parallelz.protocol.known_definitions import KnownDefinitions
 from parallelz.protocol.messages import (
     BatchFinished,

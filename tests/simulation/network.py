@@ -22,8 +22,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from parallelz.errors import ParallelzError
-from parallelz.protocol.buffers import Pieces, size_of, view_of
-from parallelz.protocol.envelope import Buffer, WireFrame
+from parallelz.protocol.buffers import Buffer, Pieces, WireFrame, size_of, view_of
 from parallelz.protocol.messages import Hello, Message
 from parallelz.transport.link import LinkEnd
 from parallelz.transport.sockets import Waker

@@ -10,7 +10,7 @@ from typing import Protocol
 from parallelz import settings
 from parallelz.controller.recorder_process import ENVELOPES_MAX
 from parallelz.ids import SessionId, TaskId
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import (
     PROTOCOL_VERSION,
     AskHistory,

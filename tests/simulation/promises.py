@@ -7,8 +7,7 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from parallelz.ids import NOWHERE, EngineId, SessionId, TaskId, number_of
-from parallelz.protocol.buffers import view_of
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer, view_of
 from parallelz.protocol.messages import Dependency, TaskEnded, TaskOptions
 from simulation.clients import SimClient
 from simulation.history import RecordLog

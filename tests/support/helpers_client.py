@@ -16,7 +16,7 @@ from helpers_idle_engines import engine_links
 from parallelz.controller.controller import Controller
 from parallelz.controller.history.recording import Recording
 from parallelz.ids import task_id_of
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import (
     ClearNamespace,
     DefineFunction,

@@ -16,8 +16,9 @@ import msgspec
 import zmq
 
 from parallelz.ids import EngineId, SessionId, TaskId
+from parallelz.protocol.buffers import Buffer, Frame
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.protocol.envelope import Buffer, Envelope, Frame, Receiver, Sender, pack
+from parallelz.protocol.envelope import Envelope, Receiver, Sender, pack
 from parallelz.protocol.messages import (
     BatchFinished,
     DefineFunction,

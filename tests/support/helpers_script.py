@@ -12,8 +12,8 @@ import msgspec
 
 from parallelz import Client
 from parallelz.ids import task_id_of
-from parallelz.protocol.buffers import view_of
-from parallelz.protocol.envelope import Buffer, Envelope, Sender, pack
+from parallelz.protocol.buffers import Buffer, view_of
+from parallelz.protocol.envelope import Envelope, Sender, pack
 from parallelz.protocol.messages import (
     ConfirmTasks,
     Goodbye,

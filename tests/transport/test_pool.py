@@ -19,8 +19,7 @@ import pytest
 
 from parallelz.errors import SerializationError
 from parallelz.ids import SessionId
-from parallelz.protocol.buffers import SharedBuffer, SharedRef, own_views_of, view_of
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer, SharedBuffer, SharedRef, own_views_of, view_of
 from parallelz.settings import SHARED_MEMORY_DIR_VARIABLE, shared_memory_root
 from parallelz.transport.pool import Pool
 from parallelz.transport.security import new_secrets

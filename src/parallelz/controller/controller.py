@@ -35,15 +35,8 @@ from parallelz.controller.tasks import Tasks
 from parallelz.core.events import Tick
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import SessionId
-from parallelz.protocol.buffers import size_of
-from parallelz.protocol.envelope import (
-    DECODE_ERRORS,
-    Buffer,
-    Envelope,
-    check_counts,
-    decode_raw,
-    pack,
-)
+from parallelz.protocol.buffers import Buffer, size_of
+from parallelz.protocol.envelope import DECODE_ERRORS, Envelope, check_counts, decode_raw, pack
 from parallelz.protocol.messages import (
     BatchFinished,
     DefineFunction,

@@ -29,7 +29,7 @@ from parallelz.core.story import (
 )
 from parallelz.ids import EngineId, SessionId, TaskId, session_of
 from parallelz.protocol.answers import Overview
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import (
     PROTOCOL_VERSION,
     AbandonTasks,

@@ -12,8 +12,8 @@ from pathlib import Path
 import msgspec
 
 from parallelz.ids import SessionId
-from parallelz.protocol.buffers import Gone, SharedBuffer, SharedRef
-from parallelz.protocol.envelope import Buffer, Envelope, WireFrame, with_shared
+from parallelz.protocol.buffers import Buffer, Gone, SharedBuffer, SharedRef, WireFrame
+from parallelz.protocol.envelope import Envelope, with_shared
 from parallelz.protocol.messages import BatchFinished, Message
 from parallelz.transport.shared_memory import Leases, Sweeper
 

@@ -50,7 +50,8 @@ from parallelz.ids import (
     task_id_of,
 )
 from parallelz.protocol.answers import Progress
-from parallelz.protocol.envelope import Buffer, Sender
+from parallelz.protocol.buffers import Buffer
+from parallelz.protocol.envelope import Sender
 from parallelz.protocol.messages import (
     TRACE_TAG,
     BatchEnded,

@@ -10,8 +10,7 @@ import msgspec
 from parallelz.controller.links.sessions import Definition
 from parallelz.core.progress import Tally
 from parallelz.ids import Digest, TaskId
-from parallelz.protocol.buffers import size_of
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer, size_of
 from parallelz.protocol.messages import TaskOptions
 from parallelz.protocol.slices import Items
 from parallelz.store.record import keeps

@@ -55,8 +55,9 @@ from parallelz.engine.widgets.relay import relay
 from parallelz.errors import UnknownFunction
 from parallelz.ids import Digest, SessionId
 from parallelz.options.values import signal_number
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.protocol.envelope import Buffer, Item
+from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import (
     ClearNamespace,
     DebuggerSaid,

@@ -24,10 +24,15 @@ from typing import Generic, TypeVar
 import msgspec
 
 from parallelz.errors import SerializationError
-from parallelz.protocol.buffers import Buffer as Buffer
-from parallelz.protocol.buffers import Frame as Frame
-from parallelz.protocol.buffers import Pieces, SharedBuffer, SharedRef, size_of, view_of
-from parallelz.protocol.buffers import WireFrame as WireFrame
+from parallelz.protocol.buffers import (
+    Buffer,
+    Pieces,
+    SharedBuffer,
+    SharedRef,
+    WireFrame,
+    size_of,
+    view_of,
+)
 from parallelz.protocol.messages import Message
 from parallelz.protocol.safe_strings import plain, sendable_text
 

@@ -24,8 +24,7 @@ from parallelz.errors import (
     remote_error,
 )
 from parallelz.ids import EngineId
-from parallelz.protocol.buffers import view_of
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer, view_of
 from parallelz.protocol.messages import ErrorInfo
 from parallelz.protocol.safe_strings import clip, printable, repr_of, text_of
 from parallelz.serialize import payload

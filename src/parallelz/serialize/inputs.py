@@ -16,8 +16,7 @@ from dataclasses import dataclass
 from typing import Literal, cast
 
 from parallelz.errors import SerializationError
-from parallelz.protocol.buffers import own_views_of
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer, own_views_of
 from parallelz.serialize import payload
 
 How = Literal["single", "list", "chunks"]

@@ -8,7 +8,8 @@ import select
 import time
 from collections.abc import Iterable, Iterator, Sequence
 
-from parallelz.protocol.envelope import WireFrame, piece_count_of
+from parallelz.protocol.buffers import WireFrame
+from parallelz.protocol.envelope import piece_count_of
 from parallelz.transport.security import ClusterSecrets
 from parallelz.transport.sockets import Waker
 from parallelz.transport.unix import STOPPED_CHECKS_COUNT, unix_socket_path

@@ -17,16 +17,13 @@ from typing import Generic, TypeVar
 import msgspec
 
 from parallelz.ids import EngineId
-from parallelz.protocol.buffers import Gone, SharedBuffer, SharedRef
+from parallelz.protocol.buffers import Buffer, Frame, Gone, SharedBuffer, SharedRef, WireFrame
 from parallelz.protocol.envelope import (
     DECODE_ERRORS,
-    Buffer,
     Envelope,
-    Frame,
     Item,
     Receiver,
     Sender,
-    WireFrame,
     pack,
     with_shared,
 )

@@ -16,8 +16,8 @@ from typing import Any, TypeVar, cast
 import zmq
 
 from parallelz.ids import SessionId
+from parallelz.protocol.buffers import Buffer, WireFrame
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.protocol.envelope import Buffer, WireFrame
 from parallelz.protocol.messages import (
     PROTOCOL_VERSION,
     Hello,

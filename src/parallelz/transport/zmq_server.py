@@ -17,7 +17,8 @@ import msgspec
 import zmq
 
 from parallelz.errors import ClusterError
-from parallelz.protocol.envelope import Frame, WireFrame, piece_count_of
+from parallelz.protocol.buffers import Frame, WireFrame
+from parallelz.protocol.envelope import piece_count_of
 from parallelz.transport.addresses import needs_ipv6
 from parallelz.transport.frames import link_socket, receive_frames, send_frames
 from parallelz.transport.security import ClusterSecrets

@@ -10,7 +10,8 @@ from helpers_queue import batch_of, open_ids
 from parallelz.engine.tasks.results import Results
 from parallelz.engine.tasks.workqueue import QueuedTask, WorkQueue
 from parallelz.ids import SessionId, TaskId
-from parallelz.protocol.envelope import Buffer, Item
+from parallelz.protocol.buffers import Buffer
+from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import BatchFinished, LinkName, Message, TaskFinished
 from parallelz.protocol.outputs import Outputs
 

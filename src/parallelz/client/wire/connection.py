@@ -67,9 +67,8 @@ from parallelz.client.wire.registration import CANCELLED_NOTE, Registration
 from parallelz.errors import ClientClosed, ClusterError, QueueFull, SerializationError
 from parallelz.ids import EngineId, TaskId, task_id_of
 from parallelz.protocol.answers import content_of
-from parallelz.protocol.buffers import SharedBuffer
+from parallelz.protocol.buffers import Buffer, SharedBuffer
 from parallelz.protocol.connection import ConnectionInfo
-from parallelz.protocol.envelope import Buffer
 from parallelz.protocol.messages import CancelTasks, LinkName, Message, TaskOptions
 from parallelz.protocol.roles import ToClient
 from parallelz.protocol.slices import ITEM_BYTES_MAX, SLICE_COUNT_MAX

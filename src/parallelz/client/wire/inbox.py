@@ -21,8 +21,8 @@ from parallelz.client.wire.pump import Pump
 from parallelz.client.wire.receipts import Receipts
 from parallelz.client.wire.widgets import WidgetViews
 from parallelz.ids import Digest, TaskId, ranges
-from parallelz.protocol.buffers import SharedBuffer
-from parallelz.protocol.envelope import Buffer, Item
+from parallelz.protocol.buffers import Buffer, SharedBuffer
+from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import (
     BatchEnded,
     DebuggerSaid,

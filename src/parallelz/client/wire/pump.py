@@ -37,8 +37,8 @@ from parallelz.client.wire.outgoing.outbox import (
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.errors import ClusterError
 from parallelz.ids import EngineId, task_id_of
-from parallelz.protocol.buffers import size_of
-from parallelz.protocol.envelope import Buffer, Item
+from parallelz.protocol.buffers import Buffer, size_of
+from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import Goodbye, Message, RunMeanwhile
 from parallelz.protocol.roles import ToClient
 from parallelz.protocol.slices import inline_bytes

@@ -20,7 +20,7 @@ from parallelz.core.events import EndsFound, PastEnd
 from parallelz.core.scheduler import Scheduler
 from parallelz.ids import SessionId, TaskId, parse_task_id
 from parallelz.protocol.answers import content_of
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import Reply
 from parallelz.store.rows import PENDING
 

@@ -40,8 +40,8 @@ from parallelz.controller.options import USUAL_LIMITS, ControllerLimits
 from parallelz.ids import Digest, SessionId, TaskId, TaskIds, session_of
 from parallelz.lru import LRU
 from parallelz.options.values import size_text
-from parallelz.protocol.buffers import size_of
-from parallelz.protocol.envelope import Buffer, Sender
+from parallelz.protocol.buffers import Buffer, size_of
+from parallelz.protocol.envelope import Sender
 from parallelz.protocol.messages import (
     AskHistory,
     BatchEnded,

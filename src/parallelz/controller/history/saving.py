@@ -16,7 +16,7 @@ import msgspec
 from parallelz.errors import SerializationError
 from parallelz.ids import SessionId, TaskId, task_id_of
 from parallelz.lru import LRU
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import BatchEnded, TaskEnded
 from parallelz.protocol.slices import payload_of, times_at, with_frames
 from parallelz.store.saved_maps import Results, is_usable

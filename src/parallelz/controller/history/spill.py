@@ -24,8 +24,7 @@ from parallelz.controller.links.sessions import Definition
 from parallelz.controller.work import KeptResult, Work
 from parallelz.ids import Digest, SessionId, TaskId, TaskIds, number_of
 from parallelz.options.values import size_text
-from parallelz.protocol.buffers import Frame, is_gone, size_of
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer, Frame, is_gone, size_of
 from parallelz.store.argument_files import ArgumentFiles
 from parallelz.store.restored import RestoredTask
 

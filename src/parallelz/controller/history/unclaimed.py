@@ -16,8 +16,7 @@ from parallelz.controller.links.pending_acks import PendingAck, PendingAcks
 from parallelz.controller.links.sessions import Session
 from parallelz.ids import TaskId
 from parallelz.options.values import size_text
-from parallelz.protocol.buffers import size_of
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer, size_of
 from parallelz.protocol.messages import SEED_TAG, TRACE_TAG, TaskEnded, TaskOptions
 from parallelz.settings import UNCLAIMED_BYTES_MAX
 from parallelz.store import record

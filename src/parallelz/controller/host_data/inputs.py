@@ -21,7 +21,7 @@ from parallelz.core.gathering import Gathering
 from parallelz.core.locations import Value
 from parallelz.ids import TaskId
 from parallelz.protocol.answers import content_of
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.held import first_marker
 from parallelz.protocol.messages import FetchValues, ProvideValue, Reply
 from parallelz.store.restored import Ends, ended_from

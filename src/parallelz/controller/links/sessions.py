@@ -18,8 +18,8 @@ from typing import NamedTuple
 from parallelz.core.locations import CONTROLLER
 from parallelz.ids import NOWHERE, Digest, EngineId, SessionId
 from parallelz.lru import LRU
-from parallelz.protocol.buffers import size_of
-from parallelz.protocol.envelope import Buffer, Receiver, Sender
+from parallelz.protocol.buffers import Buffer, size_of
+from parallelz.protocol.envelope import Receiver, Sender
 from parallelz.protocol.known_definitions import KnownDefinitions, SentDefinitions
 from parallelz.protocol.messages import (
     PROTOCOL_VERSION,

@@ -39,7 +39,7 @@ from parallelz.ids import (
     task_id_of,
 )
 from parallelz.protocol.answers import content_of
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import (
     BatchFinished,
     EngineDied,

@@ -15,7 +15,7 @@ from parallelz.controller.tasks import Tasks
 from parallelz.core.events import RecoveryBegan, RecoveryLoaded, RecoveryMayEnd
 from parallelz.ids import Digest, SessionId
 from parallelz.protocol.answers import content_of
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import Reply
 from parallelz.store.restored import Restored, RestoredTask
 

@@ -26,8 +26,15 @@ import msgspec
 
 from parallelz.errors import SerializationError
 from parallelz.ids import SessionId, TaskId, task_id_of
-from parallelz.protocol.buffers import Frame, SharedBuffer, SharedRef, copies_of, view_of
-from parallelz.protocol.envelope import DECODE_ERRORS, Buffer, encode, with_shared
+from parallelz.protocol.buffers import (
+    Buffer,
+    Frame,
+    SharedBuffer,
+    SharedRef,
+    copies_of,
+    view_of,
+)
+from parallelz.protocol.envelope import DECODE_ERRORS, encode, with_shared
 from parallelz.protocol.messages import TaskFinished
 from parallelz.protocol.slices import (
     CELL_BYTES,

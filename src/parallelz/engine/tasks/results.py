@@ -23,8 +23,8 @@ from parallelz import settings
 from parallelz.engine.crash_log.log import CrashLog, Series
 from parallelz.engine.tasks.workqueue import QueuedTask, WorkQueue
 from parallelz.ids import SessionId, number_of, session_of
-from parallelz.protocol.buffers import size_of
-from parallelz.protocol.envelope import Buffer, Item
+from parallelz.protocol.buffers import Buffer, size_of
+from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import (
     BatchFinished,
     LinkName,

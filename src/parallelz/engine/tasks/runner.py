@@ -28,7 +28,7 @@ from parallelz.engine.tasks.workqueue import QueuedTask
 from parallelz.errors import ImpossibleDependency, RemoteError, UnknownFunction, UnmetDependency
 from parallelz.ids import SessionId, TaskId, program_of
 from parallelz.lru import LRU
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import ErrorInfo, TaskFinished
 from parallelz.protocol.safe_strings import sendable_text
 from parallelz.serialize import inputs, payload

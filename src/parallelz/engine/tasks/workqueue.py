@@ -26,7 +26,7 @@ import msgspec
 from msgspec.structs import replace
 
 from parallelz.ids import SessionId, TaskId, number_of, series_end, session_of, task_id_of
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import RunBatch, RunTask
 from parallelz.protocol.slices import Items, payload_of, with_frames
 from parallelz.serialize.functions.definitions import DefinedFunction

@@ -29,8 +29,7 @@ import msgspec
 
 from parallelz.errors import UnknownFunction
 from parallelz.ids import Digest, digest_of
-from parallelz.protocol.buffers import for_many_readers, own_views_of, view_of
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer, for_many_readers, own_views_of, view_of
 from parallelz.protocol.known_definitions import KnownDefinitions
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.captured import data_carried_by, may_change, members_of

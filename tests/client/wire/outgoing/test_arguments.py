@@ -16,7 +16,7 @@ from parallelz import (
     LoadBalancedView,
 )
 from parallelz.ids import EngineId, TaskId
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import (
     ErrorInfo,
     FetchValues,

@@ -18,8 +18,8 @@ import msgspec
 from parallelz.client.wire.outgoing.initializers import Initializers
 from parallelz.ids import Digest
 from parallelz.lru import LRU
-from parallelz.protocol.buffers import SharedBuffer, view_of
-from parallelz.protocol.envelope import Buffer, Item
+from parallelz.protocol.buffers import Buffer, SharedBuffer, view_of
+from parallelz.protocol.envelope import Item
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX, SentDefinitions
 from parallelz.protocol.messages import DefineFunction, TaskOptions
 from parallelz.serialize.by_value.class_cache import Classes

@@ -17,7 +17,7 @@ from operator import attrgetter
 
 from parallelz.client.wire.pending.submission import Answer, SliceAnswer, Submission
 from parallelz.ids import EngineId, SessionId, TaskId, number_of, parse_task_id, task_id_of
-from parallelz.protocol.envelope import Buffer
+from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.messages import (
     BatchEnded,
     EngineInfo,
