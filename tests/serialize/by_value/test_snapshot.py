@@ -1,5 +1,6 @@
 """A function is pickled again if anything has changed to which it refers, and only then."""
 
+import copyreg
 import signal
 import sys
 import textwrap
@@ -240,6 +241,16 @@ def test_changes_of_the_object_of_a_builtin_method_are_noticed(program: Program)
     assert not program.has_definition()
 
 
+def test_a_plain_object_with_arrays_is_checked_without_pickling(
+    program: Program, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    program.run("def f(): return FIT")
+    for _ in range(2):
+        program.cache.definition_of(program.names["f"])
+    monkeypatch.delattr("pickle.dumps")
+    assert program.has_definition()
+
+
 def test_state_that_an_object_adds_to_its_pickle_is_watched(
     program: Program, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -249,6 +260,21 @@ def test_state_that_an_object_adds_to_its_pickle_is_watched(
         program.cache.definition_of(program.names["f"])
     assert program.has_definition()
     monkeypatch.setattr("numpy.outside", 2)
+    assert not program.has_definition()
+
+
+@pytest.mark.parametrize("name", ["__getstate__", "__reduce__", "copyreg"])
+def test_a_new_way_to_pickle_an_imported_class_is_noticed(
+    program: Program, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    program.run("import textwrap; WRAPPER = textwrap.TextWrapper()\ndef f(): return WRAPPER")
+    for _ in range(2):
+        program.cache.definition_of(program.names["f"])
+    assert program.has_definition()
+    if name == "copyreg":
+        monkeypatch.setitem(copyreg.dispatch_table, textwrap.TextWrapper, lambda _: (list, ()))
+    else:
+        monkeypatch.setattr(textwrap.TextWrapper, name, lambda _: (list, ()))
     assert not program.has_definition()
 
 

@@ -14,12 +14,13 @@ import copyreg
 import enum
 import functools
 import gc
+import inspect
 import io
 import operator
 import pickle
 import sys
 from collections.abc import Callable, Iterable
-from types import FunctionType, ModuleType
+from types import FunctionType, GetSetDescriptorType, ModuleType
 from typing import Any
 
 from parallelz.serialize.by_value.captured import Survey
@@ -45,7 +46,9 @@ from parallelz.system.signal_errors import pass_on_signal_error
 
 _CHANGING_WRAPPERS = (CACHED, functools.cached_property, functools.partial)
 _REFERENCE_BYTES = 8
-_layout_of = operator.attrgetter("dtype", "shape", "strides", "flags.writeable")
+_layout_of = operator.attrgetter(
+    "dtype", "dtype.metadata", "shape", "strides", "flags.writeable"
+)
 _UNUSED = 2  # references to an object that nothing else needs
 _PLAIN_COUNT_MAX = 16  # with more objects, one pickle is faster than looking at each
 _REDUCING = ("__reduce__", "__reduce_ex__", "__getnewargs__", "__getnewargs_ex__")
@@ -219,7 +222,9 @@ def _items_of(value: Any) -> list[object]:  # noqa: ANN401 - a list, dict or pla
         return value
     if type(value) is dict:
         return [*value, *value.values()]
-    return [type(value), *vars(value), *vars(value).values()]
+    kind, items = type(value), vars(value)
+    reducing = kind.__getstate__, kind.__reduce__, kind.__reduce_ex__
+    return [*items, *items.values(), kind, *reducing, copyreg.dispatch_table.get(kind)]
 
 
 def _plain_objects_in(value: object) -> list[object]:
@@ -232,12 +237,12 @@ def _plain_objects_in(value: object) -> list[object]:
             continue
         found[id(each)] = each
         if kind is array_type():
-            if each.dtype.kind not in "biufc" or not each.flags.forc:
+            if each.dtype.kind not in "biufc" or each.dtype.metadata or not each.flags.forc:
                 return []
         elif kind in (tuple, list, dict):
             waiting += each if kind is tuple else _items_of(each)
         elif _is_plain(kind):
-            waiting += _items_of(each)[1:]
+            waiting += _items_of(vars(each))
         else:
             return []
         if len(found) > _PLAIN_COUNT_MAX or len(waiting) > _PLAIN_COUNT_MAX**2:
@@ -251,6 +256,7 @@ def _is_plain(kind: type) -> bool:
         kind.__dictoffset__ != 0
         and kind.__basicsize__ == Snapshot.__basicsize__  # no base keeps state of its own
         and kind not in copyreg.dispatch_table
+        and type(inspect.getattr_static(kind, "__dict__")) is GetSetDescriptorType
         and all(_PICKLING.isdisjoint(vars(base)) for base in kind.__mro__[:-1])
     )
 
