@@ -135,14 +135,15 @@ class _LiveBars:
         self._looked: Counter[tuple[Submission, int]] = Counter()  # displays, by task
         self._widget_count = 0
         self._thread: threading.Thread | None = None
+        self._once = iter([True])
         self._has_news = False
         self._is_over = threading.Event()
 
     @contextmanager
     def shown(self) -> Iterator[None]:
         try:
-            self._note()
             with watching(self._submissions, self._note, is_live=True):
+                self._note()  # of what has arrived before
                 yield
         finally:
             self._is_over.set()
@@ -158,9 +159,10 @@ class _LiveBars:
                 )
 
     def _note(self, *_: object) -> None:
-        """Have the lines drawn. The thread that drives the connection calls this."""
+        """Have the lines drawn; called from any thread."""
         self._has_news = True
-        if self._thread is None and any(map(_shown_by, self._submissions)):
+        is_needed = self._thread is None and any(map(_shown_by, self._submissions))
+        if is_needed and next(self._once, False):
             self._thread = threading.Thread(
                 target=self._draw, name="parallelz-bars", daemon=True
             )
