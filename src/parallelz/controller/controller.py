@@ -3,7 +3,7 @@
 Each turn handles the messages that have arrived, lets the core decide, and sends at most one
 envelope to each peer. Batches arise because a turn drains the socket. The loop waits for them
 only while many engines are stocked with the tasks of maps, and nothing else goes on. While
-a lone task goes back and forth, it stays awake for a moment instead.
+a lone task goes back and forth, it passes messages on first (see `Tasks`), and stays awake.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from parallelz.controller.links.throttled_log import ThrottledLog
 from parallelz.controller.membership import Membership, Verdict, judge
 from parallelz.controller.memory import MemoryReturn
 from parallelz.controller.options import USUAL_LIMITS, ControllerLimits
-from parallelz.controller.outbox import HURRIED_BYTES_MIN, Outbox
+from parallelz.controller.outbox import HURRIED_BYTES_MIN, HURRIED_COUNT_MAX, Outbox
 from parallelz.controller.requests import Requests
 from parallelz.controller.restart.rejoining import Rejoining
 from parallelz.controller.restart.restoring import Restoring
@@ -366,7 +366,7 @@ class Controller:
             return
         self._recording.when_safe(link, number)
         self._sessions.to_ack[link] = None
-        if nbytes >= HURRIED_BYTES_MIN:
+        if nbytes >= HURRIED_BYTES_MIN and len(self._outbox.hurried) < HURRIED_COUNT_MAX:
             self._outbox.hurried[link] = None
         self._rejoining.handled(link, number, now_s)
 

@@ -10,7 +10,8 @@ from parallelz.transport.link import ACK_DELAY_S, UNSENT_ACKS_MAX
 
 PIECES_MAX = 256  # of large buffers in one turn; a single envelope may have more
 ACK_CHECK_PERIOD_S = 0.002  # for each link that is checked, so that it costs next to nothing
-HURRIED_BYTES_MIN = 64 * 1024  # of an envelope; the times and results of 4,096 tasks take that
+HURRIED_BYTES_MIN = 64 * 1024  # of a first frame; a report of 4,096 tasks takes that
+HURRIED_COUNT_MAX = 64  # of links, because each flush looks at them
 
 
 class Outbox:
