@@ -33,6 +33,7 @@ from parallelz.core.events import (
     LookUpTasks,
     PastEnd,
     RecallTasks,
+    RecoveryBegan,
     StopTask,
     Tick,
     Warn,
@@ -84,6 +85,44 @@ def test_ready_tasks_start_first_come_first_served() -> None:
     assert placed(play(submit(2))) == []
     assert placed(play.finish(0, 0)) == [(1, 0)]
     assert placed(play.finish(1, 0)) == [(2, 0)]
+
+
+def test_the_fate_of_a_lone_task_is_foretold() -> None:
+    play = Play(2)
+    foretold = play.scheduler.lone_placement(submit(0), ME)
+    assert play(submit(0)) == [foretold]
+    result = msgspec.structs.replace(finish(0), run=foretold.run)
+    own, other = engine_session(foretold.engine_id), engine_session(1 - foretold.engine_id)
+    assert play.scheduler.lone_success(result, own).id == task(0)
+    assert play.scheduler.lone_success(result, other) is None
+    for change in ({"run": foretold.run + 1}, {"status": "error"}, {"task_id": task(1)}):
+        changed = msgspec.structs.replace(result, **change)
+        assert play.scheduler.lone_success(changed, own) is None
+
+
+@pytest.mark.parametrize(
+    "earlier",
+    [
+        [(submit(5), ME)],
+        [(submit(1), ME), (finish(1), engine_session(0))],
+        [(AbortTasks(1, [task(1)]), ME)],
+        [(RecoveryBegan([]), NOBODY)],
+        [(lose(0), NOBODY), (lose(1), NOBODY)],
+    ],
+    ids=["another task", "it has ended", "it is aborted", "a restart", "no engine"],
+)
+def test_no_placement_is_foretold_that_may_not_happen(earlier) -> None:
+    play = Play(2)
+    for event, source in earlier:
+        play(event, source)
+    assert play.scheduler.lone_placement(submit(1), ME) is None
+
+
+def test_no_placement_is_foretold_with_options_or_another_scheme() -> None:
+    assert Play(2).scheduler.lone_placement(submit(0, engines=[1]), ME) is None
+    scheduler = Scheduler(SCHEMES["plainrandom"])
+    scheduler.handle(arrive(0), NOBODY, 0.0)
+    assert scheduler.lone_placement(submit(0), ME) is None
 
 
 def test_events_that_come_together_may_be_taken_in_before_anything_is_placed() -> None:

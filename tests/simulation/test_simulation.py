@@ -12,6 +12,7 @@ import pytest
 from helpers_variants import extended
 from simulate import main
 
+from parallelz.controller.tasks import Tasks
 from simulation.faults import Faults
 from simulation.simulation import PromiseBroken, Simulation
 from simulation.workload import Workload
@@ -39,10 +40,19 @@ def test_the_contract_holds_where_controllers_are_killed(seed):
     assert simulation.controllers.crashes_s
 
 
-@pytest.mark.parametrize("seed", [*range(200, 204), *extended(*range(204, 220))])
-def test_promises_hold_where_tasks_come_one_at_a_time(seed):
-    lone = Workload(period_s=10.0, tasks_count=40, single=100.0, long=0.0, dependent=0.05)
-    Simulation(seed, workload=lone).run()
+@pytest.mark.parametrize("first_seed", [200, *extended(210, 220)])
+def test_promises_hold_where_tasks_leave_before_they_are_booked(first_seed, monkeypatch):
+    lone = Workload(tasks_count=100, single=100.0, request=8.0, plain=0.9, long=0.0, graph=0.0)
+    send_early, sent = Tasks._send_early, []
+
+    def send_and_note(tasks, *arguments):
+        send_early(tasks, *arguments)
+        sent.append(tasks._sent_early is not None)
+
+    monkeypatch.setattr(Tasks, "_send_early", send_and_note)
+    for seed in range(first_seed, first_seed + 6):
+        Simulation(seed, workload=lone).run()
+    assert sum(sent) >= 10
 
 
 @pytest.mark.parametrize(("seed", "count"), [(0, 80), *extended((0, 300), (1, 300))])

@@ -50,8 +50,8 @@ class Workload:
         At least so many are submitted, by all clients together.
     single, batch, direct, graph, request
         How often a client does each of these, relative to the others.
-    dependent
-        Part of the single tasks that depend on others.
+    plain, dependent
+        Part of the single tasks without options, and of the others that depend on tasks.
     inputs, unmet
         Part of the tasks that take results of others, and of those that refuse every second
         engine.
@@ -75,6 +75,7 @@ class Workload:
     direct: float = 3.0
     graph: float = 0.5
     request: float = 1.0
+    plain: float = 0.3
     dependent: float = 0.3
     inputs: float = 0.1
     unmet: float = 0.03
@@ -283,7 +284,7 @@ class Script:
 
     def _options(self, client: SimClient) -> TaskOptions | None:
         random = self._random
-        if random.random() < 0.3:
+        if random.random() < self._workload.plain:
             return None
         after = follow = None
         engine_ids: list[EngineId] | None = None

@@ -102,7 +102,10 @@ class Cluster:
     def feed(self, event: Event, source: SessionId = NOBODY) -> list[Action]:
         """Hand over one event; check each action."""
         self.now_s += 0.004
+        is_single = isinstance(event, SubmitTask)
+        foretold = self.scheduler.lone_placement(event, source) if is_single else None
         actions = self.scheduler.handle(event, source, self.now_s)
+        assert foretold is None or foretold in actions
         self.journal.append((event, source, self.now_s, actions))
         for action in actions:
             self._check(action)

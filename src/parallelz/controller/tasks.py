@@ -172,7 +172,8 @@ class Tasks:
     ) -> None:
         """Accept new tasks of a client. Ignore those that are known already.
 
-        The caller must call `place` afterwards; if they `may_have_run`, none is placed before.
+        The caller must call `place` afterwards. A lone task is placed at once, unless it
+        `may_have_run` under an earlier controller.
         """
         if not _is_own(session.id, message):
             text = "dropped a submission of %r: the id is not one of its own"
