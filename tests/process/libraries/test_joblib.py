@@ -21,7 +21,7 @@ import numpy as np
 import pytest
 
 import parallelz
-from parallelz import Client, LoadBalancedView, RemoteError
+from parallelz import Client, LoadBalancedView, RemoteError, SerializationError
 from parallelz.client.views.joblib_backend import ParallelzBackend
 
 pytestmark = pytest.mark.process
@@ -72,6 +72,14 @@ def test_what_a_job_raises_is_raised_and_the_backend_can_be_used_again() -> None
         joblib.Parallel()(joblib.delayed(fail_at_seven)(x) for x in range(1000))
     assert isinstance(caught.value, RemoteError)
     assert joblib.Parallel()(joblib.delayed(fail_at_seven)(x) for x in range(3)) == [0, 1, 2]
+
+
+@pytest.mark.parametrize("count", [0, 50])
+def test_an_item_that_cannot_be_pickled_raises_wherever_it_is(count: int) -> None:
+    items = [*range(count), threading.Lock(), *range(count)]
+    with pytest.raises(SerializationError, match="lock"):
+        joblib.Parallel(timeout=20)(joblib.delayed(id)(x) for x in items)
+    assert joblib.Parallel()(joblib.delayed(abs)(x) for x in range(3)) == [0, 1, 2]
 
 
 def test_a_time_out_is_kept(rc: Client) -> None:

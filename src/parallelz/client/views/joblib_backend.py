@@ -136,20 +136,28 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         if isinstance(func, BatchedCalls):
             make, parts = func.__reduce__()[:2]
             call = _named(distinct_name(func.items[0][0]))
-        future = self._executor.submit(call, self.inner_max_num_threads, make, *parts)
-        self._futures[future] = None
-        if self._is_aborted:  # by another thread, since joblib has checked that
-            self._executor.cancel_soon([future])
-        future.add_done_callback(lambda _: self._futures.pop(future, None))
+        future: Future[Any]
+        try:
+            future = task = self._executor.submit(
+                call, self.inner_max_num_threads, make, *parts
+            )
+        except Exception as error:  # noqa: BLE001 - in a callback, joblib would wait for ever
+            future = Future()
+            future.set_exception(error)
+        else:
+            self._futures[task] = None
+            if self._is_aborted:  # by another thread, since joblib has checked that
+                self._executor.cancel_soon([task])
+            task.add_done_callback(lambda _: self._futures.pop(task, None))
         if callback is not None:
             # It submits further batches, which need the settings of this thread, too.
             context = copy_context()
             future.add_done_callback(lambda done: context.run(callback, done))
         return future
 
-    def retrieve_result_callback(self, out: TaskFuture[Any]) -> object:
+    def retrieve_result_callback(self, out: Future[Any]) -> object:
         """Show what a batch has printed, and return its result or raise its error."""
-        return out.take(None, self._echo)
+        return out.take(None, self._echo) if isinstance(out, TaskFuture) else out.result()
 
     def start_call(self) -> None:
         """Prepare for new batches; joblib calls this before each Parallel."""
