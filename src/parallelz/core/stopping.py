@@ -24,6 +24,8 @@ from parallelz.protocol.messages import AbortTasks, CancelTasks
 
 INTERRUPT_GRACE_S = 2.0  # from interrupting a task that ran too long to killing its engine
 CANCEL_GRACE_MAX_S = 3600.0
+# What cancelling a task takes, and one on an engine; that is not part of the grace.
+ORDER_S, PLACED_ORDER_S = 2e-5, 1e-4
 
 ORDERS_COUNT_MAX = 100_000
 RANGES_COUNT_MAX = 1000  # per client, for different sets of engines
@@ -126,6 +128,8 @@ def cancel(
         batch.ask_to_stop(Stop.CANCEL)
         if batch.engine_id is None and batch.state is not ENDED:
             board.end(batch, "aborted")
+    placed_count = sum(batch.count for batch in batches if batch.engine_id is not None)
+    grace_s += len(event.task_ids) * ORDER_S + placed_count * PLACED_ORDER_S
     for batch in batches:
         if batch.engine_id is not None:
             engine = board.roster.engines[batch.engine_id]
