@@ -126,6 +126,19 @@ def test_the_cause_of_a_death_is_waited_for_if_its_supervisor_is_slow(cluster):
     assert "it was killed" in roster.why_gone(engine.engine_id)
 
 
+def test_a_connected_supervisor_that_is_slow_to_report_is_waited_for(cluster, monkeypatch):
+    engine = cluster.engines[0]
+    supervisor = next(s for s in cluster.supervisors if s.peer.host == engine.peer.host)
+    with monkeypatch.context() as patch:
+        late = []
+        patch.setattr(supervisor, "lost", lambda *arguments: late.append(arguments))
+        engine.die("it was killed")
+        cluster.advance(2 * SUPERVISOR_GRACE_S)
+    supervisor.lost(*late[0])
+    cluster.advance(0.5)
+    assert "it was killed" in cluster.controllers.scheduler.roster.why_gone(engine.engine_id)
+
+
 def test_no_cause_is_waited_for_that_a_dead_supervisor_would_have_told(cluster):
     engine = cluster.engines[0]
     supervisor = next(s for s in cluster.supervisors if s.peer.host == engine.peer.host)

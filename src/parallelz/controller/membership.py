@@ -49,6 +49,7 @@ SUPERVISOR_GRACE_S = 5.0
 It reports within milliseconds, or seconds if the host is overloaded. Without its report, all
 tasks placed on the engine count as started.
 """
+CONNECTED_SUPERVISOR_GRACE_S = 30.0  # it will report, and its own loss ends the wait
 
 STOPPED_FACTOR = 4  # times the grace of an absent peer, because it may be resumed
 
@@ -387,13 +388,21 @@ class Membership:
         grace_s = self.limits.away_grace_s
         cause = f"{host} has been unreachable for {grace_s:g} s: no sign of life from it"
         if verdict is Verdict.DEAD:
-            grace_s, cause = SUPERVISOR_GRACE_S if session.is_supervised else 0.0, ENDED
+            grace_s, cause = self._report_wait_s(session), ENDED
         elif session.role == "client":
             grace_s = self.limits.client_grace_s
         elif session.is_stopped:
             grace_s *= STOPPED_FACTOR
             cause = f"it has been {verdict.value} for {grace_s:g} s"
         self._suspects.setdefault(session.id, (now_s + grace_s, cause, session))
+
+    def _report_wait_s(self, dead: Session) -> float:
+        """Return how long to wait for the report about a dead peer."""
+        if not dead.is_supervised:
+            return 0.0
+        supervisor = self._sessions.supervisor_of(dead)
+        is_connected = supervisor is not None and supervisor.control.routing_id is not None
+        return CONNECTED_SUPERVISOR_GRACE_S if is_connected else SUPERVISOR_GRACE_S
 
     def _is_running_again(self, session: Session) -> bool:
         """Whether a stopped peer runs again or is held by a debugger."""
