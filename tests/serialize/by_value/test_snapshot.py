@@ -263,7 +263,7 @@ def test_state_that_an_object_adds_to_its_pickle_is_watched(
     assert not program.has_definition()
 
 
-@pytest.mark.parametrize("name", ["__getstate__", "__reduce__", "copyreg"])
+@pytest.mark.parametrize("name", ["__getstate__", "__reduce__", "__getnewargs__", "copyreg"])
 def test_a_new_way_to_pickle_an_imported_class_is_noticed(
     program: Program, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
@@ -274,7 +274,7 @@ def test_a_new_way_to_pickle_an_imported_class_is_noticed(
     if name == "copyreg":
         monkeypatch.setitem(copyreg.dispatch_table, textwrap.TextWrapper, lambda _: (list, ()))
     else:
-        monkeypatch.setattr(textwrap.TextWrapper, name, lambda _: (list, ()))
+        monkeypatch.setattr(textwrap.TextWrapper, name, lambda _: (list, ()), raising=False)
     assert not program.has_definition()
 
 

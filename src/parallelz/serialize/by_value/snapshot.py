@@ -51,8 +51,8 @@ _layout_of = operator.attrgetter(
 )
 _UNUSED = 2  # references to an object that nothing else needs
 _PLAIN_COUNT_MAX = 16  # with more objects, one pickle is faster than looking at each
-_REDUCING = ("__reduce__", "__reduce_ex__", "__getnewargs__", "__getnewargs_ex__")
-_PICKLING = frozenset([*_REDUCING, "__getstate__", "__slots__", "__getattribute__"])
+_HOOKS = ("__reduce__", "__reduce_ex__", "__getnewargs__", "__getnewargs_ex__", "__getstate__")
+_NOT_PLAIN = frozenset([*_HOOKS, "__slots__", "__getattribute__"])
 
 
 class Snapshot:
@@ -223,8 +223,8 @@ def _items_of(value: Any) -> list[object]:  # noqa: ANN401 - a list, dict or pla
     if type(value) is dict:
         return [*value, *value.values()]
     kind, items = type(value), vars(value)
-    reducing = kind.__getstate__, kind.__reduce__, kind.__reduce_ex__
-    return [*items, *items.values(), kind, *reducing, copyreg.dispatch_table.get(kind)]
+    hooks = [getattr(kind, name, None) for name in _HOOKS]  # its class may get one later
+    return [*items, *items.values(), kind, *hooks, copyreg.dispatch_table.get(kind)]
 
 
 def _plain_objects_in(value: object) -> list[object]:
@@ -257,7 +257,7 @@ def _is_plain(kind: type) -> bool:
         and kind.__basicsize__ == Snapshot.__basicsize__  # no base keeps state of its own
         and kind not in copyreg.dispatch_table
         and type(inspect.getattr_static(kind, "__dict__")) is GetSetDescriptorType
-        and all(_PICKLING.isdisjoint(vars(base)) for base in kind.__mro__[:-1])
+        and all(_NOT_PLAIN.isdisjoint(vars(base)) for base in kind.__mro__[:-1])
     )
 
 
