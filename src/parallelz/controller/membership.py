@@ -49,7 +49,7 @@ SUPERVISOR_GRACE_S = 5.0
 It reports within milliseconds, or seconds if the host is overloaded. Without its report, all
 tasks placed on the engine count as started.
 """
-CONNECTED_SUPERVISOR_GRACE_S = 30.0  # it will report, and its own loss ends the wait
+CONNECTED_SUPERVISOR_GRACE_S = 30.0  # the wait ends sooner if the supervisor is lost
 
 STOPPED_FACTOR = 4  # times the grace of an absent peer, because it may be resumed
 

@@ -24,8 +24,8 @@ class Outbox:
     ack_by_s
         When acknowledgements are sent on their own, if `Sessions.to_ack` has any.
     hurried
-        Links whose acknowledgements do not wait for that, because they have sent a large
-        envelope. An engine with the shortest tasks would fill its crash log, and pause.
+        Links that have sent a large envelope, and get their acknowledgements without delay.
+        Otherwise, an engine with the shortest tasks would fill its crash log and pause.
     """
 
     def __init__(self, router: MessageRouter, sessions: Sessions, recording: Recording) -> None:

@@ -117,7 +117,7 @@ class Tasks:
         self._later: deque[Event] = deque()  # events caused by actions
         self._is_to_place = False
         self._flush = flush
-        # What has left before the core has decided it, until it has.
+        # The task and the answer that were sent early, until the core has booked them.
         self._sent_early: PlaceBatch | None = None
         self._answered_id: TaskId | None = None
         self._tallies = Tallies()

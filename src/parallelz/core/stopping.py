@@ -24,8 +24,8 @@ from parallelz.protocol.messages import AbortTasks, CancelTasks
 
 INTERRUPT_GRACE_S = 2.0  # from interrupting a task that ran too long to killing its engine
 CANCEL_GRACE_MAX_S = 3600.0
-# What cancelling a task takes, and one on an engine; that is not part of the grace.
-ORDER_S, PLACED_ORDER_S = 2e-5, 1e-4
+ORDER_S = 2e-5  # how long it takes to cancel a task; the grace begins after that
+PLACED_ORDER_S = 1e-4  # in addition, if the task is on an engine
 
 ORDERS_COUNT_MAX = 100_000
 RANGES_COUNT_MAX = 1000  # per client, for different sets of engines

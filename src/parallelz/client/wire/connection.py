@@ -464,7 +464,10 @@ class Connection:
                 continue
             full = self.definitions.with_classes(definition, pickler.classes or {})
             if full is not definition:
-                made = [t._replace(definition=full) if t[0] is definition else t for t in made]
+                made = [
+                    t._replace(definition=full) if t.definition is definition else t
+                    for t in made
+                ]
             yield made
             made, nbytes = [], 0
 

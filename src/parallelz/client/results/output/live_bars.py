@@ -102,7 +102,7 @@ def live_lines() -> LiveLines | None:
 
 def ends_quietly(connection: Connection, call: Submission | None) -> bool:
     """Wait for `SHORT_CALL_S` at most; return whether a call has ended without any output."""
-    if call is None or lenders:  # a task would lend its engine so much later
+    if call is None or lenders:  # in a task, the wait would delay lending its engine
         return False
     if not connection.wait(lambda: not call.pending_count, SHORT_CALL_S):
         return False
@@ -135,7 +135,7 @@ class _LiveBars:
         self._looked: Counter[tuple[Submission, int]] = Counter()  # displays, by task
         self._widget_count = 0
         self._thread: threading.Thread | None = None
-        self._once = iter([True])
+        self._once = iter([True])  # two threads may want to start that one
         self._has_news = False
         self._is_over = threading.Event()
 
@@ -143,7 +143,7 @@ class _LiveBars:
     def shown(self) -> Iterator[None]:
         try:
             with watching(self._submissions, self._note, is_live=True):
-                self._note()  # of what has arrived before
+                self._note()  # a bar may have arrived already
                 yield
         finally:
             self._is_over.set()
