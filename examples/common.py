@@ -1,7 +1,7 @@
 """What the examples share: their options, a cluster to work on, tables, pictures.
 
-Nothing here runs on engines. Each example defines the functions that it sends to them in its
-own file.
+Apart from `mpi_ranks`, each example defines the functions that it sends to engines in its own
+file.
 """
 
 from __future__ import annotations
@@ -124,13 +124,22 @@ def check(what: str, ok: object) -> None:
         raise ExampleError(f"wrong: {what}")
 
 
-def check_ranks(ranks: Sequence[int]) -> None:
-    """Raise ExampleError unless the engines have the ranks of one MPI program."""
+def mpi_ranks(rc: Client) -> list[int]:
+    """Return the rank of each engine; raise ExampleError unless they are one MPI program."""
+
+    def rank() -> int:
+        from mpi4py import MPI
+
+        return int(MPI.COMM_WORLD.Get_rank())
+
+    # In turn: an engine that is no rank starts MPI now, and starts of Open MPI 4 can collide.
+    ranks = [rc[engine_id].apply_sync(rank) for engine_id in rc.ids]
     if sorted(ranks) != list(range(len(ranks))):
         raise ExampleError(
             f"these {len(ranks)} engines are not the ranks of one MPI program: start them with"
             " `ipclusterz start --engines=mpi`"
         )
+    return ranks
 
 
 def print_table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:

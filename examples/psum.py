@@ -40,9 +40,8 @@ def main(argv: Sequence[str] | None = None) -> None:
     with common.connected(args, engines="mpi", launcher_options=options) as rc:
         dv = rc[:]
         dv.block = True
+        ranks = common.mpi_ranks(rc)
         dv.run(RANKS)
-        ranks = dv.apply_sync(lambda: MPI.COMM_WORLD.Get_rank())  # noqa: F821 - of psum_ranks.py
-        common.check_ranks(ranks)
         dv.scatter("values", numbers)
         dv.execute("total = psum(values)")
         totals = dv["total"]

@@ -50,20 +50,11 @@ def ranks_of_engines(
     """Give each engine its part of the grid and the ranks of all engines; return their view."""
     dv = rc[:]
     distribute(dv, parts)
-    ranks = dv.apply_sync(rank)
-    common.check_ranks(ranks)
-    dv["ranks"] = dict(zip(parts, ranks, strict=True))
+    dv["ranks"] = dict(zip(parts, common.mpi_ranks(rc), strict=True))
     yield dv
 
 
 # -- what the engines do ------------------------------------------------------------------
-
-
-def rank() -> int:
-    """Return the rank of this engine."""
-    from mpi4py import MPI
-
-    return int(MPI.COMM_WORLD.Get_rank())
 
 
 class MPIGhosts:

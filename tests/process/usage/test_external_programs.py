@@ -208,20 +208,3 @@ def test_mpiexec_starts_as_many_ranks_as_the_task_has_cores(tmp_path, monkeypatc
         view = client.load_balanced_view().with_flags(cores=4)
         result = finished(view, subprocess.check_call, ["mpiexec", "-n", "4", "echo", "rank"])
     assert result.stdout == "rank\n" * 4
-
-
-@pytest.mark.service
-@pytest.mark.skipif(not shutil.which("mpiexec"), reason="needs MPI")
-def test_mpi_programs_of_two_engines_share_no_directory(tmp_path, monkeypatch):
-    """Open MPI 4 removes an empty one when it starts, also if another has only just made it."""
-    monkeypatch.setenv("OMPI_ALLOW_RUN_AS_ROOT", "1")
-    monkeypatch.setenv("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", "1")
-    monkeypatch.setenv("OMPI_MCA_orte_tmpdir_base", str(base := tmp_path / "mpi"))
-    monkeypatch.setenv("PRTE_MCA_prte_tmpdir_base", str(base))
-    base.mkdir()
-    with Cluster(n=2, profile_dir=tmp_path) as client:
-        command = ["mpiexec", "-n", "1", "printenv", "PMIX_SERVER_TMPDIR"]
-        said = client[:].apply_sync(subprocess.check_output, command, text=True)
-    first, second = (Path(line).relative_to(base).parts[0] for line in said)
-    assert first != second
-    assert not list(base.iterdir())

@@ -317,9 +317,6 @@ def run_engine(
         _share_cores, plan, dict(os.environ), has_supervisor=started is not None
     )
     share_cores()
-    # Programs of Open MPI 4 that start together remove each other's directory, and then abort.
-    base = next(filter(None, map(os.getenv, ("OMPI_MCA_orte_tmpdir_base", "TMPDIR"))), "/tmp")
-    os.environ.setdefault("OMPI_MCA_orte_top_session_dir", f"{base}/ompi.{session_id}")
     register_with_joblib(backend_of_engines)
     sidecars.serve(plan.info, alive_fd, plan.options.memory_limit)
     try:
