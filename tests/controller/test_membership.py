@@ -139,12 +139,21 @@ def test_a_connected_supervisor_that_is_slow_to_report_is_waited_for(cluster, mo
     assert "it was killed" in cluster.controllers.scheduler.roster.why_gone(engine.engine_id)
 
 
-def test_no_cause_is_waited_for_that_a_dead_supervisor_would_have_told(cluster):
+@pytest.mark.parametrize("lingers_s", [0.0, 0.5])
+def test_no_cause_is_waited_for_that_a_dead_supervisor_would_have_told(
+    cluster, monkeypatch, lingers_s
+):
     engine = cluster.engines[0]
     supervisor = next(s for s in cluster.supervisors if s.peer.host == engine.peer.host)
     killed_s = cluster.timeline.now_s
-    engine.die("it was killed")
+    with monkeypatch.context() as patch:
+        patch.setattr(supervisor, "lost", lambda *arguments: None)
+        engine.die("it was killed")
+        cluster.advance(lingers_s)
     supervisor.die("it was killed, too")
+    with monkeypatch.context() as patch:  # the sockets of a process close before it has ended
+        patch.setattr(supervisor, "is_alive", True)
+        cluster.advance(lingers_s)
     while engine.engine_id in engine_ids(cluster):
         cluster.advance(0.01)
     assert cluster.timeline.now_s - killed_s < SUPERVISOR_GRACE_S

@@ -527,7 +527,7 @@ class Membership:
     def _check_suspects(self, now_s: float) -> None:
         for _, cause, session in list(self._suspects.values()):
             is_known = session.secret is not None or session.role == "engine"
-            if session.role not in ("engine", "client") or cause == ENDED or not is_known:
+            if session.role == "recorder" or cause == ENDED or not is_known:
                 continue
             if self._judge(session.peer, self._host_id) is Verdict.DEAD:
                 del self._suspects[session.id]
