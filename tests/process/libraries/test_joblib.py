@@ -82,6 +82,13 @@ def test_an_item_that_cannot_be_pickled_raises_wherever_it_is(count: int) -> Non
     assert joblib.Parallel()(joblib.delayed(abs)(x) for x in range(3)) == [0, 1, 2]
 
 
+def test_a_reused_parallel_returns_nothing_of_a_call_that_has_failed() -> None:
+    parallel = joblib.Parallel(n_jobs=2)
+    with pytest.raises(SerializationError, match="lock"):
+        parallel(joblib.delayed(abs)(x) for x in [threading.Lock(), *range(1000, 1080)])
+    assert parallel(joblib.delayed(abs)(x) for x in range(3)) == [0, 1, 2]
+
+
 def test_a_time_out_is_kept(rc: Client) -> None:
     def wait() -> None:
         threading.Event().wait(60)

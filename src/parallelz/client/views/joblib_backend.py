@@ -50,6 +50,7 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
     supports_timeout = True
     supports_inner_max_num_threads = True
     default_n_jobs = -1  # all engines
+    parallel = None  # until `configure`
 
     def __init__(
         self,
@@ -162,6 +163,9 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
     def start_call(self) -> None:
         """Prepare for new batches; joblib calls this before each Parallel."""
         self._is_aborted = False
+        # After an error, a reused Parallel would first return what the failed call has left.
+        if left := getattr(self.parallel, "_ready_batches", None):
+            left.queue.clear()
 
     def stop_call(self) -> None:
         """Report how much output was omitted; joblib calls this after each Parallel."""
