@@ -491,7 +491,8 @@ class Connection:
         definition = self.definitions.of(function)
         with self._open_map(function, options) as sent:
             sent.expected_count = known_count(sequences)
-            pauses = sent.expected_count > SLICE_COUNT_MAX and are_in_memory(sequences)
+            is_lazy = not are_in_memory(sequences)
+            pauses = sent.expected_count > SLICE_COUNT_MAX and not is_lazy
             for numbers in number_slices(kind, sequences):
                 if sent.count:
                     self.spin()  # the engines can begin
@@ -499,7 +500,12 @@ class Connection:
             if not 0 < sent.count == sent.expected_count:
                 for calls in groups_of(kind, sequences, sent.count):
                     for parts in self._sliced(
-                        function, definition, calls, sent.count, pauses_gc=pauses
+                        function,
+                        definition,
+                        calls,
+                        sent.count,
+                        is_lazy=is_lazy,
+                        pauses_gc=pauses,
                     ):
                         self._add_to_map(sent, parts)
         return sent.submissions
@@ -521,6 +527,7 @@ class Connection:
         calls: Iterator[Call],
         count: int = 0,
         *,
+        is_lazy: bool = False,
         pauses_gc: bool = False,
     ) -> Iterator[list[tuple[Definition, Part]]]:
         """Pickle calls; yield each slice, and tasks of their own once one fits into none.
@@ -530,7 +537,7 @@ class Connection:
         sequence may leave much garbage.
         """
         joint = CallPickler(self.definitions, function, ())
-        slicer = Slicer(calls, self._sharing.pack, joint)
+        slicer = Slicer(calls, self._sharing.pack, joint, is_lazy=is_lazy)
         reading = collection_paused if pauses_gc else contextlib.nullcontext
         while True:
             with reading():
@@ -547,15 +554,19 @@ class Connection:
                 del slicer.calls[: len(items)]
             count += len(items)
             yield [(self.definitions.with_classes(definition, slicer.classes), items)]
-        with reading():
-            rest = [*slicer.calls, *calls]
-        groups = self._dumped(function, definition, rest, count)
+        groups: Iterator[list[PreparedTask]] = iter(())
         while True:
             with collection_paused():
                 parts = slices_of(next(groups, ()))
-            if not parts:
-                return
-            yield parts
+            if parts:
+                yield parts
+                continue
+            with reading():
+                if not slicer.read(is_whole=True):
+                    return
+            rest, slicer.calls = slicer.calls, []
+            groups = self._dumped(function, definition, rest, count)
+            count += len(rest)
 
     @contextlib.contextmanager
     def _open_map(self, function: Function, options: TaskOptions | None) -> Iterator[OpenMap]:
