@@ -100,8 +100,8 @@ def _own_cluster(engine_count: int | None, options: dict[str, Any]) -> Iterator[
             TemporaryDirectory(prefix="parallelz-example-") as directory,
             Cluster(n=engine_count, profile_dir=Path(directory, "profile"), **options) as rc,
         ):
-            print(f"{len(rc)} engines", flush=True)
             try:
+                print(f"{len(rc)} engines", flush=True)
                 yield rc
             finally:
                 # A second Ctrl-C would interrupt what the first one has begun to stop.
