@@ -267,34 +267,11 @@ def test_a_generator_may_refill_one_array(lv: LoadBalancedView, chunksize: int) 
         assert [*run(sum, filled(), chunksize=chunksize)] == [0, 1, 2, 3, 4]
 
 
-@pytest.mark.parametrize("nbytes", [1, 2 * ITEM_BYTES_MAX])
-def test_engines_work_while_a_slow_generator_is_read(lv, tmp_path: Path, nbytes: int) -> None:
-    def touch(item):
-        (tmp_path / "begun").touch()
-        return item[0], len(item[1])
-
-    def items():
-        for number in range(300):
-            yield number, bytes(nbytes)
-            time.sleep(0.05)
-            if (tmp_path / "begun").exists():
-                yield number + 1, bytes(nbytes)
-                return
-
-    results = lv.map_sync(touch, items())
-    assert results == [(number, nbytes) for number in range(len(results))]
-    assert 1 < len(results) < 300
-
-
-def test_a_late_item_of_a_slow_generator_that_cannot_be_pickled_is_named(lv) -> None:
-    def items():
-        for _ in range(4):
-            yield bytes(2 * ITEM_BYTES_MAX)
-            time.sleep(0.12)
-        yield threading.Lock()
-
-    with pytest.raises(SerializationError, match="item 4"):
-        lv.map_sync(len, items())
+def test_a_random_generator_that_comes_again_in_a_later_slice_causes_a_warning(lv) -> None:
+    generators = [np.random.default_rng(seed) for seed in range(SLICE_COUNT_MAX + 100)]
+    assert len(set(lv.map_sync(lambda rng: rng.random(), generators))) == len(generators)
+    with pytest.warns(UserWarning, match="same random generator"):
+        lv.map_sync(lambda rng: rng.random(), [*generators, generators[0]])
 
 
 def test_a_generator_that_changes_what_tasks_read_causes_a_warning(lv: LoadBalancedView):

@@ -491,8 +491,7 @@ class Connection:
         definition = self.definitions.of(function)
         with self._open_map(function, options) as sent:
             sent.expected_count = known_count(sequences)
-            is_lazy = not are_in_memory(sequences)
-            pauses = sent.expected_count > SLICE_COUNT_MAX and not is_lazy
+            pauses = sent.expected_count > SLICE_COUNT_MAX and are_in_memory(sequences)
             for numbers in number_slices(kind, sequences):
                 if sent.count:
                     self.spin()  # the engines can begin
@@ -500,12 +499,7 @@ class Connection:
             if not 0 < sent.count == sent.expected_count:
                 for calls in groups_of(kind, sequences, sent.count):
                     for parts in self._sliced(
-                        function,
-                        definition,
-                        calls,
-                        sent.count,
-                        is_lazy=is_lazy,
-                        pauses_gc=pauses,
+                        function, definition, calls, sent.count, pauses_gc=pauses
                     ):
                         self._add_to_map(sent, parts)
         return sent.submissions
@@ -527,7 +521,6 @@ class Connection:
         calls: Iterator[Call],
         count: int = 0,
         *,
-        is_lazy: bool = False,
         pauses_gc: bool = False,
     ) -> Iterator[list[tuple[Definition, Part]]]:
         """Pickle calls; yield each slice, and tasks of their own once one fits into none.
@@ -537,8 +530,9 @@ class Connection:
         sequence may leave much garbage.
         """
         joint = CallPickler(self.definitions, function, ())
-        slicer = Slicer(calls, self._sharing.pack, joint, is_lazy=is_lazy)
+        slicer = Slicer(calls, self._sharing.pack, joint)
         reading = collection_paused if pauses_gc else contextlib.nullcontext
+        seen = set[int]() if pauses_gc else None  # a lazy sequence may reuse ids
         while True:
             with reading():
                 if not slicer.read():
@@ -550,23 +544,19 @@ class Connection:
                     break
                 if copied_generators:
                     taken = slicer.calls[: len(items)]
-                    self.generators.check(definition.name, taken, function=function)
+                    self.generators.check(definition.name, taken, function=function, seen=seen)
                 del slicer.calls[: len(items)]
             count += len(items)
             yield [(self.definitions.with_classes(definition, slicer.classes), items)]
-        groups: Iterator[list[PreparedTask]] = iter(())
+        with reading():
+            rest = [*slicer.calls, *calls]
+        groups = self._dumped(function, definition, rest, count)
         while True:
             with collection_paused():
                 parts = slices_of(next(groups, ()))
-            if parts:
-                yield parts
-                continue
-            with reading():
-                if not slicer.read(is_whole=True):
-                    return
-            rest, slicer.calls = slicer.calls, []
-            groups = self._dumped(function, definition, rest, count)
-            count += len(rest)
+            if not parts:
+                return
+            yield parts
 
     @contextlib.contextmanager
     def _open_map(self, function: Function, options: TaskOptions | None) -> Iterator[OpenMap]:

@@ -34,6 +34,7 @@ class SentGenerators:
         calls: Sequence[Call],
         copies_count: int = 1,
         function: object = None,
+        seen: set[int] | None = None,
     ) -> None:
         """Check calls that were just pickled, if a generator was pickled with them.
 
@@ -43,11 +44,13 @@ class SentGenerators:
             How many engines get each call.
         function
             Its code determines which generators in the arguments it can reach.
+        seen
+            The ids of the generators in earlier calls of the map, which must still exist.
         """
         if not copied_generators:
             return
         copied_generators.clear()
-        seen: set[int] = set()
+        seen = set() if seen is None else seen
         inside: dict[int, list[Found]] = {}  # by the id of an argument
         code = function.function if isinstance(function, Fixed) else function
         code = code if callable(code) else None
@@ -67,7 +70,7 @@ class SentGenerators:
                     f" so they draw the same numbers. {advice_for(generator)}"
                 )
                 return
-            seen |= found.keys()
+            seen.update(found)
 
     def _were_sent(self, generators: Mapping[int, Found]) -> bool:
         """Return whether an earlier call had one of these generators in the same state."""

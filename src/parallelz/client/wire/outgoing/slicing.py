@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import operator
 import struct
-import time
 from array import array
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -47,8 +46,6 @@ SLICE_BYTES = 2 * 1024 * 1024  # a slice of this size gets no more items
 SLICE_BYTES_MAX = 6 * 1024 * 1024  # the same later in a map, when the engines have work
 TINY_COUNT = 4096  # of the items in a slice, if they are tiny
 HEADED_COUNT_MIN = 64  # fewer small calls cost less if each has its own head
-READING_S = 0.1  # then the engines get what a slow input has given
-READING_FACTOR = 10
 
 
 class Arriving(chain[object]):
@@ -150,11 +147,8 @@ class Slicer:
         unread: Iterator[Call],
         pack: Callable[[Sequence[Frame]], SharedBuffer | None],
         joint: CallPickler,
-        *,
-        is_lazy: bool = False,
     ) -> None:
         self._unread = unread
-        self._is_lazy, self._read_s = is_lazy, time.monotonic()
         self._pack = pack
         self._joint = joint
         self._pickler: ItemPickler | None = None
@@ -164,22 +158,11 @@ class Slicer:
         self.calls: list[Call] = []
         self.classes: Classes = {}
 
-    def read(self, *, is_whole: bool = False) -> bool:
-        """Fill `calls` for one slice, or with all that come; return whether there are any."""
-        if is_whole or not self.calls:
-            unread = islice(self._unread, None if is_whole else self._count)
-            self.calls += self._for_a_while(unread) if self._is_lazy else unread
+    def read(self) -> bool:
+        """Fill `calls`; return whether there are any."""
+        if not self.calls:
+            self.calls = list(islice(self._unread, self._count))
         return bool(self.calls)
-
-    def _for_a_while(self, calls: Iterator[Call]) -> Iterator[Call]:
-        # Longer after slow pickling, which a large argument of all calls needs for each part.
-        now_s = time.monotonic()
-        end_s = now_s + max(READING_S, READING_FACTOR * (now_s - self._read_s))
-        for call in calls:
-            yield call
-            self._read_s = time.monotonic()
-            if self._read_s > end_s:
-                return
 
     def pickled(self) -> Items | None:
         """Return a slice of the first calls, or None if one of them needs `payload.dump`.
