@@ -274,6 +274,16 @@ def test_a_random_generator_that_comes_again_in_a_later_slice_causes_a_warning(l
         lv.map_sync(lambda rng: rng.random(), [*generators, generators[0]])
 
 
+@pytest.mark.parametrize("nbytes", [200_000, 2 * ITEM_BYTES_MAX])
+def test_a_repeated_random_generator_causes_a_warning_beside_large_items(lv, nbytes) -> None:
+    generators = [np.random.default_rng(seed) for seed in range(40)]
+    data = [bytes([number]) * 200_000 for number in range(40)]
+    with pytest.warns(UserWarning, match="same random generator"):
+        lv.map_sync(
+            lambda rng, _: rng.random(), [*generators, generators[0]], [*data, bytes(nbytes)]
+        )
+
+
 def test_a_generator_that_changes_what_tasks_read_causes_a_warning(lv: LoadBalancedView):
     scale = 9
 

@@ -439,6 +439,7 @@ class Connection:
         calls: Sequence[Call],
         first_index: int = 0,
         *,
+        seen: set[int] | None = None,
         is_direct: bool = False,
     ) -> Iterator[list[PreparedTask]]:
         """Pickle calls; yield them whenever they fill a slice. Errors have the call's index."""
@@ -459,7 +460,7 @@ class Connection:
             made.append(PreparedTask(called, self._placed(payload), found))
             nbytes += payload.nbytes
             if count == len(calls):
-                self.generators.check(definition.name, calls, function=function)
+                self.generators.check(definition.name, calls, function=function, seen=seen)
             elif is_direct or nbytes < SLICE_BYTES:
                 continue
             full = self.definitions.with_classes(definition, pickler.classes or {})
@@ -491,7 +492,9 @@ class Connection:
         definition = self.definitions.of(function)
         with self._open_map(function, options) as sent:
             sent.expected_count = known_count(sequences)
-            pauses = sent.expected_count > SLICE_COUNT_MAX and are_in_memory(sequences)
+            is_in_memory = are_in_memory(sequences)
+            pauses = sent.expected_count > SLICE_COUNT_MAX and is_in_memory
+            seen = set[int]() if is_in_memory else None  # a lazy sequence may reuse ids
             for numbers in number_slices(kind, sequences):
                 if sent.count:
                     self.spin()  # the engines can begin
@@ -499,7 +502,7 @@ class Connection:
             if not 0 < sent.count == sent.expected_count:
                 for calls in groups_of(kind, sequences, sent.count):
                     for parts in self._sliced(
-                        function, definition, calls, sent.count, pauses_gc=pauses
+                        function, definition, calls, sent.count, seen=seen, pauses_gc=pauses
                     ):
                         self._add_to_map(sent, parts)
         return sent.submissions
@@ -510,7 +513,9 @@ class Connection:
         """Submit many tasks of one function for any free engines, all or none."""
         self._check_room()
         with self._open_map(function, options) as sent:
-            slices = self._sliced(function, self.definitions.of(function), iter(calls))
+            slices = self._sliced(
+                function, self.definitions.of(function), iter(calls), seen=set()
+            )
             self._add_to_map(sent, [part for parts in slices for part in parts])
         return sent.submissions[0]
 
@@ -521,18 +526,18 @@ class Connection:
         calls: Iterator[Call],
         count: int = 0,
         *,
+        seen: set[int] | None,
         pauses_gc: bool = False,
     ) -> Iterator[list[tuple[Definition, Part]]]:
         """Pickle calls; yield each slice, and tasks of their own once one fits into none.
 
         `count` items of the map come before these. `pauses_gc` is for calls that are in memory:
         searching tiny ones for cycles takes longer than pickling them, but reading a lazy
-        sequence may leave much garbage.
+        sequence may leave much garbage. For `seen`, see `SentGenerators.check`.
         """
         joint = CallPickler(self.definitions, function, ())
         slicer = Slicer(calls, self._sharing.pack, joint)
         reading = collection_paused if pauses_gc else contextlib.nullcontext
-        seen = set[int]() if pauses_gc else None  # a lazy sequence may reuse ids
         while True:
             with reading():
                 if not slicer.read():
@@ -550,7 +555,7 @@ class Connection:
             yield [(self.definitions.with_classes(definition, slicer.classes), items)]
         with reading():
             rest = [*slicer.calls, *calls]
-        groups = self._dumped(function, definition, rest, count)
+        groups = self._dumped(function, definition, rest, count, seen=seen)
         while True:
             with collection_paused():
                 parts = slices_of(next(groups, ()))

@@ -135,7 +135,7 @@ class _LiveBars:
         self._looked: Counter[tuple[Submission, int]] = Counter()  # displays, by task
         self._widget_count = 0
         self._thread: threading.Thread | None = None
-        self._once = iter([True])  # two threads may want to start that one
+        self._once = iter([True])  # so that only one caller starts the thread
         self._has_news = False
         self._is_over = threading.Event()
 
