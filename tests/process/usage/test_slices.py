@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import gc
 import os
+import random
 import signal
 import sys
 import threading
 import time
+import weakref
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from fractions import Fraction
 from functools import partial
+from operator import attrgetter
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -267,11 +270,36 @@ def test_a_generator_may_refill_one_array(lv: LoadBalancedView, chunksize: int) 
         assert [*run(sum, filled(), chunksize=chunksize)] == [0, 1, 2, 3, 4]
 
 
-def test_a_random_generator_that_comes_again_in_a_later_slice_causes_a_warning(lv) -> None:
+@pytest.mark.parametrize("given", [list, iter])
+@pytest.mark.parametrize("way", ["map_sync", "imap", "executor.map"])
+def test_a_random_generator_that_comes_again_much_later_causes_a_warning(lv, way, given):
     generators = [np.random.default_rng(seed) for seed in range(SLICE_COUNT_MAX + 100)]
-    assert len(set(lv.map_sync(lambda rng: rng.random(), generators))) == len(generators)
     with pytest.warns(UserWarning, match="same random generator"):
-        lv.map_sync(lambda rng: rng.random(), [*generators, generators[0]])
+        list(attrgetter(way)(lv)(lambda rng: rng.random(), given([*generators, generators[0]])))
+
+
+@pytest.mark.parametrize("way", ["map_sync", "imap", "executor.map"])
+def test_new_random_generators_with_one_seed_cause_no_warning(lv, way) -> None:
+    generators = (np.random.default_rng(0) for _ in range(3000))  # which reuse addresses
+    drawn = list(attrgetter(way)(lv)(lambda rng: rng.random(), generators))
+    assert drawn == [np.random.default_rng(0).random()] * 3000
+
+
+def test_a_second_map_over_random_generators_warns_unless_they_have_moved_on(lv) -> None:
+    generators = np.random.default_rng(0).spawn(40)
+    first = lv.map_sync(lambda rng: rng.random(), generators)
+    with pytest.warns(UserWarning, match="same random generator"):
+        assert lv.map_sync(lambda rng: rng.random(), generators) == first
+    assert [rng.random() for rng in generators] == first
+    assert set(lv.map_sync(lambda rng: rng.random(), generators)).isdisjoint(first)
+
+
+def test_the_client_lets_go_of_a_random_generator_that_the_program_drops(lv) -> None:
+    generators = [random.Random(seed) for seed in range(40)]
+    references = [*map(weakref.ref, generators)]
+    lv.map_sync(lambda rng: rng.random(), generators)
+    del generators
+    wait_for(lambda: not any(reference() for reference in references))
 
 
 @pytest.mark.parametrize("nbytes", [200_000, 2 * ITEM_BYTES_MAX])

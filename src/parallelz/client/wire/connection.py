@@ -230,10 +230,11 @@ class Connection:
         control.is_repeated = False  # unanswered requests are repeated instead
         self.held = held = inbox.held
         sharing, memory, awaited = self._sharing, IdleMemory(), self.ledger.awaited
+        generators = self.generators
 
         def tick(now_s: float) -> float:
-            ended_count = registration.next_number - len(awaited)
-            return min(sharing.tick(now_s), held.tick(now_s), memory.tick(now_s, ended_count))
+            trim_s = memory.tick(now_s, registration.next_number - len(awaited))
+            return min(trim_s, sharing.tick(now_s), held.tick(now_s), generators.tick(now_s))
 
         self.pump = held.pump = Pump(bulk, control, inbox.handle, tick, waiting)
         self.at_close.append(held.finish)
@@ -439,7 +440,6 @@ class Connection:
         calls: Sequence[Call],
         first_index: int = 0,
         *,
-        seen: set[int] | None = None,
         is_direct: bool = False,
     ) -> Iterator[list[PreparedTask]]:
         """Pickle calls; yield them whenever they fill a slice. Errors have the call's index."""
@@ -460,7 +460,7 @@ class Connection:
             made.append(PreparedTask(called, self._placed(payload), found))
             nbytes += payload.nbytes
             if count == len(calls):
-                self.generators.check(definition.name, calls, function=function, seen=seen)
+                self.generators.check(definition.name, calls, function=function)
             elif is_direct or nbytes < SLICE_BYTES:
                 continue
             full = self.definitions.with_classes(definition, pickler.classes or {})
@@ -492,9 +492,7 @@ class Connection:
         definition = self.definitions.of(function)
         with self._open_map(function, options) as sent:
             sent.expected_count = known_count(sequences)
-            is_in_memory = are_in_memory(sequences)
-            pauses = sent.expected_count > SLICE_COUNT_MAX and is_in_memory
-            seen = set[int]() if is_in_memory else None  # a lazy sequence may reuse ids
+            pauses = sent.expected_count > SLICE_COUNT_MAX and are_in_memory(sequences)
             for numbers in number_slices(kind, sequences):
                 if sent.count:
                     self.spin()  # the engines can begin
@@ -502,7 +500,7 @@ class Connection:
             if not 0 < sent.count == sent.expected_count:
                 for calls in groups_of(kind, sequences, sent.count):
                     for parts in self._sliced(
-                        function, definition, calls, sent.count, seen=seen, pauses_gc=pauses
+                        function, definition, calls, sent.count, pauses_gc=pauses
                     ):
                         self._add_to_map(sent, parts)
         return sent.submissions
@@ -513,9 +511,7 @@ class Connection:
         """Submit many tasks of one function for any free engines, all or none."""
         self._check_room()
         with self._open_map(function, options) as sent:
-            slices = self._sliced(
-                function, self.definitions.of(function), iter(calls), seen=set()
-            )
+            slices = self._sliced(function, self.definitions.of(function), iter(calls))
             self._add_to_map(sent, [part for parts in slices for part in parts])
         return sent.submissions[0]
 
@@ -526,14 +522,13 @@ class Connection:
         calls: Iterator[Call],
         count: int = 0,
         *,
-        seen: set[int] | None,
         pauses_gc: bool = False,
     ) -> Iterator[list[tuple[Definition, Part]]]:
         """Pickle calls; yield each slice, and tasks of their own once one fits into none.
 
         `count` items of the map come before these. `pauses_gc` is for calls that are in memory:
         searching tiny ones for cycles takes longer than pickling them, but reading a lazy
-        sequence may leave much garbage. For `seen`, see `SentGenerators.check`.
+        sequence may leave much garbage.
         """
         joint = CallPickler(self.definitions, function, ())
         slicer = Slicer(calls, self._sharing.pack, joint)
@@ -549,13 +544,13 @@ class Connection:
                     break
                 if copied_generators:
                     taken = slicer.calls[: len(items)]
-                    self.generators.check(definition.name, taken, function=function, seen=seen)
+                    self.generators.check(definition.name, taken, function=function)
                 del slicer.calls[: len(items)]
             count += len(items)
             yield [(self.definitions.with_classes(definition, slicer.classes), items)]
         with reading():
             rest = [*slicer.calls, *calls]
-        groups = self._dumped(function, definition, rest, count, seen=seen)
+        groups = self._dumped(function, definition, rest, count)
         while True:
             with collection_paused():
                 parts = slices_of(next(groups, ()))

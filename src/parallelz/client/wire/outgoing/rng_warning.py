@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import pickle
-from collections.abc import Mapping, Sequence
+import sys
+from collections.abc import Sequence
 from typing import Any
 
 from parallelz.client.wire.outgoing.definitions import Fixed
-from parallelz.lru import LRU
 from parallelz.serialize.by_value.copied_rng import (
     Found,
     advice_for,
@@ -18,15 +19,18 @@ from parallelz.serialize.payload import Call, arguments_in
 from parallelz.serialize.reducers.table import copied_generators
 from parallelz.system.warn_user import warn_user
 
-_SENT_COUNT_MAX = 16
+SWEEP_S = 1.0
+SWEEP_EACH_S = 2e-5  # added for each generator, so that many take no more than 1 % of the time
 
 
 class SentGenerators:
     """Warns if several tasks of a client get the same random generator in the same state."""
 
     def __init__(self) -> None:
-        # The latest ones and their states, by id. The reference keeps the id from being reused.
-        self._sent: LRU[int, tuple[object, bytes]] = LRU(_SENT_COUNT_MAX)
+        # Each generator and the hash of its state, by id. Those of numpy and torch allow no
+        # weak reference, so `tick` drops the ones that nothing else refers to.
+        self._sent: dict[int, tuple[object, int]] = {}
+        self._sweep_s = 0.0
 
     def check(
         self,
@@ -34,7 +38,6 @@ class SentGenerators:
         calls: Sequence[Call],
         copies_count: int = 1,
         function: object = None,
-        seen: set[int] | None = None,
     ) -> None:
         """Check calls that were just pickled, if a generator was pickled with them.
 
@@ -44,13 +47,10 @@ class SentGenerators:
             How many engines get each call.
         function
             Its code determines which generators in the arguments it can reach.
-        seen
-            The ids of the generators in earlier calls of the map, which must still exist.
         """
         if not copied_generators:
             return
         copied_generators.clear()
-        seen = set() if seen is None else seen
         inside: dict[int, list[Found]] = {}  # by the id of an argument
         code = function.function if isinstance(function, Fixed) else function
         code = code if callable(code) else None
@@ -59,27 +59,33 @@ class SentGenerators:
             for argument in arguments_in(call):
                 if id(argument) not in inside:
                     inside[id(argument)] = list(generators_among({"": argument}, code))
-                found |= {id(each.source): each for each in inside[id(argument)]}
-            is_again = copies_count > 1 or not seen.isdisjoint(found)
-            if len(calls) == 1 and self._were_sent(found):
-                is_again = True
-            if found and is_again:
-                generator = next(iter(found.values())).generator
+                found |= {id(each.generator): each for each in inside[id(argument)]}
+            again = [each for each in found.values() if self._note(each) or copies_count > 1]
+            if again:
                 warn_user(
-                    f"several tasks of {function_name} get a copy of the same random generator,"
-                    f" so they draw the same numbers. {advice_for(generator)}"
+                    f"a task of {function_name} gets a copy of the same random generator as"
+                    f" another, so they draw the same numbers. {advice_for(again[0].generator)}"
                 )
                 return
-            seen.update(found)
 
-    def _were_sent(self, generators: Mapping[int, Found]) -> bool:
-        """Return whether an earlier call had one of these generators in the same state."""
-        is_again = False
-        for key, (_, generator, source) in generators.items():
-            state = _state_of(source, generator)
-            is_again |= self._sent.get(key, (None, b""))[1] == state
-            self._sent.put(key, (source, state))
-        return is_again
+    def _note(self, found: Found) -> bool:
+        """Remember a generator; return whether an earlier call had it in the same state."""
+        _, generator, source = found
+        state = hash((id(source), _state_of(source, generator)))
+        _, before = self._sent.get(id(generator), (None, None))
+        self._sent[id(generator)] = (generator, state)
+        return before == state
+
+    def tick(self, now_s: float) -> float:
+        """Forget generators that the program has dropped; return when to call this again."""
+        if not self._sent:
+            return math.inf
+        if now_s >= self._sweep_s:
+            for key, entry in self._sent.copy().items():
+                if sys.getrefcount(entry[0]) <= 2:  # the entry, and the argument
+                    del self._sent[key]
+            self._sweep_s = now_s + SWEEP_S + SWEEP_EACH_S * len(self._sent)
+        return self._sweep_s
 
 
 def _state_of(source: Any, generator: Any) -> bytes:  # noqa: ANN401 - of any library
