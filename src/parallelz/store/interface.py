@@ -251,8 +251,9 @@ class Store(ABC):
     def hurry(self) -> None:  # noqa: B027 - most stores have nothing to put off
         """Put off slow housekeeping until `rest`, because much data is arriving."""
 
-    def rest(self) -> None:  # noqa: B027 - likewise
-        """Do the work that `hurry` has postponed."""
+    def rest(self) -> bool:
+        """Do some of the work that `hurry` has postponed; return whether all is done."""
+        return True
 
     def restore(self, after: int = 0, bytes_max: int = PAGE_BYTES_MAX) -> Restored:
         """Return a page of `pending` tasks, with all that is needed to run them."""

@@ -212,9 +212,8 @@ class Recorder:
                 self._catch_up(self._store, now_s)
             elif now_s >= self._folding.due_s():
                 self._fold_some(self._store, now_s)
-            elif now_s >= self._rest_s:
-                self._rest_s = math.inf
-                self._store.rest()
+            elif self._rest_s <= now_s < self._cull_s:  # culling writes as much as folding
+                self._rest_s = math.inf if self._store.rest() else now_s + REST_S
         except StoreError as error:
             self._fail(error, now_s)
         else:

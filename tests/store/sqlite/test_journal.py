@@ -270,6 +270,26 @@ def test_a_history_that_keeps_more_than_the_journal_gets_all_items(
     assert payloads(path) == [(each, each) for each in LARGE] * 2
 
 
+def test_a_full_history_leaves_no_work_on_its_log_for_the_next_map(path, monkeypatch) -> None:
+    monkeypatch.setattr("parallelz.store.sqlite.store.LOG_BYTES", 500_000)
+    monkeypatch.setattr("parallelz.store.pruning.CULL_BYTES_MAX", 100_000)
+    store = SqliteStore(path)
+    recorder = Recorder(lambda: store, RUN, HistoryOptions(max_bytes=3_000_000))
+    for now_s in (0.0, 100.0):  # the second map fills the history
+        for number in range(15):
+            tell_large(recorder, now_s, first=int(now_s) + 4 * number)
+        moved_count = 0
+        for step_s in range(2, 90):  # each step takes longer than a pause
+            recorder.handle([], now_s + step_s)
+            if store._checkpointer.is_running or store._has_rested:
+                moved_count = moved_count or len([*filter(any, payloads(path))])
+            store._checkpointer.wait()
+        assert moved_count == len([*filter(any, payloads(path))])  # nothing was culled later
+        assert Path(f"{path}-wal").stat().st_size <= 500_000
+    assert 0 < moved_count < 120
+    recorder.close()
+
+
 def test_a_stop_ends_what_is_in_the_journal(path: Path, recorder: Recorder) -> None:
     tell(recorder, 1.0, submission(1), submission(2))
     tell(recorder, 1.0, end(1))

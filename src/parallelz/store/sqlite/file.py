@@ -85,10 +85,13 @@ class Checkpointer:
         self._path = path
         self._thread: threading.Thread | None = None
 
+    @property
+    def is_running(self) -> bool:
+        """Whether a checkpoint is under way; then no other may `start`."""
+        return self._thread is not None and self._thread.is_alive()
+
     def start(self, writer: sqlite3.Connection) -> None:
-        """Begin a checkpoint unless one runs; use `writer` if it has the file to itself."""
-        if self._thread is not None and self._thread.is_alive():
-            return
+        """Begin a checkpoint; use `writer` if it has the file to itself."""
         if writer.execute("PRAGMA locking_mode").fetchone() == ("exclusive",):
             writer.execute(_CHECKPOINT).fetchall()
             return

@@ -101,6 +101,7 @@ class SqliteStore(Store):
         self._place = self._log_place = _NOWHERE  # identities of the open files
         self._pruning = SqlitePruning()
         self._checkpointer = Checkpointer(path)
+        self._has_rested = False  # whether a checkpoint has begun since the last `hurry`
         self._files = JournalFiles(path)
         # Over a network, the log might survive a crash of this host, and parts of a file not.
         self.journals_frames = not mount_of(path).is_network
@@ -296,14 +297,25 @@ class SqliteStore(Store):
 
     def hurry(self) -> None:
         """Let the write-ahead log grow, because moving it into the file waits for the disk."""
+        self._has_rested = False
         with self._failures():
             _limit_log(self._connected(), HURRIED_LOG_BYTES)
 
-    def rest(self) -> None:
-        """Begin to move the write-ahead log into the file."""
+    def rest(self) -> bool:
+        """Begin to move the write-ahead log into the file; shorten the log when it is moved."""
+        if self._checkpointer.is_running:
+            return False
         with self._failures():
-            _limit_log(self._connected(), LOG_BYTES)
-            self._checkpointer.start(self._connected())
+            db = self._connected()
+            if self._has_rested:
+                # Any write does it, but the first of the next map would have to wait for that.
+                (version,) = db.execute("PRAGMA user_version").fetchone()
+                db.execute(f"PRAGMA user_version = {version}")
+                return True
+            _limit_log(db, LOG_BYTES)
+            self._checkpointer.start(db)
+        self._has_rested = True
+        return False
 
     # -- forgetting ------------------------------------------------------------------------
 
