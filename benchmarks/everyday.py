@@ -33,7 +33,7 @@ WORKER_COUNT = 2
 MANY_COUNT = 32
 IDEAL_S = 0.5  # of each map on many workers, if there were no overhead
 ROUNDS = 3
-PAUSE_S = 1.5  # after our turn, so that the recorder's work does not slow down a peer
+PAUSE_S = 1.5  # of the recorder after our turn, so that its work does not slow down a peer
 OURS = "parallelz"
 
 Function = Callable[[Any], Any]
@@ -173,10 +173,18 @@ def jobs_for_many() -> dict[str, Job]:
     }
 
 
-def _controller() -> psutil.Process:
+def _recorder() -> psutil.Process:
     children = psutil.Process().children(recursive=True)
-    recorder = next(each for each in children if "recorder" in " ".join(each.cmdline()))
-    return psutil.Process(recorder.ppid())
+    return next(each for each in children if "recorder" in " ".join(each.cmdline()))
+
+
+def _controller() -> psutil.Process:
+    return psutil.Process(_recorder().ppid())
+
+
+def _wait_until_idle(process: psutil.Process) -> None:
+    while process.cpu_percent(PAUSE_S) > 1:
+        pass
 
 
 def _timed(function: Callable[..., Any], *args: object) -> tuple[float, Any]:
@@ -205,7 +213,7 @@ def _compare(make_jobs: Callable[[], dict[str, Job]], count: int = WORKER_COUNT)
         for system in systems.values():
             # All workers import pandas.
             system.map(sleep_and_double, [(0.1, pd.DataFrame([[1.0]]))] * 8 * count)
-        controller = _controller()
+        controller, recorder = _controller(), _recorder()
         figures: dict[str, Any] = {}
         for name, job in make_jobs().items():
             times_s: dict[str, list[float]] = {key: [] for key in (*systems, "catch-up")}
@@ -221,7 +229,7 @@ def _compare(make_jobs: Callable[[], dict[str, Job]], count: int = WORKER_COUNT)
                 if len(ends) > 1:
                     raise RuntimeError(f"{name}: the results differ")
                 times_s["catch-up"].append(_timed(client.db_query, {"msg_id": "-"})[0])
-                time.sleep(PAUSE_S)
+                _wait_until_idle(recorder)
             row = {key: round(statistics.median(each), 3) for key, each in times_s.items()}
             figures[name] = row | {"ratio": round(row[OURS] / min(row["Pool"], row["loky"]), 2)}
     mean = statistics.geometric_mean(row["ratio"] for row in figures.values())

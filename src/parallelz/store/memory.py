@@ -57,8 +57,9 @@ class MemoryStore(SqliteStore):
     def _remove_folded(self, tables: SqliteTables) -> None:
         """Do nothing, because the journal has no files."""
 
-    def rest(self) -> None:
+    def rest(self) -> bool:
         """Do nothing, because there is no write-ahead log."""
+        return True
 
     def apply(self, records: Sequence[Record]) -> None:
         """See `Store.apply`."""
