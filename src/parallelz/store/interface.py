@@ -252,7 +252,7 @@ class Store(ABC):
         """Put off slow housekeeping until `rest`, because much data is arriving."""
 
     def rest(self) -> bool:
-        """Do some of the work that `hurry` has postponed; return whether all is done."""
+        """Do some of the work that `hurry` has postponed; return False to be called again."""
         return True
 
     def restore(self, after: int = 0, bytes_max: int = PAGE_BYTES_MAX) -> Restored:

@@ -299,7 +299,30 @@ def test_the_client_lets_go_of_a_random_generator_that_the_program_drops(lv) -> 
     references = [*map(weakref.ref, generators)]
     lv.map_sync(lambda rng: rng.random(), generators)
     del generators
-    wait_for(lambda: not any(reference() for reference in references))
+    assert not any(reference() for reference in references)
+
+
+def test_a_map_that_could_not_be_sent_may_be_repeated_with_its_random_generators(lv) -> None:
+    generators = np.random.default_rng(0).spawn(3 * SLICE_COUNT_MAX)
+    with pytest.raises(SerializationError):
+        lv.map_sync(lambda rng: rng.random(), [*generators, threading.Lock()])
+    assert len(set(lv.map_sync(lambda rng: rng.random(), generators))) == len(generators)
+
+
+def test_random_generators_of_the_programs_own_classes_count(lv) -> None:
+    class Dice(random.Random):
+        pass
+
+    class Bits(np.random.PCG64):
+        pass
+
+    for make in (Dice, lambda seed: np.random.Generator(Bits(seed))):
+        generators = [*map(make, range(4))]
+        with pytest.warns(UserWarning, match="same random generator"):
+            lv.map_sync(lambda rng: rng.random(), [generators[0], *generators])
+        with pytest.warns(UserWarning, match="same random generator"):
+            lv.map_sync(lambda rng: rng.random(), generators[1:])
+        assert len(set(lv.map_sync(lambda rng: rng.random(), [*map(make, range(4))]))) == 4
 
 
 @pytest.mark.parametrize("nbytes", [200_000, 2 * ITEM_BYTES_MAX])

@@ -230,6 +230,18 @@ def test_recording_and_queries_continue_during_a_checkpoint(tmp_path, monkeypatc
         store.apply([FunctionRecord(F, "f", bytes(1_000_000)), end(1)])
         assert store.status([tid(1)]) == {tid(1): "ok"}
         assert (tmp_path / "db").stat().st_size == before_bytes
+        has_rested = store.rest()
         disk.set()
         store._checkpointer.wait()
         assert (tmp_path / "db").stat().st_size > 1_000_000
+        assert (has_rested, store.rest()) == (False, True)
+
+
+def test_another_writer_is_no_trouble_for_a_store_that_rests(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(history_file, "BUSY_TIMEOUT_S", 0.01)
+    path = tmp_path / "db"
+    with closing(SqliteStore(path)) as store, closing(sqlite3.connect(path)) as other:
+        store.rest()
+        store._checkpointer.wait()
+        other.execute("BEGIN IMMEDIATE")
+        assert store.rest()

@@ -230,11 +230,10 @@ class Connection:
         control.is_repeated = False  # unanswered requests are repeated instead
         self.held = held = inbox.held
         sharing, memory, awaited = self._sharing, IdleMemory(), self.ledger.awaited
-        generators = self.generators
 
         def tick(now_s: float) -> float:
-            trim_s = memory.tick(now_s, registration.next_number - len(awaited))
-            return min(trim_s, sharing.tick(now_s), held.tick(now_s), generators.tick(now_s))
+            ended_count = registration.next_number - len(awaited)
+            return min(sharing.tick(now_s), held.tick(now_s), memory.tick(now_s, ended_count))
 
         self.pump = held.pump = Pump(bulk, control, inbox.handle, tick, waiting)
         self.at_close.append(held.finish)
@@ -565,6 +564,7 @@ class Connection:
         try:
             yield sent
         except BaseException as error:
+            self.generators.forget()
             for each in sent.submissions:
                 each.mark_failures_seen()
                 with contextlib.suppress(ClientClosed, ClusterError):

@@ -13,8 +13,8 @@ from __future__ import annotations
 import copyreg
 import sys
 from collections import deque
-from collections.abc import Callable, Mapping
-from random import SystemRandom
+from collections.abc import Callable, Mapping, Sequence
+from random import Random, SystemRandom
 from types import BuiltinFunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
@@ -99,7 +99,8 @@ def reducers(*, is_bare: bool) -> dict[type, Reducer]:
     """
     global _tables
     # Every call needs the table, so rebuild it only after an import or a registration.
-    made_of = (array_type(), _hidden_generators(), copyreg.dispatch_table, serializers)
+    hidden, derived = _hidden_generators(), Random.__subclasses__()
+    made_of = (array_type(), hidden, derived, copyreg.dispatch_table, serializers)
     if _tables.made_of != made_of or _tables.module_count != len(sys.modules):
         _tables = _make_tables(*made_of)
     return _tables.bare if is_bare else _tables.inner
@@ -118,6 +119,7 @@ _tables = _Tables((), {}, {})
 def _make_tables(
     array: type | None,
     hidden: list[object],
+    derived: Sequence[type],
     general: Mapping[type, Reducer],
     registered: Mapping[type, object],
 ) -> _Tables:
@@ -125,7 +127,7 @@ def _make_tables(
         MethodType: _reduce_method,
         BuiltinFunctionType: _reduce_method,
         object: reduce_sentinel,
-        **dict.fromkeys(_types_of_generators(), _reduce_generator),
+        **dict.fromkeys([*_types_of_generators(), *derived], _reduce_generator),
         SystemRandom: lambda _: (SystemRandom, ()),  # it has no state
         **{kind: each for at, each in _OF_LIBRARIES.items() if (kind := imported_class(*at))},
         **general,
@@ -135,7 +137,7 @@ def _make_tables(
         table if array is None else {array: reducer, **table}
         for reducer in (reduce_bare_array, reduce_inner_array)
     )
-    made_of = (array, hidden, dict(general), dict(registered))
+    made_of = (array, hidden, derived, dict(general), dict(registered))
     return _Tables(made_of, bare, inner, len(sys.modules))
 
 

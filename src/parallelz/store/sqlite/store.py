@@ -308,9 +308,7 @@ class SqliteStore(Store):
         with self._failures():
             db = self._connected()
             if self._has_rested:
-                # Any write does it, but the first of the next map would have to wait for that.
-                (version,) = db.execute("PRAGMA user_version").fetchone()
-                db.execute(f"PRAGMA user_version = {version}")
+                _shorten_log(db)
                 return True
             _limit_log(db, LOG_BYTES)
             self._checkpointer.start(db)
@@ -348,6 +346,13 @@ class SqliteStore(Store):
 def _limit_log(db: sqlite3.Connection, nbytes: int) -> None:
     (page_bytes,) = db.execute("PRAGMA page_size").fetchone()
     db.execute(f"PRAGMA wal_autocheckpoint = {nbytes // page_bytes}")
+
+
+def _shorten_log(db: sqlite3.Connection) -> None:
+    """Make the first write after a checkpoint, which is slow, unless that is not possible."""
+    with contextlib.suppress(sqlite3.OperationalError):  # the next record meets it, if it lasts
+        (version,) = db.execute("PRAGMA user_version").fetchone()
+        db.execute(f"PRAGMA user_version = {version}")
 
 
 def _give_back(db: sqlite3.Connection) -> None:

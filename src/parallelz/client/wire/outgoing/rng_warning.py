@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import math
 import pickle
-import sys
 from collections.abc import Sequence
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from parallelz.client.wire.outgoing.definitions import Fixed
+from parallelz.lru import LRU
 from parallelz.serialize.by_value.copied_rng import (
     Found,
     advice_for,
@@ -19,18 +19,20 @@ from parallelz.serialize.payload import Call, arguments_in
 from parallelz.serialize.reducers.table import copied_generators
 from parallelz.system.warn_user import warn_user
 
-SWEEP_S = 1.0
-SWEEP_EACH_S = 2e-5  # added for each generator, so that many take no more than 1 % of the time
+_LATEST_COUNT_MAX = 2048
 
 
 class SentGenerators:
     """Warns if several tasks of a client get the same random generator in the same state."""
 
     def __init__(self) -> None:
-        # Each generator and the hash of its state, by id. Those of numpy and torch allow no
-        # weak reference, so `tick` drops the ones that nothing else refers to.
-        self._sent: dict[int, tuple[object, int]] = {}
-        self._sweep_s = 0.0
+        self.forget()
+
+    def forget(self) -> None:
+        """Begin anew, because calls were cancelled, and the user may well repeat them."""
+        self._states = WeakKeyDictionary[object, int]()  # their hashes, by anchor
+        # The same by id. The reference keeps the id from being reused.
+        self._latest: LRU[int, tuple[object, int]] = LRU(_LATEST_COUNT_MAX)
 
     def check(
         self,
@@ -54,42 +56,48 @@ class SentGenerators:
         inside: dict[int, list[Found]] = {}  # by the id of an argument
         code = function.function if isinstance(function, Fixed) else function
         code = code if callable(code) else None
+        again: list[Found] = []
         for call in calls:
             found: dict[int, Found] = {}
             for argument in arguments_in(call):
                 if id(argument) not in inside:
                     inside[id(argument)] = list(generators_among({"": argument}, code))
-                found |= {id(each.generator): each for each in inside[id(argument)]}
-            again = [each for each in found.values() if self._note(each) or copies_count > 1]
-            if again:
-                warn_user(
-                    f"a task of {function_name} gets a copy of the same random generator as"
-                    f" another, so they draw the same numbers. {advice_for(again[0].generator)}"
-                )
-                return
+                found |= {id(_anchor_of(each.generator)): each for each in inside[id(argument)]}
+            again += [each for each in found.values() if self._note(each) or copies_count > 1]
+        if again:
+            warn_user(
+                f"several tasks of {function_name}, or this and an earlier call, get a copy of"
+                " the same random generator, so they draw the same numbers. "
+                + advice_for(again[0].generator)
+            )
 
     def _note(self, found: Found) -> bool:
         """Remember a generator; return whether an earlier call had it in the same state."""
-        _, generator, source = found
-        state = hash((id(source), _state_of(source, generator)))
-        _, before = self._sent.get(id(generator), (None, None))
-        self._sent[id(generator)] = (generator, state)
+        # Samplers that were made from one generator draw different numbers.
+        anchor, state = _anchor_of(found.generator), hash((id(found.source), _state_of(found)))
+        try:
+            before, self._states[anchor] = self._states.get(anchor), state
+        except TypeError:  # an older torch allows no weak reference
+            _, before = self._latest.get(id(anchor), (None, None))
+            self._latest.put(id(anchor), (anchor, state))
         return before == state
 
-    def tick(self, now_s: float) -> float:
-        """Forget generators that the program has dropped; return when to call this again."""
-        if not self._sent:
-            return math.inf
-        if now_s >= self._sweep_s:
-            for key, entry in self._sent.copy().items():
-                if sys.getrefcount(entry[0]) <= 2:  # the entry, and the argument
-                    del self._sent[key]
-            self._sweep_s = now_s + SWEEP_S + SWEEP_EACH_S * len(self._sent)
-        return self._sweep_s
+
+def _anchor_of(generator: Any) -> object:  # noqa: ANN401 - of any library
+    """Return an object that lives as long as a generator, and allows weak references."""
+    return getattr(getattr(generator, "_bit_generator", None), "lock", generator)
 
 
-def _state_of(source: Any, generator: Any) -> bytes:  # noqa: ANN401 - of any library
+def _state_of(found: Found) -> object:
     """Return the state that changes when a generator, or its sampler, draws numbers."""
-    if library_of(generator) == "torch":  # whose pickle has the address of a tensor
-        return bytes(generator.get_state().tolist())
-    return pickle.dumps((generator, getattr(source, "num_generated", None)))
+    generator: Any = found.generator
+    try:
+        if (library := library_of(generator)) == "random":
+            state = generator.getstate()
+        elif library == "torch":
+            state = bytes(generator.get_state().tolist())
+        else:  # a `RandomState` has more than its bits
+            state = generator.__getstate__() or generator.bit_generator.state
+        return pickle.dumps((state, getattr(found.source, "num_generated", None)))
+    except Exception:  # noqa: BLE001 - of the user's subclass; a warning must not stop a call
+        return None
