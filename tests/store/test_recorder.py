@@ -31,6 +31,7 @@ from parallelz.protocol.messages import (
 )
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.interface import DamageError, RecordError, Run, Store, StoreError
+from parallelz.store.memory import MemoryStore
 from parallelz.store.record import FunctionRecord, Record, encode
 from parallelz.store.recorder import RETRY_PERIOD_S, Answer, Recorder
 from parallelz.store.restored import (
@@ -357,3 +358,14 @@ def test_without_limits_nothing_is_looked_at() -> None:
     recorder = Recorder(lambda: store, RUN)
     recorder.handle([told(submission(1))], 0.0)
     assert (store.culled, recorder.next_deadline_s()) == (0, float("inf"))
+
+
+def test_a_history_in_memory_gives_back_what_it_has_removed(monkeypatch) -> None:
+    trimmed = []
+    monkeypatch.setattr("parallelz.store.memory.find_malloc_trim", lambda: trimmed.append)
+    recorder = Recorder(MemoryStore, RUN, HistoryOptions(max_count=1))
+    recorder.handle([told(submission(1), end(1), submission(2), end(2))], 0.0)
+    while (now_s := recorder.next_deadline_s()) < 30.0:
+        recorder.handle([], now_s)
+    assert (answer(recorder, "history"), trimmed) == ([tid(2)], [0])
+    recorder.close()

@@ -17,6 +17,7 @@ from parallelz.store.rows import PENDING
 from parallelz.store.sqlite import schema
 from parallelz.store.sqlite.store import SqliteStore
 from parallelz.store.sqlite.tables import SqliteTables, add_functions
+from parallelz.system.calls import find_malloc_trim
 
 TASKS_COUNT_MAX = 100_000
 TASKS_BYTES_MAX = 1024 * 1024 * 1024
@@ -58,7 +59,8 @@ class MemoryStore(SqliteStore):
         """Do nothing, because the journal has no files."""
 
     def rest(self) -> bool:
-        """Do nothing, because there is no write-ahead log."""
+        """Return the memory of removed data to the system; there is no write-ahead log."""
+        find_malloc_trim()(0)
         return True
 
     def apply(self, records: Sequence[Record]) -> None:

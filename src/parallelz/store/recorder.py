@@ -359,6 +359,8 @@ class Recorder:
             self._fail(error, now_s)
         else:
             self._cull_s = now_s if count else now_s + CULL_PERIOD_S
+            if count and self._store.has_journal:
+                self._rest_s = now_s + REST_S
 
     # -- answering -------------------------------------------------------------------------
 

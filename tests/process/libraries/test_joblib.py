@@ -11,6 +11,7 @@ import subprocess
 import sys
 import threading
 import time
+import types
 import weakref
 from collections.abc import Iterator
 from concurrent.futures import CancelledError
@@ -41,6 +42,18 @@ def test_jobs_run_on_engines_and_come_back_in_order(rc: Client) -> None:
     found = joblib.Parallel()(joblib.delayed(lambda x: (x, os.getpid()))(x) for x in range(100))
     assert [x for x, _ in found] == list(range(100))
     assert {pid for _, pid in found} <= set(pids)
+
+
+def test_jobs_that_share_a_random_generator_cause_a_warning() -> None:
+    rng = np.random.default_rng(0)
+    settings = types.SimpleNamespace(rng=np.random.default_rng(0), size=3)
+    for job in (
+        joblib.delayed(rng.normal)(),
+        joblib.delayed(lambda s: s.rng.random())(settings),
+    ):
+        with pytest.warns(UserWarning, match="same random generator"):
+            joblib.Parallel()([job] * 2)
+    assert joblib.Parallel()([joblib.delayed(lambda s: s.size)(settings)] * 2) == [3, 3]
 
 
 def test_inner_max_num_threads_limits_the_threads_of_jobs():

@@ -281,7 +281,7 @@ def test_a_full_history_leaves_no_work_on_its_log_for_the_next_map(path, monkeyp
         moved_count = 0
         for step_s in range(2, 90):  # each step takes longer than a pause
             recorder.handle([], now_s + step_s)
-            if store._checkpointer.is_running or store._has_rested:
+            if not store._checkpointer.is_due:
                 moved_count = moved_count or len([*filter(any, payloads(path))])
             store._checkpointer.wait()
         assert moved_count == len([*filter(any, payloads(path))])  # nothing was culled later

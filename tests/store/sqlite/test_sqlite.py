@@ -205,7 +205,7 @@ def test_the_log_does_not_start_over_while_a_checkpoint_begins(tmp_path, monkeyp
 
     def run_with_pause(db, *others):
         db.set_trace_callback(pause)
-        run(db, *others)
+        return run(db, *others)
 
     monkeypatch.setattr(history_file, "_checkpoint", run_with_pause)
     with closing(SqliteStore(tmp_path / "db")) as store:
@@ -234,7 +234,28 @@ def test_recording_and_queries_continue_during_a_checkpoint(tmp_path, monkeypatc
         disk.set()
         store._checkpointer.wait()
         assert (tmp_path / "db").stat().st_size > 1_000_000
-        assert (has_rested, store.rest()) == (False, True)
+        assert not has_rested
+
+
+def test_the_log_is_shortened_when_a_reader_has_left(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("parallelz.store.sqlite.store.LOG_BYTES", 500_000)
+    path, log = tmp_path / "db", tmp_path / "db-wal"
+
+    def rests() -> bool:
+        store._checkpointer.wait()
+        return store.rest()
+
+    with closing(SqliteStore(path)) as store, closing(sqlite3.connect(path)) as reader:
+        reader.execute("BEGIN")
+        reader.execute("SELECT count(*) FROM tasks").fetchall()
+        store.hurry()
+        store.apply([FunctionRecord(F, "f", bytes(1_000_000))])
+        nbytes = log.stat().st_size
+        assert not any(rests() for _ in range(5))
+        assert log.stat().st_size == nbytes > 1_000_000
+        reader.rollback()
+        assert any(rests() for _ in range(3))
+        assert log.stat().st_size <= 500_000
 
 
 def test_another_writer_is_no_trouble_for_a_store_that_rests(tmp_path, monkeypatch) -> None:

@@ -8,11 +8,18 @@ methods that these name.
 from __future__ import annotations
 
 import ast
+import contextlib
 import linecache
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
-from types import FunctionType, ModuleType
+from types import (
+    BuiltinFunctionType,
+    FunctionType,
+    MemberDescriptorType,
+    MethodType,
+    ModuleType,
+)
 from typing import Any, NamedTuple
 
 from parallelz.serialize.by_value.walk import functions_in, helpers_of, own_parts
@@ -103,6 +110,13 @@ def generators_among(values: Mapping[str, object], function: object = None) -> I
         yield from {id(path.found.source): path.found for path in paths}.values()
 
 
+def generators_in(argument: object, functions: Iterable[object]) -> list[Found]:
+    """Return the generators in an argument that it uses itself, or any of `functions` can."""
+    if type(argument) in (MethodType, BuiltinFunctionType, partial):
+        return [*generators_among(held_by(argument), argument)]
+    return [found for each in functions for found in generators_among({"": argument}, each)]
+
+
 def _paths_in(name: str, value: object) -> Iterator[_Path]:
     """Yield the generators in an object and its attributes."""
     waiting = [_Path(Found(name, value, None), (), ())]
@@ -135,11 +149,19 @@ def _attributes_of(value: object) -> dict[str, object]:
         return {key: item for key, item in items if type(key) is str and not _is_plain(item)}
     if issubclass(type(value), type | ModuleType | FunctionType):
         return {}
+    found: dict[str, object] = {}
+    for members in map(vars, type(value).__mro__[:-1]):
+        if "_fields" in members and issubclass(type(value), tuple):
+            found.update(zip(members["_fields"], tuple.__iter__(value), strict=False))  # type: ignore[arg-type]
+        for name, member in members.items() if "__slots__" in members else ():
+            if type(member) is MemberDescriptorType:
+                with contextlib.suppress(AttributeError):  # it is not set
+                    found[name] = member.__get__(value)
     try:
         attributes = object.__getattribute__(value, "__dict__")
     except AttributeError:
-        return {}
-    return dict(attributes) if type(attributes) is dict else {}
+        return found
+    return found | attributes if type(attributes) is dict else found
 
 
 def _is_plain(value: object) -> bool:

@@ -79,9 +79,15 @@ class Checkpointer:
 
     A checkpoint waits for the disk, which may take seconds after a large map. In the recorder's
     own thread, that would delay all records and queries.
+
+    Attributes
+    ----------
+    is_due
+        `start` resets it, and it is set again if a reader keeps some of the log from moving.
     """
 
     def __init__(self, path: Path) -> None:
+        self.is_due = True
         self._path = path
         self._thread: threading.Thread | None = None
 
@@ -92,14 +98,19 @@ class Checkpointer:
 
     def start(self, writer: sqlite3.Connection) -> None:
         """Begin a checkpoint; use `writer` if it has the file to itself."""
+        self.is_due = False
         if writer.execute("PRAGMA locking_mode").fetchone() == ("exclusive",):
             writer.execute(_CHECKPOINT).fetchall()
             return
         connections = [
             _connect(self._path, "mode=rw", is_for_this_thread=False) for _ in range(2)
         ]
-        self._thread = threading.Thread(target=_checkpoint, args=connections, name="checkpoint")
+        self._thread = threading.Thread(target=self._run, args=connections, name="checkpoint")
         self._thread.start()
+
+    def _run(self, *connections: sqlite3.Connection) -> None:
+        if _checkpoint(*connections):
+            self.is_due = True
 
     def wait(self) -> None:
         """Wait until no checkpoint is running."""
@@ -107,7 +118,8 @@ class Checkpointer:
             self._thread.join()
 
 
-def _checkpoint(db: sqlite3.Connection, reader: sqlite3.Connection) -> None:
+def _checkpoint(db: sqlite3.Connection, reader: sqlite3.Connection) -> int:
+    """Return how many pages of the log readers have kept from moving."""
     # After an error the log keeps its content, and the writer reports what is wrong.
     with contextlib.closing(db), contextlib.closing(reader), contextlib.suppress(sqlite3.Error):
         # SQLite before 3.51.3 can corrupt the file if the writer restarts the log just as a
@@ -115,4 +127,6 @@ def _checkpoint(db: sqlite3.Connection, reader: sqlite3.Connection) -> None:
         # blocks the restart or, if the log has been moved already, the checkpoint.
         reader.execute("BEGIN")
         reader.execute("PRAGMA user_version").fetchall()
-        db.execute(_CHECKPOINT).fetchall()
+        ((_, count, moved_count),) = db.execute(_CHECKPOINT).fetchall()
+        return int(count - moved_count)
+    return 0

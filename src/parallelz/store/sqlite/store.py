@@ -101,7 +101,6 @@ class SqliteStore(Store):
         self._place = self._log_place = _NOWHERE  # identities of the open files
         self._pruning = SqlitePruning()
         self._checkpointer = Checkpointer(path)
-        self._has_rested = False  # whether a checkpoint has begun since the last `hurry`
         self._files = JournalFiles(path)
         # Over a network, the log might survive a crash of this host, and parts of a file not.
         self.journals_frames = not mount_of(path).is_network
@@ -297,7 +296,7 @@ class SqliteStore(Store):
 
     def hurry(self) -> None:
         """Let the write-ahead log grow, because moving it into the file waits for the disk."""
-        self._has_rested = False
+        self._checkpointer.is_due = True
         with self._failures():
             _limit_log(self._connected(), HURRIED_LOG_BYTES)
 
@@ -307,12 +306,11 @@ class SqliteStore(Store):
             return False
         with self._failures():
             db = self._connected()
-            if self._has_rested:
+            if not self._checkpointer.is_due:
                 _shorten_log(db)
                 return True
             _limit_log(db, LOG_BYTES)
             self._checkpointer.start(db)
-        self._has_rested = True
         return False
 
     # -- forgetting ------------------------------------------------------------------------

@@ -5,7 +5,10 @@ from __future__ import annotations
 import random
 import threading
 import warnings
+from collections import namedtuple
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -235,6 +238,12 @@ class Walk:
 
 
 RNG = np.random.default_rng(1)
+Draw = namedtuple("Draw", "x rng")
+
+
+@dataclass(slots=True)
+class Slotted:
+    rng: object
 
 
 @pytest.mark.parametrize(
@@ -245,6 +254,12 @@ RNG = np.random.default_rng(1)
         (lambda lv: lv.map_async(max, [Walk()] * 2), True),
         (lambda lv: lv.map_async(max, [{"rng": RNG}, (RNG,)]), True),
         (lambda lv: [lv.apply_async(max, each) for each in [RNG, RNG]], True),
+        (lambda lv: lv.map_async(max, [Draw(1, RNG), Draw(2, RNG)]), True),
+        (lambda lv: lv.map_async(max, [Slotted(RNG), Slotted(RNG)]), True),
+        (lambda lv: lv.map_async(max, [RNG.normal] * 2), True),
+        (lambda lv: lv.map_async(max, [random.Random(1).gauss] * 2), True),
+        (lambda lv: lv.map_async(max, [partial(min, number, RNG) for number in (1, 2)]), True),
+        (lambda lv: lv.map_async(max, [Slotted(each).__eq__ for each in RNG.spawn(2)]), False),
         (lambda lv: lv.map_async(max, RNG.spawn(4)), False),
         (lambda lv: lv.map_async(max, [Walk(), Walk()]), False),
         (lambda lv: [lv.apply_async(max, RNG, RNG.normal()) for _ in range(2)], False),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Sequence
+from types import FunctionType
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -12,9 +13,10 @@ from parallelz.lru import LRU
 from parallelz.serialize.by_value.copied_rng import (
     Found,
     advice_for,
-    generators_among,
+    generators_in,
     library_of,
 )
+from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.payload import Call, arguments_in
 from parallelz.serialize.reducers.table import copied_generators
 from parallelz.system.warn_user import warn_user
@@ -59,9 +61,12 @@ class SentGenerators:
         again: list[Found] = []
         for call in calls:
             found: dict[int, Found] = {}
-            for argument in arguments_in(call):
+            arguments = [*arguments_in(call)]
+            # The function may only call another one, as that of joblib does.
+            own = {k for k in arguments if type(k) is FunctionType and is_own(k.__module__)}
+            for argument in arguments:
                 if id(argument) not in inside:
-                    inside[id(argument)] = list(generators_among({"": argument}, code))
+                    inside[id(argument)] = generators_in(argument, [code, *own])
                 found |= {id(_anchor_of(each.generator)): each for each in inside[id(argument)]}
             again += [each for each in found.values() if self._note(each) or copies_count > 1]
         if again:
