@@ -261,6 +261,7 @@ class Recorder:
         """Turn the whole journal into rows for a question that is waiting."""
         if self._folding.is_busy:
             self._hurry(store, now_s)
+            self._rest_s = now_s  # unless records arrive meanwhile, this is a pause
         self._fold_all(store)
 
     def _hurry(self, store: Store, now_s: float) -> None:
@@ -360,7 +361,7 @@ class Recorder:
         else:
             self._cull_s = now_s if count else now_s + CULL_PERIOD_S
             if count and self._store.has_journal:
-                self._rest_s = now_s + REST_S
+                self._rest_s = min(self._rest_s, now_s + REST_S)
 
     # -- answering -------------------------------------------------------------------------
 
