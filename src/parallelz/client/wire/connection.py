@@ -493,9 +493,9 @@ class Connection:
             sent.expected_count = known_count(sequences)
             pauses = sent.expected_count > SLICE_COUNT_MAX and are_in_memory(sequences)
             for numbers in number_slices(kind, sequences):
-                if sent.count:
-                    self.spin()  # the engines can begin
                 self._add_to_map(sent, [(definition, numbers)])
+                if sent.count < sent.expected_count:
+                    self.spin()  # the engines can begin
             if not 0 < sent.count == sent.expected_count:
                 for calls in groups_of(kind, sequences, sent.count):
                     for parts in self._sliced(

@@ -346,6 +346,9 @@ class Pump:
                 raise RuntimeError(INSIDE)
             if self._driver == "background":
                 self._waker.wake()  # it then stops driving
+                if self.waiting and self._driver_id != threading.get_ident():
+                    # It sends them first, but needs the GIL several times for that.
+                    left_s = max(left_s, HANDOVER_S)
             if left_s > 0 and not signal_delay.is_due:
                 self._turn.wait(left_s)
             return False
