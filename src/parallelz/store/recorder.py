@@ -43,7 +43,7 @@ from parallelz.moved_modules import PICKLE_VERSION
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer, is_gone, size_of
 from parallelz.protocol.envelope import DECODE_ERRORS
 from parallelz.protocol.messages import AskHistory, ErrorInfo, Reply, StoreRecords, StoreTrouble
-from parallelz.store import record
+from parallelz.store import pruning, record
 from parallelz.store.choice import NO_LIMITS, HistoryOptions
 from parallelz.store.folding import (
     ENTRY_BYTES_MAX,
@@ -262,6 +262,9 @@ class Recorder:
         if self._folding.is_busy:
             self._hurry(store, now_s)
             self._rest_s = now_s  # unless records arrive meanwhile, this is a pause
+        # If questions follow each other closely, culling would otherwise fall ever more behind.
+        for _ in range(self._folding.frames_bytes // pruning.CULL_BYTES_MAX):
+            self._cull(now_s)
         self._fold_all(store)
 
     def _hurry(self, store: Store, now_s: float) -> None:

@@ -85,6 +85,12 @@ def test_generators_of_globals_and_of_inner_objects_count(script):
     assert names_for(script.Pipeline()) == ["self.model.rng"]
 
 
+@pytest.mark.parametrize("fields", [None, property(len), (1, 2)])
+def test_a_tuple_may_have_any_fields(fields):
+    row = type("Row", (tuple,), {"_fields": fields})("ab")
+    assert not list(generators_among({"row": row}))
+
+
 def test_generators_for_each_task_do_not_count():
     generators = np.random.default_rng(0).spawn(2)
     assert names_for(lambda i: generators[i].normal(), {"generators": generators}) == []

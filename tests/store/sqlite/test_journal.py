@@ -290,6 +290,25 @@ def test_a_full_history_leaves_no_work_on_its_log_for_the_next_map(path, monkeyp
     recorder.close()
 
 
+def test_a_history_stays_small_if_maps_and_questions_leave_no_pause(path, monkeypatch) -> None:
+    monkeypatch.setattr("parallelz.store.pruning.CULL_BYTES_MAX", 100_000)
+    recorder = Recorder(lambda: SqliteStore(path), RUN, HistoryOptions(max_bytes=3_000_000))
+    items, frames = Pickles.of(map(len, LARGE), b""), [b"".join(LARGE)]
+    for start in range(0, 800, 40):
+        records: list[Record] = []
+        for first in range(start, start + 40, 4):
+            sent = SubmitMap(first, F, 1.0, items, frame_count=1)
+            ended = BatchEnded(first, 0, [1.0] * 4, [1.0] * 4, items, frame_count=1)
+            records += (
+                SubmissionRecord("me", sent, "f", 1.0),
+                BatchEndRecord("me", ended, "e", 2.0),
+            )
+        recorder.handle([StoreRecords([*map(encode, records)], 20)], 0.0, frames * 20)
+        assert len(everything(recorder)) == start + 40
+    assert sum(len(each) for row in payloads(path) for each in row if each) < 6_000_000
+    recorder.close()
+
+
 def test_a_stop_ends_what_is_in_the_journal(path: Path, recorder: Recorder) -> None:
     tell(recorder, 1.0, submission(1), submission(2))
     tell(recorder, 1.0, end(1))

@@ -236,7 +236,8 @@ class Pump:
         is_done
             Called in this thread after each arrival of messages.
         timeout_s
-            None: no limit. 0: only handle messages that have already arrived.
+            None: no limit. 0: only handle messages that have already arrived; unsent ones may
+            delay this by `HANDOVER_S`.
 
         Raises
         ------

@@ -11,7 +11,7 @@ import ast
 import contextlib
 import linecache
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import partial
 from types import (
     BuiltinFunctionType,
@@ -110,11 +110,13 @@ def generators_among(values: Mapping[str, object], function: object = None) -> I
         yield from {id(path.found.source): path.found for path in paths}.values()
 
 
-def generators_in(argument: object, functions: Iterable[object]) -> list[Found]:
+def generators_in(argument: object, functions: Collection[object]) -> list[Found]:
     """Return the generators in an argument that it uses itself, or any of `functions` can."""
     if type(argument) in (MethodType, BuiltinFunctionType, partial):
         return [*generators_among(held_by(argument), argument)]
-    return [found for each in functions for found in generators_among({"": argument}, each)]
+    paths = _paths_in("", argument)
+    reached = (path for path in paths if any(_is_reached(path, each) for each in functions))
+    return [*{id(path.found.source): path.found for path in reached}.values()]
 
 
 def _paths_in(name: str, value: object) -> Iterator[_Path]:
@@ -151,8 +153,8 @@ def _attributes_of(value: object) -> dict[str, object]:
         return {}
     found: dict[str, object] = {}
     for members in map(vars, type(value).__mro__[:-1]):
-        if "_fields" in members and issubclass(type(value), tuple):
-            found.update(zip(members["_fields"], tuple.__iter__(value), strict=False))  # type: ignore[arg-type]
+        if type(fields := members.get("_fields")) is tuple and issubclass(type(value), tuple):
+            found.update(zip(map(str, fields), tuple.__iter__(value), strict=False))  # type: ignore[arg-type]
         for name, member in members.items() if "__slots__" in members else ():
             if type(member) is MemberDescriptorType:
                 with contextlib.suppress(AttributeError):  # it is not set

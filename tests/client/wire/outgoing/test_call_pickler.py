@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 import random
 import threading
 import warnings
@@ -9,6 +10,7 @@ from collections import namedtuple
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -276,6 +278,15 @@ def test_copies_of_a_random_generator_in_several_tasks_are_warned_of(
         warnings.simplefilter("always")
         call(controller[0])
     assert [str(each.message)[:20] for each in told] == ["several tasks of max"] * is_told
+
+
+def test_a_generator_counts_in_the_calls_whose_function_uses_it(controller) -> None:
+    draws, reads = (lambda held: held.rng.random()), (lambda held: held.size)
+    held = SimpleNamespace(rng=np.random.default_rng(1), size=3)
+    controller[0].map_async(operator.call, [draws, reads, reads], [held] * 3)
+    held.rng.random()
+    with pytest.warns(UserWarning, match="same random generator"):
+        controller[0].map_async(operator.call, [reads, draws, draws], [held] * 3)
 
 
 def test_the_advice_on_copies_suits_the_kind_of_generator(

@@ -55,7 +55,7 @@ class SentGenerators:
         if not copied_generators:
             return
         copied_generators.clear()
-        inside: dict[int, list[Found]] = {}  # by the id of an argument
+        inside: dict[object, dict[int, list[Found]]] = {}  # by the ids of functions, argument
         code = function.function if isinstance(function, Fixed) else function
         code = code if callable(code) else None
         again: list[Found] = []
@@ -63,11 +63,13 @@ class SentGenerators:
             found: dict[int, Found] = {}
             arguments = [*arguments_in(call)]
             # The function may only call another one, as that of joblib does.
-            own = {k for k in arguments if type(k) is FunctionType and is_own(k.__module__)}
+            own = (k for k in arguments if type(k) is FunctionType and is_own(k.__module__))
+            functions = [code, *dict.fromkeys(own)]
+            known = inside.setdefault(frozenset(map(id, functions)), {})
             for argument in arguments:
-                if id(argument) not in inside:
-                    inside[id(argument)] = generators_in(argument, [code, *own])
-                found |= {id(_anchor_of(each.generator)): each for each in inside[id(argument)]}
+                if id(argument) not in known:
+                    known[id(argument)] = generators_in(argument, functions)
+                found |= {id(_anchor_of(each.generator)): each for each in known[id(argument)]}
             again += [each for each in found.values() if self._note(each) or copies_count > 1]
         if again:
             warn_user(
@@ -90,7 +92,7 @@ class SentGenerators:
 
 def _anchor_of(generator: Any) -> object:  # noqa: ANN401 - of any library
     """Return an object that lives as long as a generator, and allows weak references."""
-    return getattr(getattr(generator, "_bit_generator", None), "lock", generator)
+    return generator._bit_generator.lock if library_of(generator) == "numpy" else generator
 
 
 def _state_of(found: Found) -> object:
