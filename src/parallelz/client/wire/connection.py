@@ -741,7 +741,7 @@ class Connection:
             asked.drop()  # it may be large
 
     def spin(self) -> None:
-        """Handle messages that have arrived, without waiting."""
+        """Send messages, and handle those that have arrived, without waiting for more."""
         self.wait(lambda: False, 0)
 
     def wait(self, is_done: Callable[[], bool], timeout_s: float | None = None) -> bool:

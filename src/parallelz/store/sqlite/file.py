@@ -83,7 +83,7 @@ class Checkpointer:
     Attributes
     ----------
     is_due
-        `start` resets it, and it is set again if a reader keeps some of the log from moving.
+        Whether a checkpoint is needed. It still is after one that a reader has held back.
     """
 
     def __init__(self, path: Path) -> None:

@@ -347,8 +347,8 @@ def _limit_log(db: sqlite3.Connection, nbytes: int) -> None:
 
 
 def _shorten_log(db: sqlite3.Connection) -> None:
-    """Make the first write after a checkpoint, which is slow, unless that is not possible."""
-    with contextlib.suppress(sqlite3.OperationalError), db:  # if it lasts, a record meets it
+    """Write now, because the first write after a checkpoint truncates the log, slowly."""
+    with contextlib.suppress(sqlite3.OperationalError), db:  # the next record reports errors
         db.execute("BEGIN IMMEDIATE")
         (version,) = db.execute("PRAGMA user_version").fetchone()
         db.execute(f"PRAGMA user_version = {version}")

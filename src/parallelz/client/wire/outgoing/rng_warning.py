@@ -32,8 +32,8 @@ class SentGenerators:
 
     def forget(self) -> None:
         """Begin anew, because calls were cancelled, and the user may well repeat them."""
-        self._states = WeakKeyDictionary[object, int]()  # their hashes, by anchor
-        # The same by id. The reference keeps the id from being reused.
+        self._states = WeakKeyDictionary[object, int]()  # the hash of each, by `_anchor_of`
+        # The same by id, for those without weak references; holding one keeps its id unique.
         self._latest: LRU[int, tuple[object, int]] = LRU(_LATEST_COUNT_MAX)
 
     def check(
@@ -55,7 +55,7 @@ class SentGenerators:
         if not copied_generators:
             return
         copied_generators.clear()
-        inside: dict[object, dict[int, list[Found]]] = {}  # by the ids of functions, argument
+        inside: dict[object, dict[int, list[Found]]] = {}  # by functions, then by argument
         code = function.function if isinstance(function, Fixed) else function
         code = code if callable(code) else None
         again: list[Found] = []
