@@ -234,7 +234,7 @@ def test_each_result_is_read_with_its_head_while_chunks_are_reused(
 def test_a_series_may_begin_at_any_index_of_its_columns(started: CrashLog, place: int) -> None:
     series = Series(started.add(SessionId("a"), 0), 1, 1.0, code="d")
     started.begin(series, 1, 0)
-    cells, times_s = started.columns_of(series, place)
+    times_s, cells = started.columns_of(series, place)
     cells[place], times_s[place] = 0.5, 2.0
     ((result, _),) = started.finished(pytest.fail)
     assert (pickle.loads(result.data), result.completed_s) == (0.5, 2.0)

@@ -292,19 +292,24 @@ class CrashLog:
         series.start = self._position if placed is None else placed.end
         if series.is_large or self._position > self._mapped_end:
             return 0
-        self._memory.seek(self._position)
+        self._memory.seek(self._position + (nbytes if series.row else 0))
         self._is_in_series = True
         return self._mapped_end
 
-    def columns_of(self, series: Series, place: int) -> tuple[Any, Any]:
-        """Return `cells` and `completed_s` so that a series begins at this index in them.
+    def columns_of(self, series: Series, place: int) -> list[Any]:
+        """Return `completed_s`, `cells` and the columns of rows; a series begins at this index.
 
         Smaller indices must not be used: they may lead into the memory before the column.
         """
         shift = CELL_BYTES * (slot_of(series.first) - place)
         times, cells = (_COLUMNS_START + at * _COLUMN_BYTES + shift for at in (2, 3))
-        view = memoryview(self._memory)
-        return view[cells:_SLOTS_END].cast(series.code or "q"), view[times:_SLOTS_END].cast("d")
+        view, width = memoryview(self._memory), len(series.row)
+        rows = view[series.start - CELL_BYTES * width * place : self._memory.tell()]
+        return [
+            view[times:_SLOTS_END].cast("d"),
+            view[cells:_SLOTS_END].cast(series.code or "q"),
+            *(rows.cast(code)[at::width] for at, code in enumerate(series.row)),
+        ]
 
     def append(self, data: bytes | Sequence[Frame]) -> int:
         """Add a pickle to the series; return the position after it, or 0 without room."""

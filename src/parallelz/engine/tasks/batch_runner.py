@@ -9,7 +9,6 @@ that fail, print something, or return what `ItemPickler` leaves to it.
 from __future__ import annotations
 
 import pickle
-import struct
 import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -27,6 +26,7 @@ from parallelz.engine.tasks.runner import Outcome, Runner
 from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer
 from parallelz.protocol.slices import (
+    CELL_BYTES,
     CODES,
     PACKED_BYTES_MIN,
     Numbers,
@@ -298,7 +298,7 @@ class BatchRunner:
         Return None if it cannot run these tasks.
         """
         runner, log, clock, kind = self._runner, self._started, time.time, type(self._sample)
-        after_task, to_interrupt, write = runner.after_task, runner.to_interrupt, log.write
+        after_task, to_interrupt = runner.after_task, runner.to_interrupt
         first, count = self._first, len(self._expected)
         is_simple = isinstance(batch.items, Numbers | RangeCalls) and self._sample is not None
         if not is_simple or after_task:
@@ -306,11 +306,12 @@ class BatchRunner:
         arguments, is_single = number_arguments(batch.items[first : first + count])  # type: ignore[arg-type]
         began_s, code, codes = clock() or EPOCH_S, CODES.get(kind), codes_of(self._sample)
         series = Series(self._origin + first, batch.run, began_s, code=code, row=codes)
-        row, types = struct.Struct(f"={codes}"), [*map(type, self._sample)] if codes else None
-        if not log.begin(series, count, count * row.size):
+        if not log.begin(series, count, count * len(codes) * CELL_BYTES):
             return None
         self._results.begin(LoggedResults(log, series, batch.session_id, self._expected))
-        (cells, times_s), pack = log.columns_of(series, first), row.pack
+        times_s, cells, *row = log.columns_of(series, first)
+        width = len(row)
+        fields = [*zip(range(width), map(type, self._sample), row, strict=True)] if row else ()
         place, started_s, end_s = first - 1, began_s, began_s + period_s
         log.begin_turn(count)
         for argument, place in zip(arguments, batch.places, strict=False):
@@ -329,13 +330,16 @@ class BatchRunner:
                     ):
                         return place, runner.succeed(task, value, started_s)
                     try:
-                        if types is None:
+                        if not width:
                             cells[place] = value
-                        elif [*map(type, value)] == types:
-                            write(pack(*value))
-                        else:
+                        elif len(value) != width:
                             return place, runner.succeed(task, value, started_s)
-                    except (ValueError, struct.error):  # an integer is too large
+                        else:
+                            for at, wanted, column in fields:
+                                if type(number := value[at]) is not wanted:
+                                    return place, runner.succeed(task, value, started_s)
+                                column[place] = number
+                    except ValueError:  # an integer is too large
                         return place, runner.succeed(task, value, started_s)
                     runner.running = None
                 except BaseException as error:  # noqa: BLE001 - as in `_run_each`

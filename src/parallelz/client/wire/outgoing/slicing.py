@@ -101,7 +101,7 @@ def _numbers_of(columns: list[Sequence[Any]]) -> Numbers | None:
     if len(columns) == 1 and type(columns[0][0]) is tuple:
         return _rows_of(columns[0])
     codes = [CODES.get(type(column[0])) for column in columns]
-    if None in codes or any(len(set(map(type, column))) > 1 for column in columns):
+    if None in codes or not all(_have_type(type(k[0]), k, len(k)) for k in columns):
         return None
     cells = memoryview(bytearray(CELL_BYTES * len(columns) * len(columns[0])))
     for place, (code, column) in enumerate(zip(cast("list[Any]", codes), columns, strict=True)):
@@ -114,14 +114,18 @@ def _numbers_of(columns: list[Sequence[Any]]) -> Numbers | None:
 
 def _rows_of(rows: Sequence[Any]) -> Numbers | None:
     """Return calls whose arguments are tuples with the same types of numbers, or None."""
-    if not (codes := codes_of(rows[0])) or set(map(type, rows)) != {tuple}:
+    if not (codes := codes_of(rows[0])) or not _have_type(tuple, rows, len(rows)):
         return None
     cells = (map(operator.itemgetter(place), rows) for place in range(len(codes)))
     with contextlib.suppress(IndexError, struct.error):  # another length, or a large integer
-        if all(len(set(map(type, column))) == 1 for column in cells):
+        if all(map(_have_type, map(type, rows[0]), cells, repeat(len(rows)))):
             packed = starmap(struct.Struct(f"={codes}").pack, rows)
             return Numbers(codes, b"".join(packed), "tuple")
     return None
+
+
+def _have_type(kind: type, values: Iterable[object], count: int) -> bool:
+    return operator.countOf(map(type, values), kind) == count
 
 
 class Slicer:
