@@ -18,9 +18,11 @@ import contextlib
 import pickle
 import struct
 from array import array
+from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, repeat
 from operator import add, getitem, sub
+from types import SimpleNamespace
 from typing import Annotated, Any, Literal, overload
 
 import msgspec
@@ -107,6 +109,19 @@ def codes_of(row: object) -> str:
     return "" if " " in codes else codes
 
 
+def dump_each(objects: Iterable[object], **settings: object) -> list[bytes]:
+    """Pickle small objects in which nothing occurs twice, faster than `pickle.dumps` would.
+
+    The settings are attributes of the pickler. A large object would become several parts.
+    """
+    items: list[bytes] = []
+    pickler = pickle.Pickler(SimpleNamespace(write=items.append), PLAIN_PROTOCOL)
+    for name, value in {"fast": True, **settings}.items():
+        setattr(pickler, name, value)
+    deque(map(pickler.dump, objects), maxlen=0)
+    return items
+
+
 class Numbers(msgspec.Struct, frozen=True, gc=False, tag=True):
     """Results or calls that have only numbers, of the same types: a row for each.
 
@@ -141,7 +156,7 @@ class Numbers(msgspec.Struct, frozen=True, gc=False, tag=True):
     def __iter__(self) -> Iterator[bytes]:
         values = self.values
         each = values if "result" in self.shape else zip(repeat(0), values, repeat({}))
-        return map(pickle.dumps, each, repeat(PLAIN_PROTOCOL))
+        return iter(dump_each(each))
 
     @overload
     def __getitem__(self, key: int) -> bytes: ...

@@ -22,7 +22,7 @@ import io
 import mmap
 import pickle
 import re
-from collections import ChainMap, deque
+from collections import ChainMap
 from collections.abc import Callable, Iterable, Sequence, Set
 from itertools import chain
 from operator import itemgetter
@@ -30,7 +30,7 @@ from types import FunctionType, GetSetDescriptorType, SimpleNamespace
 from typing import Any, ClassVar, NamedTuple, NoReturn
 
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Frame
-from parallelz.protocol.slices import ITEM_BYTES_MAX, PLAIN_PROTOCOL
+from parallelz.protocol.slices import ITEM_BYTES_MAX, PLAIN_PROTOCOL, dump_each
 from parallelz.serialize import payload
 from parallelz.serialize.by_value.class_cache import Classes, head_of, prefix_of
 from parallelz.serialize.inspection import is_importable
@@ -115,10 +115,7 @@ def dump_flat(
         return None
     if str in types and sum(map(len, filter(str.__instancecheck__, values))) > _FLAT_LENGTH_MAX:
         return None
-    items: list[bytes] = []
-    pickler = pickle.Pickler(SimpleNamespace(write=items.append), PLAIN_PROTOCOL)
-    pickler.fast, pickler.memo, pickler.dispatch_table = True, memo, table
-    deque(map(pickler.dump, calls), maxlen=0)
+    items = dump_each(calls, memo=memo, dispatch_table=table)
     is_small = len(items) == len(calls) and max(map(len, items)) < INLINE_BYTES_MAX
     return items if is_small else None
 

@@ -56,6 +56,7 @@ from parallelz.serialize.by_value.class_cache import (
 from parallelz.serialize.by_value.pickler import ByValuePickler, Link, Raw, Share, dump_linked
 from parallelz.serialize.mutable_members import Memo
 from parallelz.serialize.reducers.arrays import (
+    all_with_fixed_arrays,
     are_small_and_numeric,
     array_type,
     reduce_small_array,
@@ -288,8 +289,9 @@ def load_parts(pickled: Frame, buffers: list[memoryview]) -> object:
 
 def load_together(parts: Sequence[tuple[Frame, list[memoryview]]]) -> list[Any]:
     """Do `load_parts` for many, step by step, so that its code stays in the CPU cache."""
-    loaded = [(_unpickled(*each), _may_have_writable(*each)) for each in parts]
-    return [with_fixed_arrays(obj) if is_unsure else obj for obj, is_unsure in loaded]
+    loaded = [_unpickled(*each) for each in parts]
+    is_unsure = any(_may_have_writable(*each) for each in parts)
+    return all_with_fixed_arrays(loaded) if is_unsure else loaded
 
 
 def _may_have_writable(pickled: Frame, buffers: list[memoryview]) -> bool:

@@ -50,6 +50,7 @@ from parallelz.store.folding import (
     FOLDED_BYTES_MAX,
     FOLDED_COUNT_MAX,
     FRAMES_BYTES_MAX,
+    FULL_BYTES_MAX,
     SMALL_BYTES_MAX,
     URGENT_BYTES_MAX,
     Folding,
@@ -275,7 +276,7 @@ class Recorder:
     def _fold_some(self, store: Store, now_s: float) -> None:
         if self._folding.frames_bytes:
             self._hurry(store, now_s)
-        self._fold(store)
+        self._fold(store, FULL_BYTES_MAX if self._folding.is_full else FOLDED_BYTES_MAX)
 
     def _fold_all(self, store: Store) -> None:
         while self._folding and self._fold(store, URGENT_BYTES_MAX):

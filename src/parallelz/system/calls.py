@@ -5,6 +5,7 @@ conda's Python is built for older systems than the ones it runs on.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import functools
 import os
@@ -18,6 +19,7 @@ from typing import Any
 _PIDFD_OPEN = 434
 _MFD_CLOEXEC = 1
 PARTS_MAX = 512  # in one call that writes, which accepts 1024
+PIPE_BYTES = 1024 * 1024  # the most that Linux usually allows
 
 
 def open_pidfd(pid: int) -> int:
@@ -108,3 +110,22 @@ def write_parts(fd: int, parts: Sequence[bytes | bytearray | memoryview], positi
     for start in range(0, len(parts), PARTS_MAX):
         position += os.pwritev(fd, parts[start : start + PARTS_MAX], position)
     return position
+
+
+def copy_range(source_fd: int, start: int, nbytes: int, fd: int) -> None:
+    """Write a part of a file to another one, on Linux.
+
+    `os.sendfile` does the same through a pipe of 64 kB, which takes a third longer.
+    """
+    import fcntl
+
+    (reading, writing), end = os.pipe(), start + nbytes
+    with open(reading, "rb", 0), open(writing, "wb", 0):
+        with contextlib.suppress(OSError):  # this user has many large pipes
+            fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+        while start < end:
+            if not (count := os.splice(source_fd, writing, end - start, start)):
+                raise OSError("a file in shared memory is shorter than its data")
+            start += count
+            while count:
+                count -= os.splice(reading, fd, count)

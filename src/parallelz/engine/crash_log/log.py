@@ -308,7 +308,7 @@ class CrashLog:
         return [
             view[times:_SLOTS_END].cast("d"),
             view[cells:_SLOTS_END].cast(series.code or "q"),
-            *(rows.cast(code)[at::width] for at, code in enumerate(series.row)),
+            *(rows.cast(code)[at::width] for at, code in enumerate(series.row)),  # type: ignore[call-overload]
         ]
 
     def append(self, data: bytes | Sequence[Frame]) -> int:

@@ -284,7 +284,7 @@ class BatchRunner:
             slot += 1
         return place, None
 
-    def _run_numbers(  # noqa: C901 - as `_run_each`
+    def _run_numbers(  # noqa: C901, PLR0912 - as `_run_each`
         self,
         batch: QueuedBatch,
         task: QueuedTask,

@@ -200,7 +200,7 @@ def prefix_in(data: bytes) -> bytes:
     """Return the prefix of a pickle, which is empty if it has none."""
     if not data.startswith(_START):
         return b""
-    return data[: int.from_bytes(data[len(_START) :][:4], "little")]
+    return data[: int.from_bytes(data[len(_START) : len(_START) + 4], "little")]
 
 
 def without_unused(data: bytes) -> bytes:

@@ -28,6 +28,7 @@ from parallelz.protocol.buffers import (
     view_of,
 )
 from parallelz.store.interface import StoreError
+from parallelz.system.calls import copy_range
 
 FILE_BYTES = 64 * 1024 * 1024  # a larger file gets no more
 
@@ -103,15 +104,11 @@ class JournalFiles:
 
 def _write(fd: int, frame: Buffer) -> None:
     """Append a frame; if it is in shared memory, without the cost of mapping it."""
-    done, nbytes = 0, size_of(frame)
-    while done < nbytes:
-        if isinstance(frame, SharedBuffer) and isinstance(frame.holder, MappedFile):
-            count = os.sendfile(fd, frame.holder.fd, frame.ref.offset + done, nbytes - done)
-        else:
-            count = os.write(fd, view_of(frame)[done:])
-        if not count:
-            raise OSError("a file in shared memory is shorter than its data")
-        done += count
+    if isinstance(frame, SharedBuffer) and isinstance(frame.holder, MappedFile):
+        copy_range(frame.holder.fd, frame.ref.offset, frame.ref.nbytes, fd)
+    else:
+        with open(fd, "wb", closefd=False) as file:
+            file.write(view_of(frame))
 
 
 def _is_written(fd: int, start: int, end: int) -> bool:
