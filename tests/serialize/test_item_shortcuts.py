@@ -10,12 +10,14 @@ import pickle
 from fractions import Fraction
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from parallelz.protocol.buffers import INLINE_BYTES_MAX
 from parallelz.protocol.slices import Pickles, payload_of
-from parallelz.serialize import payload
+from parallelz.serialize import item_pickler, payload
 from parallelz.serialize.by_value.snapshot import Snapshot
-from parallelz.serialize.item_loader import load_calls
+from parallelz.serialize.item_loader import load_calls, load_items
 from parallelz.serialize.item_pickler import ItemPickler
 from parallelz.serialize.item_pickler import dump_flat as dump
 from parallelz.serialize.reducers import dataframes
@@ -160,7 +162,7 @@ def test_objects_arrive_as_pickle_would_make_them(kind, monkeypatch):
     monkeypatch.setitem(copyreg.dispatch_table, Registered, lambda _: (Point, ("registered",)))
     calls, pickler = calls_with([kind() for _ in range(4)]), ItemPickler()
     items, flat = items_of(calls, pickler), dump(calls, pickler)
-    assert (flat is not None) == (kind in (Point, Empty, Doubled))
+    assert (flat is not None) == (kind in (Point, Doubled))
     items += [pickler.head + each for each in flat or ()]
     expected = described(pickle.loads(pickle.dumps(calls[0])))
     assert [described(payload.load(each)) for each in items] == [expected] * len(items)
@@ -174,6 +176,48 @@ def test_only_objects_of_known_classes_with_simple_attributes_are_flat():
     for odd in (Point([]), Point("x" * 100_000), Point(Point()), Empty(), watched, 5):
         assert dump(calls_with([Point(), odd]), pickler) is None
     assert dump([(payload.PLAIN, (Point(),) * 2, {})], pickler) is None
+
+
+def with_state(state, kind=Point):
+    obj = object.__new__(kind)
+    object.__setattr__(obj, "__dict__", state)
+    return obj
+
+
+SHARED = [1]
+OBJECTS = [
+    *(Point(), Point(10**30, "\udc80"), Point(True, None), Doubled(), with_state({}, Doubled)),
+    *(Point(SHARED, SHARED), Point(Point()), Point("x" * 3000), Point("x" * 100_000), Empty()),
+    *(with_state({Fraction(1): 2}), with_state(collections.OrderedDict(x=1)), Hidden(), None),
+]
+
+
+@given(st.lists(st.tuples(st.sampled_from(OBJECTS), st.integers(1, 4)), max_size=6))
+def test_results_that_are_objects_arrive_as_pickle_would_make_them(runs):
+    def described(obj):
+        state = getattr(obj, "__dict__", {})
+        return type(obj), {**state}, type(state.get("x")) is list and obj.x is obj.y
+
+    values = [obj for obj, count in runs for _ in range(count)]
+    expected = [described(pickle.loads(pickle.dumps(each))) for each in values]
+    items = items_of(values, ItemPickler(has_head=True))
+    assert [described(payload.load(*payload_of(each))) for each in items] == expected
+    if items and {*map(type, items)} == {bytes}:
+        assert [*map(described, load_items(items))] == expected
+
+
+def test_the_class_of_simple_objects_is_not_asked_again(monkeypatch):
+    results, calls = ItemPickler(has_head=True), ItemPickler()
+    items_of([Point()] * 2, results)
+    items_of(calls_with([Point(), Doubled(), Point()]), calls)
+    monkeypatch.setattr(item_pickler, "copyreg", None)
+    (item,) = items_of([Point(2)], results)
+    assert payload.load(item) == Point(2)
+    flat = dump([(payload.BOUND, (Point(2),), {}), (payload.PLAIN, (Doubled(2),), {})], calls)
+    assert [payload.load(calls.head + each) for each in flat] == [
+        (payload.BOUND, (Point(2),), {}),
+        (payload.PLAIN, (Doubled(4),), {}),
+    ]
 
 
 def test_an_object_whose_attributes_are_in_a_special_dictionary_is_not_flat():

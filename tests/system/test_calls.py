@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from parallelz.system.calls import new_memory_file, open_pidfd
+from parallelz.system.calls import PIPE_BYTES, copy_range, new_memory_file, open_pidfd
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these")
 
@@ -38,3 +38,18 @@ def test_a_file_in_memory_is_on_no_disk() -> None:
     assert not os.get_inheritable(descriptor)
     assert os.readlink(f"/proc/self/fd/{descriptor}").startswith("/memfd:some-name")
     os.close(descriptor)
+
+
+@pytest.mark.parametrize("pipe_bytes", [PIPE_BYTES, -1])  # the system refuses the second
+def test_a_range_of_a_file_is_copied_whole(tmp_path, monkeypatch, pipe_bytes) -> None:
+    monkeypatch.setattr("parallelz.system.calls.PIPE_BYTES", pipe_bytes)
+    data, path = os.urandom(3 * PIPE_BYTES), tmp_path / "copy"
+    with open(new_memory_file("source"), "wb", 0) as source, path.open("wb", 0) as copy:
+        source.write(data)
+        copy.write(b"before")
+        fds = os.listdir("/proc/self/fd")
+        copy_range(source.fileno(), 5, len(data) - 8, copy.fileno())
+        assert path.read_bytes() == b"before" + data[5:-3]
+        with pytest.raises(OSError, match="shorter"):
+            copy_range(source.fileno(), len(data) - 1, 2, copy.fileno())
+        assert os.listdir("/proc/self/fd") == fds

@@ -10,6 +10,7 @@ up its classes. The items of a map are alike, so both happen once here:
   share nothing but code. Other items begin with a copy of it.
 * Arrays or tables with the same layout differ only in their data, which fills a `_Template`.
 * Calls without nested or shared objects need no rules, so `dump_flat` pickles them in one pass.
+* Of an ordinary object with only numbers and strings, just these attributes are pickled.
 
 Whatever is large or contains code that cannot be imported is left to `payload.dump`.
 """
@@ -23,7 +24,7 @@ import mmap
 import pickle
 import re
 from collections import ChainMap
-from collections.abc import Callable, Iterable, Sequence, Set
+from collections.abc import Callable, Sequence, Set
 from itertools import chain
 from operator import itemgetter
 from types import FunctionType, GetSetDescriptorType, SimpleNamespace
@@ -67,7 +68,13 @@ PLAIN_START = bytes([0x80, PLAIN_PROTOCOL])
 """What follows has only built-in types, and those that a prefix before it names."""
 OTHER_START = b"\x80\x05"
 """Before the start of a pickle: it may name other classes than its prefix."""
-
+_BODY = slice(len(PLAIN_START), -len(pickle.STOP))
+# An ordinary object is `_NEW` with the place of its class in the memo, the `_BODY` of the
+# pickle of its attributes, and BUILD.
+_NEW = pickle.BINGET + b"%c" + pickle.EMPTY_TUPLE + pickle.NEWOBJ
+_RESULT_END = pickle.BUILD + pickle.STOP
+_CALL_END = pickle.BUILD + pickle.TUPLE1 + pickle.EMPTY_DICT + pickle.TUPLE3 + pickle.STOP
+_OBJECT_CALL = PLAIN_START + pickle.BININT1 + b"%c" + _NEW + b"%b" + _CALL_END
 
 Pickled = bytes | list[Frame]
 """An item that fits into a message, or the parts of a larger one, which include its head."""
@@ -96,28 +103,47 @@ def dump_flat(
         dicts = filter(dict.__instancecheck__, values) if dict in types else ()
         values = [*chain.from_iterable(chain(values, map(dict.values, dicts)))]
         types, has_one = set(map(type, values)), False
+    if earlier is not None and has_one and (places := earlier.places_of(types)):
+        return _dump_objects(calls, values, places, earlier.watched)
     memo: dict[int, Any] | None = {}
     table: dict[Any, Any] = {}
     if earlier is not None:
         table = earlier.reducers_for(types - SIMPLE_TYPES)
-        has_objects = _reduce_ordinary in table.values()
-        if not table or (
-            has_objects and not (has_one and {*map(table.get, types)} == {_reduce_ordinary})
-        ):
-            return None
-        memo, types = earlier.memo_for(values, table), types - table.keys()
-        if has_objects:
-            states: list[Any] = [*map(vars, values)]
-            values = [*chain.from_iterable(chain(states, map(dict.values, states)))]
-            is_usual = len(values) <= _FLAT_LENGTH_MAX and set(map(type, states)) == {dict}
-            types = set(map(type, values)) if is_usual else {object}
-    if memo is None or not types <= SIMPLE_TYPES:
-        return None
-    if str in types and sum(map(len, filter(str.__instancecheck__, values))) > _FLAT_LENGTH_MAX:
+        memo, types = earlier.memo_for(values, table) if table else None, types - table.keys()
+    if memo is None or not _are_simple(values, types):
         return None
     items = dump_each(calls, memo=memo, dispatch_table=table)
-    is_small = len(items) == len(calls) and max(map(len, items)) < INLINE_BYTES_MAX
-    return items if is_small else None
+    return items if len(items) == len(calls) and _are_inline(items) else None
+
+
+def _dump_objects(
+    calls: Sequence[Call], objects: list[Any], places: dict[type, int], watched: Set[int]
+) -> list[bytes] | None:
+    """Do `dump_flat` for calls with one ordinary object each; see `ItemPickler.places_of`."""
+    states: list[Any] = [*map(vars, objects)]
+    if set(map(type, states)) != {dict} or not all(states):  # pickle sets no empty state
+        return None
+    values = [*chain.from_iterable(chain(states, map(dict.values, states)))]
+    if (
+        len(values) > _FLAT_LENGTH_MAX
+        or (watched and not watched.isdisjoint(map(id, chain(objects, states))))
+        or not _are_simple(values, set(map(type, values)))
+        or len(pickles := dump_each(states)) != len(calls)
+    ):
+        return None
+    kinds, bodies = map(itemgetter(0), calls), map(itemgetter(_BODY), pickles)
+    fields = zip(kinds, map(places.get, map(type, objects)), bodies, strict=True)
+    return items if _are_inline(items := [*map(_OBJECT_CALL.__mod__, fields)]) else None
+
+
+def _are_simple(values: list[Any], types: set[type]) -> bool:
+    """Return whether these types of some values are simple, and their strings are short."""
+    texts = filter(str.__instancecheck__, values) if str in types else ()
+    return types <= SIMPLE_TYPES and sum(map(len, texts)) <= _FLAT_LENGTH_MAX
+
+
+def _are_inline(items: list[bytes]) -> bool:
+    return max(map(len, items)) < INLINE_BYTES_MAX
 
 
 class _Template(NamedTuple):
@@ -155,7 +181,7 @@ class ItemPickler:
         Whether the items are results, which bring their classes. Otherwise they are calls,
         and the function must bring the classes.
     watched
-        Ids of objects; see `has_watched`.
+        Ids of objects; see `has_watched`. It is also an attribute.
 
     Attributes
     ----------
@@ -172,12 +198,15 @@ class ItemPickler:
 
     def __init__(self, *, has_head: bool = False, watched: Set[int] = frozenset()) -> None:
         self._has_head = has_head
-        self._watched = watched
+        self.watched = watched
         self.has_watched = False
         self._array_type: type | None = None  # once an item was an array
         self._parts: list[bytes] = []  # what protocol 3 writes: one part, unless it is large
         self._file: mmap.mmap | None = None  # for protocol 5
         self._buffers: list[pickle.PickleBuffer] = []
+        self._sink = SimpleNamespace(write=self._parts.append)
+        self._state_pickler = _Pickler(self._sink, PLAIN_PROTOCOL)
+        self._state_pickler.fast, self._state_pickler.reducer_override = True, _refuse  # type: ignore[method-assign]
         self.reset()
 
     def reset(self) -> None:
@@ -190,14 +219,15 @@ class ItemPickler:
         self._settled_count = -1  # the same, while small items are complete as they are written
         self._head_of = (0, b"")  # the number of classes in the head, and its prefix
         self._memo: dict[int, tuple[int, object]] = {}
-        sink = SimpleNamespace(write=self._parts.append)
-        self._pickler = self._rules.pickler(sink, PLAIN_PROTOCOL)
+        self._pickler = self._rules.pickler(self._sink, PLAIN_PROTOCOL)
         self._is_for_small = True
+        self._object_type: type | None = None  # of a result that was an ordinary object
+        self._object_start = b""
         self._template = None if serializers else self._templates.get(self._has_head)
         self.head = (self._template and self._template.head) or b""
         self._layout: object = None  # of the last array that filled no template
 
-    def dump(self, item: object) -> Pickled | None:
+    def dump(self, item: object) -> Pickled | None:  # noqa: C901 - calls would slow it down
         """Return an item of a slice, or None if it cannot be one. Arrays are not copied."""
         if self._template is not None:
             layout, before, after, head = self._template
@@ -207,6 +237,8 @@ class ItemPickler:
                     return [before, pickle.PickleBuffer(array).raw(), after]
                 return b"".join((before, array.tobytes("A"), after))
             self._template, self.head = None, self.head if self._rules.has_objects else b""
+        if type(item) is self._object_type and (made := self._dump_object(item)):
+            return made
         rules, parts, pickler = self._rules, self._parts, self._pickler
         rules.item, rules.is_bare = item, None
         try:
@@ -218,7 +250,7 @@ class ItemPickler:
                 pickler.memo = self._memo
             pickler.dump(item)
             stream = parts.pop() if len(parts) == 1 else self._take_written()
-            if self._watched and not self._watched.isdisjoint(pickler.memo.copy()):
+            if self.watched and not self.watched.isdisjoint(pickler.memo.copy()):
                 self.has_watched = True
             if len(stream) > SMALL_BYTES_MAX:
                 pickler.memo = {}  # clearing takes as long as for the largest memo so far
@@ -235,21 +267,47 @@ class ItemPickler:
     def reducers_for(self, types: set[type]) -> dict[type, Any]:
         """Return how `dump_flat` can pickle these types behind `head`; empty if it cannot."""
         table = {kind: _FLAT_REDUCERS.get(self._rules.types.get(kind)) for kind in types}
-        is_known = self._settled_count == len(self._rules.code) and self._template is None
-        return table if is_known and None not in table.values() else {}
+        return table if self._is_settled and None not in table.values() else {}
 
     def memo_for(self, values: list[Any], table: dict[type, Any]) -> dict[int, Any] | None:
         """Return the memo behind `head`; None if a value is watched, or is no plain array."""
-        objects: Iterable[object] = ()
-        if _reduce_ordinary in table.values():
-            objects = chain(values, map(vars, values)) if self._watched else ()
-        elif (kind := array_type()) in table:
-            objects = arrays = [each for each in values if type(each) is kind]
+        arrays: list[Array] = []
+        if (kind := array_type()) in table:
+            arrays = [each for each in values if type(each) is kind]
             is_plain = are_small_and_numeric(arrays, _FLAT_BYTES_MAX)
             is_named = is_plain and id(reduce_small_array(arrays[0])[0]) in self._memo
             if not is_named or len({*map(id, arrays)}) < len(arrays):
                 return None
-        return self._memo if self._watched.isdisjoint(map(id, objects)) else None
+        return self._memo if self.watched.isdisjoint(map(id, arrays)) else None
+
+    def places_of(self, types: set[type]) -> dict[type, int]:
+        """Return where these classes are in the memo; empty unless all are ordinary."""
+        memo, rules = self._memo, self._rules
+        are_known = self._is_settled and memo.keys() >= {*map(id, types)}
+        are_ordinary = {*map(rules.types.get, types)} == {_reduce_ordinary}
+        return {kind: memo[id(kind)][0] for kind in types} if are_known and are_ordinary else {}
+
+    @property
+    def _is_settled(self) -> bool:
+        """Whether `head` has the prefix for the memo."""
+        return self._settled_count == len(self._rules.code) and self._template is None
+
+    def _dump_object(self, obj: object) -> bytes | None:
+        """Return a result of `_object_type` if it is small, and its attributes are simple."""
+        state, parts = obj.__dict__, self._parts
+        try:
+            for value in state.values():
+                if type(value) not in SIMPLE_TYPES:
+                    break
+            else:
+                self._state_pickler.dump(state)
+                if state and len(pickled := parts.pop()) <= SMALL_BYTES_MAX and not parts:
+                    return self._object_start + pickled[_BODY] + _RESULT_END
+        except Exception as error:  # noqa: BLE001 - `dump` meets it again, or has a rule for it
+            pass_on_signal_error(error)
+        parts.clear()
+        self._object_type = None  # the next ones are likely to be similar
+        return None
 
     def _completed(self, item: object, stream: bytes) -> Pickled | None:
         """Return the item for a pickle that has just been written, and update `head`."""
@@ -262,6 +320,9 @@ class ItemPickler:
         elif len(rules.code) != self._code_count:
             self._make_prefix()  # a longer one does the item no harm, and may suit the next
         self._settled_count = len(rules.code) if is_known and is_small else -1
+        places = self.places_of({type(item)}) if len(stream) <= SMALL_BYTES_MAX else {}
+        self._object_type, place = places.popitem() if places else (None, 0)
+        self._object_start = PLAIN_START + _NEW % place
         count, prefix = self._has_head * len(self.classes), self._prefix if is_small else b""
         if (count, prefix) != self._head_of:
             self._head_of = count, prefix
@@ -283,11 +344,11 @@ class ItemPickler:
         array, rest = item if self._has_head else _only_argument(item), None
         if (kind := type(array)) is not self._array_type:
             if self._rules.types.get(kind) is reduce_table:
-                array, rest = split_table(array, self._watched) or (None, None)
+                array, rest = split_table(array, self.watched) or (None, None)
             if (kind := type(array)) is not array_type():
                 return None, None
             self._array_type = kind
-        if not (array.base is None or is_private(array)) or id(array) in self._watched:
+        if not (array.base is None or is_private(array)) or id(array) in self.watched:
             return None, None
         call = self._has_head or (item[0], len(item[2]))
         return array, (id(array.dtype), array.shape, array.strides, call, rest)
@@ -340,7 +401,7 @@ class ItemPickler:
         code = [each for each, _ in self._rules.code.values()][:_CODE_COUNT_MAX]
         self._prefix = prefix_of(map(self._rules.without_memo, code))
         self._memo = {id(each): (number, each) for number, each in enumerate(code)}
-        self._watched = self._watched - self._memo.keys()
+        self.watched = self.watched - self._memo.keys()
         self._code_count = len(self._rules.code)
 
 
@@ -454,7 +515,6 @@ def _reduce_ordinary(obj: object) -> str | tuple[Any, ...]:
 
 
 _FLAT_REDUCERS: dict[object, object] = {
-    _reduce_ordinary: _reduce_ordinary,
     reduce_scalar: reduce_scalar,
     reduce_inner_array: reduce_small_array,
 }

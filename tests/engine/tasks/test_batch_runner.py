@@ -265,7 +265,21 @@ def over_a_range(stage: Stage, function: Callable[[int], object], count: int) ->
 
 @pytest.mark.parametrize("usual", [7, 0.5, (7, 0.5)])
 @pytest.mark.parametrize(
-    "odd", [2**63, True, 3, 1.5, None, (2**63, 0.5), (True, 0.5), (7, 1), (7,), [7, 0.5], ()]
+    "odd",
+    [
+        2**63,
+        True,
+        3,
+        1.5,
+        None,
+        (2**63, 0.5),
+        (True, 0.5),
+        (7, 1),
+        (7,),
+        (7, 0.5, 1),
+        [7, 0.5],
+        (),
+    ],
 )
 def test_an_odd_result_among_numbers_keeps_its_value_and_type(stage, usual, odd):
     values = [usual] * 5 + [odd] + [usual] * 5

@@ -164,9 +164,9 @@ def settings_in(text: str) -> Mapping[str, Literal]:
     if counts["*"]:
         return {}
     changed = set(itertools.chain.from_iterable(map(_names_changed_by, ast.walk(rest))))
-    found = {}
+    found, set_by = {}, functools.cache(_set_by)
     for name, constant in _constants_of(rest.body, counts, ""):
-        direct = {each for each, node in functions.items() if name in _set_by(node)}
+        direct = {each for each, node in functions.items() if name in set_by(node)}
         setters = _with_callers(direct, functions)
         # It is impossible to know whether a task calls a decorated function.
         is_hidden = any(functions[each].decorator_list for each in setters)
