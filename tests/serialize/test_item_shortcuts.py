@@ -176,6 +176,7 @@ def test_only_objects_of_known_classes_with_simple_attributes_are_flat():
     for odd in (Point([]), Point("x" * 100_000), Point(Point()), Empty(), watched, 5):
         assert dump(calls_with([Point(), odd]), pickler) is None
     assert dump([(payload.PLAIN, (Point(),) * 2, {})], pickler) is None
+    assert dump([(payload.PLAIN, (Point(),) * n, {}) for n in (2, 0)], pickler) is None
 
 
 def with_state(state, kind=Point):

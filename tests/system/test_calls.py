@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from parallelz.system.calls import PIPE_BYTES, copy_range, new_memory_file, open_pidfd
+from parallelz.system.calls import PIPE_BYTES, copying_to, new_memory_file, open_pidfd
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these")
 
@@ -48,8 +48,10 @@ def test_a_range_of_a_file_is_copied_whole(tmp_path, monkeypatch, pipe_bytes) ->
         source.write(data)
         copy.write(b"before")
         fds = os.listdir("/proc/self/fd")
-        copy_range(source.fileno(), 5, len(data) - 8, copy.fileno())
-        assert path.read_bytes() == b"before" + data[5:-3]
-        with pytest.raises(OSError, match="shorter"):
-            copy_range(source.fileno(), len(data) - 1, 2, copy.fileno())
+        with copying_to(copy.fileno()) as append:
+            append(source.fileno(), 5, len(data) - 8)
+            append(source.fileno(), 0, 1)
+            assert path.read_bytes() == b"before" + data[5:-3] + data[:1]
+            with pytest.raises(OSError, match="shorter"):
+                append(source.fileno(), len(data) - 1, 2)
         assert os.listdir("/proc/self/fd") == fds

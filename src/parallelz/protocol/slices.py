@@ -109,15 +109,18 @@ def codes_of(row: object) -> str:
     return "" if " " in codes else codes
 
 
-def dump_each(objects: Iterable[object], **settings: object) -> list[bytes]:
-    """Pickle small objects in which nothing occurs twice, faster than `pickle.dumps` would.
+def dump_each(
+    objects: Iterable[object],
+    memo: dict[int, Any] | None = None,
+    reducers: dict[type, Any] | None = None,
+) -> list[bytes]:
+    """Pickle objects in which nothing occurs twice, faster than `pickle.dumps` would.
 
-    The settings are attributes of the pickler. A large object would become several parts.
+    They may refer to `memo`, but add nothing to it. A large object becomes several parts.
     """
     items: list[bytes] = []
     pickler = pickle.Pickler(SimpleNamespace(write=items.append), PLAIN_PROTOCOL)
-    for name, value in {"fast": True, **settings}.items():
-        setattr(pickler, name, value)
+    pickler.fast, pickler.memo, pickler.dispatch_table = True, memo or {}, reducers or {}
     deque(map(pickler.dump, objects), maxlen=0)
     return items
 

@@ -19,7 +19,7 @@ from parallelz.serialize import payload
 from parallelz.serialize.by_value.class_cache import prefix_in, prefix_of
 from parallelz.serialize.item_pickler import OTHER_START, PLAIN_START, SMALL_BYTES_MAX
 from parallelz.serialize.payload import NUMPY_MARK, PLAIN
-from parallelz.serialize.reducers.arrays import all_with_fixed_arrays, with_fixed_arrays
+from parallelz.serialize.reducers.arrays import has_bare_array, with_fixed_arrays
 from parallelz.serialize.references import may_mention_reference
 from parallelz.system.signal_errors import pass_on_signal_error
 
@@ -74,7 +74,8 @@ def _load_alike(head: bytes, start: bytes, items: Sequence[bytes]) -> list[Any]:
         loaded = pickle.loads(b"".join([whole, pickle.MARK, *bodies, pickle.LIST, pickle.STOP]))
     else:
         loaded = [*map(pickle.loads, map(head.__add__, items))]
-    return all_with_fixed_arrays(loaded) if NUMPY_MARK in whole else loaded
+    is_final = NUMPY_MARK not in whole or not has_bare_array(loaded, is_writable=True)
+    return loaded if is_final else [*map(with_fixed_arrays, loaded)]
 
 
 def load_calls(items: Items, first: int, count: int = GROUP_COUNT) -> Iterator[Loaded]:

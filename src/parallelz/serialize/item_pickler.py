@@ -10,7 +10,7 @@ up its classes. The items of a map are alike, so both happen once here:
   share nothing but code. Other items begin with a copy of it.
 * Arrays or tables with the same layout differ only in their data, which fills a `_Template`.
 * Calls without nested or shared objects need no rules, so `dump_flat` pickles them in one pass.
-* Of an ordinary object with only numbers and strings, just these attributes are pickled.
+* Objects of one ordinary class differ only in their `__dict__`, which is often as flat.
 
 Whatever is large or contains code that cannot be imported is left to `payload.dump`.
 """
@@ -95,7 +95,8 @@ def dump_flat(
     if any(map(itemgetter(2), calls)):
         return None
     values: list[Any] = [*chain.from_iterable(map(itemgetter(1), calls))]
-    types, has_one = set(map(type, values)), len(values) == len(calls)
+    types = set(map(type, values))
+    has_one = len(values) == len(calls) and all(map(itemgetter(1), calls))  # argument each
     if types <= _CONTAINERS and sum(map(len, values)) <= _FLAT_LENGTH_MAX:
         is_repeated = not has_one and any(len({*map(id, a)}) < len(a) for _, a, _ in calls)
         if is_repeated or (watched and not watched.isdisjoint(map(id, values))):
@@ -112,7 +113,7 @@ def dump_flat(
         memo, types = earlier.memo_for(values, table) if table else None, types - table.keys()
     if memo is None or not _are_simple(values, types):
         return None
-    items = dump_each(calls, memo=memo, dispatch_table=table)
+    items = dump_each(calls, memo, table)
     return items if len(items) == len(calls) and _are_inline(items) else None
 
 
@@ -320,9 +321,10 @@ class ItemPickler:
         elif len(rules.code) != self._code_count:
             self._make_prefix()  # a longer one does the item no harm, and may suit the next
         self._settled_count = len(rules.code) if is_known and is_small else -1
-        places = self.places_of({type(item)}) if len(stream) <= SMALL_BYTES_MAX else {}
-        self._object_type, place = places.popitem() if places else (None, 0)
-        self._object_start = PLAIN_START + _NEW % place
+        self._object_type = None
+        if len(stream) <= SMALL_BYTES_MAX and (places := self.places_of({type(item)})):
+            self._object_type = type(item)
+            self._object_start = PLAIN_START + _NEW % places[type(item)]
         count, prefix = self._has_head * len(self.classes), self._prefix if is_small else b""
         if (count, prefix) != self._head_of:
             self._head_of = count, prefix

@@ -56,9 +56,9 @@ from parallelz.serialize.by_value.class_cache import (
 from parallelz.serialize.by_value.pickler import ByValuePickler, Link, Raw, Share, dump_linked
 from parallelz.serialize.mutable_members import Memo
 from parallelz.serialize.reducers.arrays import (
-    all_with_fixed_arrays,
     are_small_and_numeric,
     array_type,
+    has_bare_array,
     reduce_small_array,
     with_fixed_arrays,
 )
@@ -290,8 +290,11 @@ def load_parts(pickled: Frame, buffers: list[memoryview]) -> object:
 def load_together(parts: Sequence[tuple[Frame, list[memoryview]]]) -> list[Any]:
     """Do `load_parts` for many, step by step, so that its code stays in the CPU cache."""
     loaded = [_unpickled(*each) for each in parts]
-    is_unsure = any(_may_have_writable(*each) for each in parts)
-    return all_with_fixed_arrays(loaded) if is_unsure else loaded
+    unsure = [place for place, each in enumerate(parts) if _may_have_writable(*each)]
+    if has_bare_array([loaded[place] for place in unsure], is_writable=True):
+        for place in unsure:
+            loaded[place] = with_fixed_arrays(loaded[place])
+    return loaded
 
 
 def _may_have_writable(pickled: Frame, buffers: list[memoryview]) -> bool:

@@ -37,7 +37,7 @@ FOLDED_COUNT_MAX = 20_000
 FOLDED_BYTES_MAX = 2 * 1024 * 1024
 # If all of the journal is needed now. A slice is cheapest if it ends in the same transaction.
 URGENT_BYTES_MAX = 16 * 1024 * 1024
-FULL_BYTES_MAX = URGENT_BYTES_MAX // 2  # if it is full, so that engines wait for the recorder
+FULL_BYTES_MAX = URGENT_BYTES_MAX // 2  # if it is full, because engines wait meanwhile
 
 
 class _Entry(NamedTuple):

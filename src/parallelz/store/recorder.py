@@ -160,7 +160,11 @@ class Recorder:
                 self._write(now_s, as_rows=True)
                 self._answers.append(self._answer(message, now_s))
         self._write(now_s)
-        self._cull(now_s)
+        if self._store is not None and self._trouble is None:
+            try:
+                self._cull(self._store, now_s)
+            except StoreError as error:
+                self._fail(error, now_s)
         answers, self._answers = self._answers, []
         return answers
 
@@ -265,7 +269,7 @@ class Recorder:
             self._rest_s = now_s  # unless records arrive meanwhile, this is a pause
         # If questions follow each other closely, culling would otherwise fall ever more behind.
         for _ in range(self._folding.frames_bytes // pruning.CULL_BYTES_MAX):
-            self._cull(now_s)
+            self._cull(store, now_s)
         self._fold_all(store)
 
     def _hurry(self, store: Store, now_s: float) -> None:
@@ -351,20 +355,14 @@ class Recorder:
         self._trouble = None
         self._lost_count = 0
 
-    def _cull(self, now_s: float) -> None:
-        """Delete some of the tasks that exceed the limits."""
-        if self._store is None or self._trouble is not None or now_s < self._cull_s:
-            return
+    def _cull(self, store: Store, now_s: float) -> None:
+        """Delete some of the tasks that exceed the limits, if that is due."""
         if not self._limits.has_limits:
-            self._cull_s = float("inf")
-            return
-        try:
-            count = self._store.cull(self._limits, self._wall_clock())
-        except StoreError as error:
-            self._fail(error, now_s)
-        else:
+            self._cull_s = math.inf
+        elif now_s >= self._cull_s:
+            count = store.cull(self._limits, self._wall_clock())
             self._cull_s = now_s if count else now_s + CULL_PERIOD_S
-            if count and self._store.has_journal:
+            if count and store.has_journal:
                 self._rest_s = min(self._rest_s, now_s + REST_S)
 
     # -- answering -------------------------------------------------------------------------

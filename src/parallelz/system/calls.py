@@ -12,7 +12,7 @@ import os
 import signal
 import sys
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 # Its number on all processors. Older versions of libc have no function for it.
@@ -112,20 +112,25 @@ def write_parts(fd: int, parts: Sequence[bytes | bytearray | memoryview], positi
     return position
 
 
-def copy_range(source_fd: int, start: int, nbytes: int, fd: int) -> None:
-    """Write a part of a file to another one, on Linux.
+@contextlib.contextmanager
+def copying_to(fd: int) -> Iterator[Callable[[int, int, int], None]]:
+    """Yield a function that appends a part of a file, given its descriptor, start and size.
 
-    `os.sendfile` does the same through a pipe of 64 kB, which takes a third longer.
+    `os.sendfile` does the same through a pipe of 64 kB, and takes a third longer for megabytes.
     """
     import fcntl
 
-    (reading, writing), end = os.pipe(), start + nbytes
-    with open(reading, "rb", 0), open(writing, "wb", 0):
-        with contextlib.suppress(OSError):  # this user has many large pipes
-            fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+    def copy(source_fd: int, start: int, nbytes: int) -> None:
+        end = start + nbytes
         while start < end:
             if not (count := os.splice(source_fd, writing, end - start, start)):
                 raise OSError("a file in shared memory is shorter than its data")
             start += count
             while count:
                 count -= os.splice(reading, fd, count)
+
+    reading, writing = os.pipe()
+    with open(reading, "rb", 0), open(writing, "wb", 0):
+        with contextlib.suppress(AttributeError, OSError):  # not Linux, or too many large pipes
+            fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+        yield copy

@@ -26,6 +26,7 @@ from parallelz.engine.crash_log.log import (
 from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.buffers import SharedBuffer, SharedRef, view_of
 from parallelz.protocol.messages import TaskFinished
+from parallelz.protocol.slices import CELL_BYTES, FLAT_COUNT_MAX, ROW_LENGTH_MAX
 
 MEBIBYTE = 1024 * 1024
 
@@ -238,6 +239,17 @@ def test_a_series_may_begin_at_any_index_of_its_columns(started: CrashLog, place
     cells[place], times_s[place] = 0.5, 2.0
     ((result, _),) = started.finished(pytest.fail)
     assert (pickle.loads(result.data), result.completed_s) == (0.5, 2.0)
+
+
+def test_the_widest_rows_may_begin_at_the_last_place_of_a_slice(started: CrashLog) -> None:
+    series = Series(started.add(SessionId("a"), 0), 1, 1.0, row="q" * ROW_LENGTH_MAX)
+    started.begin(series, 1, CELL_BYTES * ROW_LENGTH_MAX)
+    times_s, _, *row = started.columns_of(series, place := FLAT_COUNT_MAX - 1)
+    for number, column in enumerate(row):
+        column[place] = number
+    times_s[place] = 2.0
+    ((result, _),) = started.finished(pytest.fail)
+    assert pickle.loads(result.data) == tuple(range(ROW_LENGTH_MAX))
 
 
 def test_expected_tasks_count_only_once_they_start(started: CrashLog) -> None:

@@ -313,10 +313,13 @@ def test_random_generators_of_the_programs_own_classes_count(lv) -> None:
     class Dice(random.Random):
         pass
 
+    class LoadedDice(Dice):
+        pass
+
     class Bits(np.random.PCG64):
         pass
 
-    for make in (Dice, lambda seed: np.random.Generator(Bits(seed))):
+    for make in (Dice, LoadedDice, lambda seed: np.random.Generator(Bits(seed))):
         generators = [*map(make, range(4))]
         with pytest.warns(UserWarning, match="same random generator"):
             lv.map_sync(lambda rng: rng.random(), [generators[0], *generators])

@@ -29,7 +29,7 @@ from parallelz.protocol.messages import (
 from parallelz.protocol.slices import Pickles
 from parallelz.store.choice import HistoryOptions
 from parallelz.store.folding import AGE_S, ENTRY_BYTES_MAX, QUIET_S
-from parallelz.store.interface import Journaled, RecordError, Run
+from parallelz.store.interface import Journaled, RecordError, Run, StoreError
 from parallelz.store.record import (
     AbsenceRecord,
     BatchEndRecord,
@@ -38,7 +38,7 @@ from parallelz.store.record import (
     SubmissionRecord,
     encode,
 )
-from parallelz.store.recorder import Recorder
+from parallelz.store.recorder import CULL_PERIOD_S, Recorder
 from parallelz.store.sqlite.journal_files import files_of
 from parallelz.store.sqlite.reader import up_to_date
 from parallelz.store.sqlite.store import SqliteStore
@@ -307,6 +307,28 @@ def test_a_history_stays_small_if_maps_and_questions_leave_no_pause(path, monkey
         assert len(everything(recorder)) == start + 40
     assert sum(len(each) for row in payloads(path) for each in row if each) < 6_000_000
     recorder.close()
+
+
+def test_failing_to_cull_for_a_question_is_no_recovery(path, monkeypatch) -> None:
+    def cull(*_):
+        raise StoreError("cannot cull")
+
+    monkeypatch.setattr("parallelz.store.pruning.CULL_BYTES_MAX", 1000)
+    recorder = Recorder(lambda: SqliteStore(path), RUN, HistoryOptions(max_bytes=3_000_000))
+    tell_large(recorder, 0.0)
+    monkeypatch.setattr(SqliteStore, "cull", cull)
+    question = AskHistory(1, "query", msgspec.msgpack.encode({"query": {}, "keys": []}))
+    (trouble, _), (reply, _) = recorder.handle([question], CULL_PERIOD_S)
+    assert (trouble.text, reply.error.evalue) == ("cannot cull",) * 2
+    recorder.close()
+
+
+def test_a_full_journal_is_folded_in_larger_steps(path, recorder, monkeypatch) -> None:
+    monkeypatch.setattr("parallelz.store.recorder.FOLDED_BYTES_MAX", 1)
+    monkeypatch.setattr("parallelz.store.folding.JOURNAL_COUNT_MAX", 3)
+    for number in range(4):
+        tell(recorder, 0.0, submission(number))
+    assert rows(path) == ["pending"] * 4
 
 
 def test_a_stop_ends_what_is_in_the_journal(path: Path, recorder: Recorder) -> None:

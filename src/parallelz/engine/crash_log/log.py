@@ -274,7 +274,8 @@ class CrashLog:
         """Begin a series of at most `count` expected starts, with room for `nbytes`.
 
         Until the next call of another method than `append` and `results`, the caller records
-        each result: first its pickle, then its cell, and at last `completed_s`.
+        each result: first its pickle, then its cell, and at last `completed_s`. Rows take all
+        of `nbytes` at once, and are written through `columns_of`.
 
         Returns
         -------
@@ -299,7 +300,8 @@ class CrashLog:
     def columns_of(self, series: Series, place: int) -> list[Any]:
         """Return `completed_s`, `cells` and the columns of rows; a series begins at this index.
 
-        Smaller indices must not be used: they may lead into the memory before the column.
+        Smaller indices must not be used: they may lead into the memory before the column,
+        which is large enough for the rows of a whole slice.
         """
         shift = CELL_BYTES * (slot_of(series.first) - place)
         times, cells = (_COLUMNS_START + at * _COLUMN_BYTES + shift for at in (2, 3))

@@ -233,12 +233,6 @@ def with_fixed_arrays(obj: object, holders: int = 0) -> object:
     return _fixed(obj, _CONTAINERS | {array}, _ONE_REFERENCE + holders, {})
 
 
-def all_with_fixed_arrays(objects: list[Any]) -> list[Any]:
-    """Do `with_fixed_arrays` for many; one search of all usually shows that none needs it."""
-    is_needed = has_bare_array(objects, is_writable=True)
-    return [*map(with_fixed_arrays, objects)] if is_needed else objects
-
-
 def has_bare_array(level: Sequence[object], *, is_writable: bool) -> bool:
     """Return whether objects, or their lists, tuples and dicts, have an array with this flag.
 

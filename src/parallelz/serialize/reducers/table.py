@@ -100,6 +100,8 @@ def reducers(*, is_bare: bool) -> dict[type, Reducer]:
     global _tables
     # Every call needs the table, so rebuild it only after an import or a registration.
     hidden, derived = _hidden_generators(), Random.__subclasses__()
+    for kind in derived:
+        derived += kind.__subclasses__()
     made_of = (array_type(), hidden, derived, copyreg.dispatch_table, serializers)
     if _tables.made_of != made_of or _tables.module_count != len(sys.modules):
         _tables = _make_tables(*made_of)

@@ -28,7 +28,7 @@ from parallelz.protocol.buffers import (
     view_of,
 )
 from parallelz.store.interface import StoreError
-from parallelz.system.calls import copy_range
+from parallelz.system.calls import copying_to
 
 FILE_BYTES = 64 * 1024 * 1024  # a larger file gets no more
 
@@ -66,12 +66,17 @@ class JournalFiles:
         if not number or start >= FILE_BYTES:
             number, start, flags = time.time_ns(), 0, flags | os.O_CREAT | os.O_EXCL
         self._number = 0  # after an error, this file gets no more
-        with open(os.open(self._path(number), flags, 0o600), "wb", buffering=0) as file:
+        fd, sizes = os.open(self._path(number), flags, 0o600), [*map(size_of, frames)]
+        with open(fd, "wb") as file, copying_to(fd) as copy:
             file.seek(start)
             for frame in frames:
-                _write(file.fileno(), frame)
-            self._number, self._end = number, file.tell()
-        return Extent(number, start, [*map(size_of, frames)])
+                if isinstance(frame, SharedBuffer) and isinstance(frame.holder, MappedFile):
+                    copy(frame.holder.fd, frame.ref.offset, frame.ref.nbytes)  # unmapped
+                else:
+                    file.write(view_of(frame))
+                    file.flush()
+        self._number, self._end = number, start + sum(sizes)
+        return Extent(number, start, sizes)
 
     def frames_in(self, extent: Extent) -> list[Buffer]:
         """Return frames that are only read when they are needed."""
@@ -100,15 +105,6 @@ class JournalFiles:
                 path.unlink(missing_ok=True)
         if self._number not in numbers:
             self._number = 0
-
-
-def _write(fd: int, frame: Buffer) -> None:
-    """Append a frame; if it is in shared memory, without the cost of mapping it."""
-    if isinstance(frame, SharedBuffer) and isinstance(frame.holder, MappedFile):
-        copy_range(frame.holder.fd, frame.ref.offset, frame.ref.nbytes, fd)
-    else:
-        with open(fd, "wb", closefd=False) as file:
-            file.write(view_of(frame))
 
 
 def _is_written(fd: int, start: int, end: int) -> bool:
