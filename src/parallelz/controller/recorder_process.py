@@ -8,6 +8,7 @@ next recorder.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import ctypes
 import gc
 import logging
@@ -41,6 +42,7 @@ logger = logging.getLogger(__name__)
 
 PR_SET_PDEATHSIG = 1  # as in <linux/prctl.h>
 GC_COUNT = 100_000  # new objects between two collections; records and rows have no cycles
+NICENESS = 5  # a quarter of a contested core; with less, queries and restarts would be slow
 ENVELOPES_MAX = 16  # per step: about as much as one transaction writes
 
 
@@ -82,6 +84,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         link.take_shared = partial(Leases(directory).hold, wait=True)
     gc.freeze()  # imported objects live as long as the process, so never search them
     gc.set_threshold(GC_COUNT)
+    _yield_to_tasks()
     try:
         return 0 if record(link, recorder, args.parent_pid) else 1
     finally:
@@ -98,6 +101,15 @@ def _end_with_parent() -> None:
     """
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+
+
+def _yield_to_tasks() -> None:
+    """Lower the priority of this process, so that tasks come first while all cores are busy."""
+    with contextlib.suppress(OSError):
+        niceness = os.nice(NICENESS)
+        # Linux may share the cores among sessions first, and all local engines are only one.
+        if os.getsid(0) == os.getpid():
+            Path("/proc/self/autogroup").write_text(str(max(niceness, 0)))
 
 
 def record(link: PeerLink[Message], recorder: Recorder, parent_pid: int) -> bool:

@@ -237,6 +237,19 @@ def test_who_has_results_can_wait_until_the_history_has_them(cluster: Cluster) -
         assert other.get_result(result.msg_ids).get(TIMEOUT_S) == list(range(100))
 
 
+def test_only_the_recorder_has_a_lower_priority(tmp_path):
+    def priority(pid):
+        group = Path(f"/proc/{pid}/autogroup")
+        return psutil.Process(pid).nice(), group.exists() and group.read_text().split()[-1:]
+
+    before, cluster = priority(os.getpid()), Cluster(n=1, profile_dir=tmp_path)
+    with cluster as rc:
+        rc.hub_history()
+        assert priority(recorder_pid(cluster))[0] == min(before[0] + 5, 19)
+        assert priority(controller_pid(cluster))[0] == rc[0].apply_sync(os.nice, 0) == before[0]
+        assert priority(os.getpid()) == before
+
+
 def test_a_stop_waits_for_a_slow_recorder(tmp_path, monkeypatch):
     monkeypatch.setattr("parallelz.client.last_tasks.HISTORY_NOTICE_S", 0.0)
     monkeypatch.setattr("parallelz.client.last_tasks.NOTICE_S", TIMEOUT_S)
