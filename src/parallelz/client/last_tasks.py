@@ -109,9 +109,11 @@ def wait_for_history(connections: Sequence[Connection]) -> None:
         return
     with contextlib.suppress(ClientClosed, ClusterError):  # the controller has ended
         overview = OverviewPoller(connection).poll(NOTICE_S)
-        if overview is None or overview.trouble or not overview.totals.unrecorded_bytes:
+        if overview is None or overview.trouble:
             return
-        # The recorder answers after it has stored all earlier records.
+        if not (overview.totals.unrecorded_bytes or overview.totals.ran_count):
+            return
+        # The recorder answers after it has turned all earlier records into rows.
         nothing = msgspec.msgpack.encode({})
         is_stored = connection.ask(
             lambda number: AskHistory(number, "runs", nothing)

@@ -42,7 +42,7 @@ logger = logging.getLogger(__name__)
 
 PR_SET_PDEATHSIG = 1  # as in <linux/prctl.h>
 GC_COUNT = 100_000  # new objects between two collections; records and rows have no cycles
-NICENESS = 5  # a quarter of a contested core; with less, queries and restarts would be slow
+NICENESS = 5  # a third of the usual weight; with less, queries and restarts would be slow
 ENVELOPES_MAX = 16  # per step: about as much as one transaction writes
 
 
@@ -104,12 +104,12 @@ def _end_with_parent() -> None:
 
 
 def _yield_to_tasks() -> None:
-    """Lower the priority of this process, so that tasks come first while all cores are busy."""
+    """Lower the priority of this process, so that it takes less from tasks on a busy host."""
     with contextlib.suppress(OSError):
-        niceness = os.nice(NICENESS)
+        os.nice(NICENESS)
         # Linux may share the cores among sessions first, and all local engines are only one.
         if os.getsid(0) == os.getpid():
-            Path("/proc/self/autogroup").write_text(str(max(niceness, 0)))
+            Path("/proc/self/autogroup").write_text(str(NICENESS))
 
 
 def record(link: PeerLink[Message], recorder: Recorder, parent_pid: int) -> bool:

@@ -114,9 +114,9 @@ def write_parts(fd: int, parts: Sequence[bytes | bytearray | memoryview], positi
 
 @contextlib.contextmanager
 def copying_to(fd: int) -> Iterator[Callable[[int, int, int], None]]:
-    """Yield a function that appends a part of a file, given its descriptor, start and size.
+    """Yield a function that writes a part of a file, given its descriptor, start and size.
 
-    `os.sendfile` does the same through a pipe of 64 kB, and takes a third longer for megabytes.
+    Only Linux can do that. `os.sendfile` uses a pipe of 64 kB, and so takes a third longer.
     """
     import fcntl
 

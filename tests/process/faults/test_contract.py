@@ -22,6 +22,7 @@ import pytest
 from helpers_variants import extended
 
 from parallelz import AsyncResult, Client, Cluster, EngineError
+from parallelz.client.wire.queries import OverviewPoller
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 
@@ -248,6 +249,25 @@ def test_only_the_recorder_has_a_lower_priority(tmp_path):
         assert priority(recorder_pid(cluster))[0] == min(before[0] + 5, 19)
         assert priority(controller_pid(cluster))[0] == rc[0].apply_sync(os.nice, 0) == before[0]
         assert priority(os.getpid()) == before
+
+
+def test_a_stop_waits_until_the_journal_is_in_the_history(tmp_path, monkeypatch):
+    monkeypatch.setattr("parallelz.client.last_tasks.HISTORY_NOTICE_S", 0.0)
+    monkeypatch.setattr("parallelz.client.last_tasks.NOTICE_S", TIMEOUT_S)
+    cluster, told = Cluster(n=1, profile_dir=tmp_path), []
+    with cluster as rc:
+        rc.load_balanced_view().map_sync(abs, range(10))
+        poller = OverviewPoller(rc.connection)
+        rc.hub_history()
+        while poller.poll(TIMEOUT_S).totals.unrecorded_bytes:
+            time.sleep(0.01)
+        recorder = psutil.Process(recorder_pid(cluster))
+        recorder.suspend()
+        monkeypatch.setattr(
+            "parallelz.client.last_tasks.warn_user",
+            lambda t: (told.append(t), recorder.resume()),
+        )
+    assert "writes its history" in told[0]
 
 
 def test_a_stop_waits_for_a_slow_recorder(tmp_path, monkeypatch):

@@ -197,6 +197,21 @@ def test_items_that_are_gone_are_reported_and_never_wrong(
     assert payloads(path) == []
 
 
+def test_retries_on_a_full_disk_leave_no_files(path, recorder, monkeypatch) -> None:
+    def refuse(_):
+        raise OSError("no space left")
+
+    with monkeypatch.context() as full:
+        full.setattr("parallelz.store.sqlite.journal_files.view_of", refuse)
+        with pytest.raises(AssertionError, match="no space left"):  # it reports the trouble
+            tell_large(recorder, 1.0)
+        for now_s in (2.0, 3.0):
+            recorder.handle([], now_s)
+        assert not files_of(path)
+    recorder.handle([], 4.0)
+    assert len(everything(recorder)) == len(LARGE)
+
+
 def limited(path: Path) -> Recorder:
     """Return a recorder whose history keeps the items of five maps from `tell_large`."""
     return Recorder(lambda: SqliteStore(path), RUN, HistoryOptions(max_bytes=800_000))

@@ -219,7 +219,7 @@ def _reduce_generator(generator: object) -> object:
 def is_copied_generator(value: object) -> bool:
     """Return whether this is a random generator whose copy would draw the same numbers."""
     is_generator = issubclass(type(value), tuple(_types_of_generators()))
-    return is_generator and type(value) is not SystemRandom and by_name(value) is None
+    return is_generator and not issubclass(type(value), SystemRandom) and by_name(value) is None
 
 
 def _types_of_generators() -> list[type]:

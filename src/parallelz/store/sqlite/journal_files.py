@@ -67,14 +67,12 @@ class JournalFiles:
             number, start, flags = time.time_ns(), 0, flags | os.O_CREAT | os.O_EXCL
         self._number = 0  # after an error, this file gets no more
         fd, sizes = os.open(self._path(number), flags, 0o600), [*map(size_of, frames)]
-        with open(fd, "wb") as file, copying_to(fd) as copy:
-            file.seek(start)
-            for frame in frames:
-                if isinstance(frame, SharedBuffer) and isinstance(frame.holder, MappedFile):
-                    copy(frame.holder.fd, frame.ref.offset, frame.ref.nbytes)  # unmapped
-                else:
-                    file.write(view_of(frame))
-                    file.flush()
+        try:
+            _write(fd, start, frames)
+        except OSError:
+            if not start:  # or each retry would leave a file on a full disk
+                self._path(number).unlink()
+            raise
         self._number, self._end = number, start + sum(sizes)
         return Extent(number, start, sizes)
 
@@ -105,6 +103,19 @@ class JournalFiles:
                 path.unlink(missing_ok=True)
         if self._number not in numbers:
             self._number = 0
+
+
+def _write(fd: int, start: int, frames: Sequence[Buffer]) -> None:
+    """Write frames and close the file; those in shared memory without the cost of mapping."""
+    with open(fd, "wb") as file, copying_to(fd) as copy:
+        file.seek(start)
+        for frame in frames:
+            match frame:
+                case SharedBuffer(holder=MappedFile(fd=source)) if hasattr(os, "splice"):
+                    copy(source, frame.ref.offset, frame.ref.nbytes)
+                case _:
+                    file.write(view_of(frame))
+                    file.flush()
 
 
 def _is_written(fd: int, start: int, end: int) -> bool:
