@@ -42,7 +42,7 @@ logger = logging.getLogger(__name__)
 
 PR_SET_PDEATHSIG = 1  # as in <linux/prctl.h>
 GC_COUNT = 100_000  # new objects between two collections; records and rows have no cycles
-NICENESS = 5  # a third of the usual weight; with less, queries and restarts would be slow
+NICENESS = 5  # a third of the usual CPU weight; a lower one would slow down queries
 ENVELOPES_MAX = 16  # per step: about as much as one transaction writes
 
 
@@ -107,7 +107,7 @@ def _yield_to_tasks() -> None:
     """Lower the priority of this process, so that it takes less from tasks on a busy host."""
     with contextlib.suppress(OSError):
         os.nice(NICENESS)
-        # Linux may share the cores among sessions first, and all local engines are only one.
+        # With Linux's autogroup, that counts only within a session, which has its own value.
         if os.getsid(0) == os.getpid():
             Path("/proc/self/autogroup").write_text(str(NICENESS))
 

@@ -10,7 +10,7 @@ up its classes. The items of a map are alike, so both happen once here:
   share nothing but code. Other items begin with a copy of it.
 * Arrays or tables with the same layout differ only in their data, which fills a `_Template`.
 * Calls without nested or shared objects need no rules, so `dump_flat` pickles them in one pass.
-* Objects of one ordinary class differ only in their `__dict__`, which is often as flat.
+* If an ordinary object has simple attributes, its `__dict__` is pickled between fixed bytes.
 
 Whatever is large or contains code that cannot be imported is left to `payload.dump`.
 """
@@ -96,7 +96,7 @@ def dump_flat(
         return None
     values: list[Any] = [*chain.from_iterable(map(itemgetter(1), calls))]
     types = set(map(type, values))
-    has_one = len(values) == len(calls) and all(map(itemgetter(1), calls))  # argument each
+    has_one = len(values) == len(calls) and all(map(itemgetter(1), calls))  # for each call
     if types <= _CONTAINERS and sum(map(len, values)) <= _FLAT_LENGTH_MAX:
         is_repeated = not has_one and any(len({*map(id, a)}) < len(a) for _, a, _ in calls)
         if is_repeated or (watched and not watched.isdisjoint(map(id, values))):
@@ -138,7 +138,7 @@ def _dump_objects(
 
 
 def _are_simple(values: list[Any], types: set[type]) -> bool:
-    """Return whether these types of some values are simple, and their strings are short."""
+    """Return whether `types` are all simple, and the strings among `values` are short."""
     texts = filter(str.__instancecheck__, values) if str in types else ()
     return types <= SIMPLE_TYPES and sum(map(len, texts)) <= _FLAT_LENGTH_MAX
 
@@ -182,7 +182,7 @@ class ItemPickler:
         Whether the items are results, which bring their classes. Otherwise they are calls,
         and the function must bring the classes.
     watched
-        Ids of objects; see `has_watched`. It is also an attribute.
+        Ids of objects; see `has_watched`. `dump_flat` reads this attribute, too.
 
     Attributes
     ----------

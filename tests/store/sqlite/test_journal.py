@@ -28,7 +28,7 @@ from parallelz.protocol.messages import (
 )
 from parallelz.protocol.slices import Pickles
 from parallelz.store.choice import HistoryOptions
-from parallelz.store.folding import AGE_S, ENTRY_BYTES_MAX, QUIET_S
+from parallelz.store.folding import AGE_S, ENTRY_BYTES_MAX, FOLDED_BYTES_MAX, QUIET_S
 from parallelz.store.interface import Journaled, RecordError, Run, StoreError
 from parallelz.store.record import (
     AbsenceRecord,
@@ -339,11 +339,11 @@ def test_failing_to_cull_for_a_question_is_no_recovery(path, monkeypatch) -> Non
 
 
 def test_a_full_journal_is_folded_in_larger_steps(path, recorder, monkeypatch) -> None:
-    monkeypatch.setattr("parallelz.store.recorder.FOLDED_BYTES_MAX", 1)
-    monkeypatch.setattr("parallelz.store.folding.JOURNAL_COUNT_MAX", 3)
-    for number in range(4):
-        tell(recorder, 0.0, submission(number))
-    assert rows(path) == ["pending"] * 4
+    count, data = 8, b"x" * (FOLDED_BYTES_MAX // 4)
+    monkeypatch.setattr("parallelz.store.folding.JOURNAL_COUNT_MAX", 2 * count - 1)
+    for number in range(count):
+        tell(recorder, 0.0, submission(number), end(number, data=data))
+    assert rows(path) == ["ok"] * count
 
 
 def test_a_stop_ends_what_is_in_the_journal(path: Path, recorder: Recorder) -> None:

@@ -300,8 +300,8 @@ class CrashLog:
     def columns_of(self, series: Series, place: int) -> list[Any]:
         """Return `completed_s`, `cells` and the columns of rows; a series begins at this index.
 
-        Smaller indices must not be used: they may lead into the memory before the column,
-        which is large enough for the rows of a whole slice.
+        Smaller indices must not be used: they may lead into the memory before the column.
+        That memory is larger than the rows of a whole slice, so no offset becomes negative.
         """
         shift = CELL_BYTES * (slot_of(series.first) - place)
         times, cells = (_COLUMNS_START + at * _COLUMN_BYTES + shift for at in (2, 3))
