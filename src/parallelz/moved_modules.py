@@ -19,8 +19,8 @@ from types import ModuleType
 
 from parallelz.system.after_import import call_after_import
 
-PICKLE_VERSION = 4
-"""The version of the names in today's pickles; the releases so far have 1 to 3.
+PICKLE_VERSION = 5
+"""The version of the names in today's pickles; the releases so far have 1 to 4.
 
 Increase it for each release whose pickles the previous one cannot load. Histories record it.
 """
