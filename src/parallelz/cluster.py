@@ -43,11 +43,12 @@ from parallelz.client.results.html_table import html_table
 from parallelz.client.showing import earlier_clusters_text
 from parallelz.client.suggestions import OF_CLUSTERS, explaining
 from parallelz.client.wire.connection import Connection
+from parallelz.compat.keywords import ipyparallel_keywords
 from parallelz.core.demand import Demand
 from parallelz.engine.options import EngineOptions
 from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file
-from parallelz.launch.cluster_file import ClusterRunning, LaunchedFacts, NoCluster
+from parallelz.launch.cluster_file import ClusterFacts, ClusterRunning, LaunchedFacts, NoCluster
 from parallelz.launch.config.files import read_configuration
 from parallelz.launch.config.options import cluster_config, launcher_options_for
 from parallelz.launch.engine_sets import EngineSets, check_request, default_count, with_room_for
@@ -235,6 +236,7 @@ class Cluster:
         Absolute path of the profile directory.
     """
 
+    @ipyparallel_keywords
     @suggesting
     def __init__(
         self,
@@ -304,6 +306,7 @@ class Cluster:
         self._connections: list[Connection] = []
 
     @classmethod
+    @ipyparallel_keywords
     def from_file(
         cls,
         file: str | os.PathLike[str] | None = None,
@@ -360,6 +363,8 @@ class Cluster:
         """The launchers of engines, by the ids of their sets."""
         return self._engine_sets.by_id()
 
+    engines = engine_sets  # as in ipyparallel
+
     @property
     def engine_set(self) -> EngineSet:
         """The launcher of engines, if there is exactly one set.
@@ -405,6 +410,11 @@ class Cluster:
         """Return the content of the cluster file, or {} if the cluster is not running."""
         facts = self._facts()
         return {} if facts is None else dict(msgspec.to_builtins(facts))
+
+    @property
+    def cluster_file(self) -> Path:
+        """The file with which `from_file` controls this cluster."""
+        return settings.cluster_file(self.profile_dir, self.cluster_id)
 
     @property
     def client_connection_file(self) -> Path:
@@ -507,10 +517,9 @@ class Cluster:
             self._scaling = JobReplacer(self._engine_sets, place, self.connect_client_sync)
         return set_id
 
-    def connect_client_sync(self) -> Client:
-        """Return a new client of this cluster. The caller must close it."""
-        client = Client(str(self.client_connection_file))
-        client.cluster = self
+    def connect_client_sync(self, **options: Any) -> Client:  # noqa: ANN401
+        """Return a new `Client` of this cluster, with these options. You must close it."""
+        client = Client(cluster=self, **options)
         client.connection.why_no_engines = self._engine_sets.why_no_engines
         if self._controller is not None:
             connection = weakref.ref(client.connection)
@@ -519,8 +528,10 @@ class Cluster:
         self._connections = [*still_open, client.connection]
         return client
 
-    def start_and_connect_sync(self, n: int | None = None) -> Client:
+    def start_and_connect_sync(self, n: int | None = None, *, activate: bool = False) -> Client:
         """Start the cluster, wait until all engines are ready, and return a client.
+
+        With `activate`, ``%px`` uses this client, even if there is an earlier one.
 
         Raises
         ------
@@ -537,6 +548,8 @@ class Cluster:
             except BaseException:
                 client.close()
                 raise
+        if activate:
+            client.activate()
         return client
 
     def wait_for_engines_sync(self, client: Client, n: int) -> None:
@@ -839,16 +852,16 @@ class Cluster:
             )
         return named("n", to_count, chosen)
 
-    def _facts(self) -> cluster_file.ClusterFacts | None:
+    def _facts(self) -> ClusterFacts | None:
         """Return the facts of this cluster, but not those of a later one with the same id."""
         facts = cluster_file.read(settings.cluster_file(self.profile_dir, self.cluster_id))
         return facts if facts is not None and facts.socket_dir == self._socket_dir else None
 
-    def _changing_facts(self) -> AbstractContextManager[cluster_file.ClusterFacts]:
+    def _changing_facts(self) -> AbstractContextManager[ClusterFacts]:
         which = self.profile_dir, self.cluster_id
         return cluster_file.changing(*which, socket_dir=self._socket_dir)
 
-    def _attach_controller(self, facts: cluster_file.ClusterFacts) -> None:
+    def _attach_controller(self, facts: ClusterFacts) -> None:
         known, launched = self._controller, facts.controller
         if launched is None:
             return
@@ -856,7 +869,7 @@ class Cluster:
             launcher = controller_launcher(launched.launcher)
             self._controller = launcher.from_facts(launched, self._place())
 
-    def _attach_others(self, facts: cluster_file.ClusterFacts | None = None) -> None:
+    def _attach_others(self, facts: ClusterFacts | None = None) -> None:
         """Take up the processes that others have started, by default from the cluster file."""
         if (facts := facts or self._facts()) is not None:
             self._attach_controller(facts)

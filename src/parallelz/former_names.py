@@ -35,6 +35,13 @@ _NO_SPINNING = "results arrive without spin_thread() and stop_spin_thread(): del
 _INSTEAD = {
     "ClusterManager": "there is no ClusterManager: `ipclusterz list` shows the clusters of a"
     " profile, and Cluster.from_file() takes up one that runs",
+    "PrePickled": "there is no PrePickled: pass the object itself, because large arguments that"
+    " repeat are sent once",
+    **dict.fromkeys(
+        ("can", "can_map", "uncan", "uncan_map", "serialize_object", "deserialize_object"),
+        "parallelz does not can objects: use parallelz.register_serializer for a class that"
+        " cannot be pickled, or cloudpickle.dumps to pickle something yourself",
+    ),
     "--enginessh": _NO_SSH,
     "--ssh": _NO_SSH,
     "spin_thread": _NO_SPINNING,

@@ -17,6 +17,7 @@ from functools import partial
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
+from parallelz.compat.paths import PATHS
 from parallelz.system.after_import import call_after_import
 
 PICKLE_VERSION = 5
@@ -26,6 +27,7 @@ Increase it for each release whose pickles the previous one cannot load. Histori
 """
 
 MOVED = {
+    **PATHS,
     # Since version 1
     "client.balanced": "client.views.balanced",
     "client.broadcast": "client.views.direct",

@@ -11,11 +11,11 @@ import itertools
 import json
 import os
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
-from typing import Literal, ParamSpec, Self, SupportsIndex, TypeVar, overload
+from typing import Any, Literal, ParamSpec, Self, SupportsIndex, TypeVar, overload
 
 from parallelz import settings
 from parallelz.client import debugger, engines, history, resubmission, state, tasks
@@ -50,6 +50,7 @@ from parallelz.client.wire.backpressure import (
 from parallelz.client.wire.connect import connect
 from parallelz.client.wire.outgoing.definitions import UserFunction
 from parallelz.client.wire.queries import ask_recorder, ask_state
+from parallelz.compat.keywords import ipyparallel_keywords
 from parallelz.ids import TaskId, task_id_of
 from parallelz.options.values import signal_name, suggesting
 from parallelz.protocol.connection import ConnectionInfo
@@ -92,6 +93,8 @@ class Client:
     max_outstanding, when_full
         If this many tasks are unfinished, further calls wait (``"block"``) or raise `QueueFull`
         (``"raise"``). One map or graph may exceed the limit. Both can be changed later.
+    cluster
+        A running `Cluster`, instead of a file or a profile.
 
     Attributes
     ----------
@@ -110,6 +113,7 @@ class Client:
     Several threads can use a client at once. A forked process must create its own.
     """
 
+    @ipyparallel_keywords
     @suggesting
     def __init__(
         self,
@@ -123,13 +127,16 @@ class Client:
         sshkey: str | os.PathLike[str] | None = None,
         max_outstanding: SupportsIndex = OUTSTANDING_MAX,
         when_full: WhenFull = "block",
+        cluster: Any = None,  # noqa: ANN401 - a `Cluster`, whose module imports this one
     ) -> None:
+        if cluster is not None and connection_info is None:
+            connection_info = cluster.client_connection_file
         limit = check_limit(max_outstanding)
         check_when_full(when_full)
         self.connection = connect(
             connection_info, profile, profile_dir, cluster_id, timeout, sshserver, sshkey
         )
-        self.cluster: object = None  # the object that started it, if in this process
+        self.cluster: object = cluster
         self.max_outstanding = limit
         self.when_full = when_full
         self._block = False
@@ -150,6 +157,7 @@ class Client:
         link = "" if dashboard is None or dashboard.is_closed else dashboard._repr_html_()
         return client_html(self.connection, link)
 
+    @ipyparallel_keywords
     def close(self) -> None:
         """Deliver submitted tasks and close. Tasks continue. Closing again does nothing."""
         self.connection.close()
@@ -334,6 +342,7 @@ class Client:
         interactive: bool | None = None,
     ) -> Future[None]: ...
 
+    @ipyparallel_keywords
     def wait_for_engines(
         self,
         n: int = 1,
@@ -539,7 +548,7 @@ class Client:
     ) -> AsyncResult:
         """Run a string of code on engines; see `DirectView.execute`."""
         return self._direct(targets).execute(
-            code, self._is_blocking(block), silent=silent, label=label, tags=tags
+            code, block=self._is_blocking(block), silent=silent, label=label, tags=tags
         )
 
     def run(
@@ -553,7 +562,7 @@ class Client:
     ) -> AsyncResult:
         """Run the content of a file on engines; see `DirectView.run`."""
         return self._direct(targets).run(
-            filename, self._is_blocking(block), label=label, tags=tags
+            filename, block=self._is_blocking(block), label=label, tags=tags
         )
 
     def map(
@@ -630,7 +639,7 @@ class Client:
         persist: bool = False,
     ) -> ResultValue:
         """Assign names in the namespaces of engines; see `DirectView.push`."""
-        return self._direct(targets).push(ns, self._is_blocking(block), persist=persist)
+        return self._direct(targets).push(ns, block=self._is_blocking(block), persist=persist)
 
     def add_initializer(self, f: UserFunction, /, *args: object, **kwargs: object) -> None:
         """Call ``f(*args, **kwargs)`` once on every engine, including those that join later.
@@ -656,7 +665,7 @@ class Client:
         block: bool | None = None,  # noqa: FBT001 - as in ipyparallel
     ) -> ResultValue:
         """Return the values of names on engines; see `DirectView.pull`."""
-        return self._direct(targets).pull(names, self._is_blocking(block))
+        return self._direct(targets).pull(names, block=self._is_blocking(block))
 
     def scatter(
         self,
@@ -669,7 +678,9 @@ class Client:
         track: object = None,
     ) -> ResultValue:
         """Assign a part of a sequence to a name on each engine; see `DirectView.scatter`."""
-        return self._direct(targets).scatter(key, seq, dist, flatten, self._is_blocking(block))
+        return self._direct(targets).scatter(
+            key, seq, dist, flatten, block=self._is_blocking(block)
+        )
 
     def gather(
         self,
@@ -679,7 +690,7 @@ class Client:
         block: bool | None = None,  # noqa: FBT001 - as in ipyparallel
     ) -> ResultValue:
         """Join the parts of a sequence from the engines; see `DirectView.gather`."""
-        return self._direct(targets).gather(key, dist, self._is_blocking(block))
+        return self._direct(targets).gather(key, dist, block=self._is_blocking(block))
 
     def clear(
         self,
@@ -723,9 +734,16 @@ class Client:
 
     @property
     def history(self) -> list[TaskId]:
-        """The ids of all tasks of this client, in order of submission."""
+        """The ids of all tasks of this client, in order of submission.
+
+        Assigning ``[]`` empties this list. That changes no task, and frees no memory.
+        """
         numbers = range(self.connection.history_start, self.connection.submitted_count)
         return [task_id_of(self.connection.session_id, number) for number in numbers]
+
+    @history.setter
+    def history(self, kept: Iterable[str]) -> None:
+        self.connection.history_start += tasks.removed_count(self.history, kept)
 
     @property
     def outstanding(self) -> set[TaskId]:
@@ -733,12 +751,12 @@ class Client:
         return self.connection.ledger.outstanding()
 
     @property
-    def results(self) -> Mapping[str, object]:
+    def results(self) -> MutableMapping[str, object]:
         """Results of finished tasks by id, while you keep their AsyncResult."""
         return ResultRegistry(self.connection.ledger, is_metadata=False)
 
     @property
-    def metadata(self) -> Mapping[str, object]:
+    def metadata(self) -> MutableMapping[str, object]:
         """Metadata of tasks by id, while you keep their AsyncResult."""
         return ResultRegistry(self.connection.ledger, is_metadata=True)
 
@@ -1108,6 +1126,7 @@ class Client:
 
     # -- the past, of all clients ----------------------------------------------------------
 
+    @ipyparallel_keywords
     def get_result(
         self,
         ids: Jobs = None,

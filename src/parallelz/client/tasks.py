@@ -95,6 +95,17 @@ def ids_to_end(connection: Connection, jobs: Jobs) -> list[TaskId]:
     return task_ids
 
 
+def removed_count(history: list[TaskId], kept: Iterable[str]) -> int:
+    """Return how many of the oldest ids an assignment to `history` removes."""
+    newest = list(kept)
+    count = len(history) - len(newest)
+    if history[count:] != newest:
+        raise ValueError(
+            "history can only lose its oldest ids: assign [], or its end, such as history[-10:]"
+        )
+    return count
+
+
 def is_one(jobs: object, task_ids: Sequence[TaskId]) -> bool:
     """Return whether `jobs` is a single task and not a collection."""
     if named_tasks(jobs) is not None:

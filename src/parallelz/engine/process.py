@@ -17,6 +17,7 @@ from typing import TextIO
 from parallelz.engine.crash_log.log import CrashLog
 from parallelz.engine.options import EngineOptions, check_engine_count, restart_with_hash_seed
 from parallelz.engine.runtime import hints
+from parallelz.engine.runtime.startup import initial_names
 from parallelz.engine.supervisor.batch_job import drain_delay_s, lead_job
 from parallelz.engine.supervisor.children import Plan, run_engine
 from parallelz.engine.supervisor.supervisor import Supervisor
@@ -28,7 +29,7 @@ from parallelz.serialize.modules import uploaded_files
 from parallelz.system.log_tee import LOG_FORMAT, copy_log
 from parallelz.system.streams import redirect
 from parallelz.transport.security import read_connection_file
-from parallelz.transport.sockets import mpi_program, new_session_id
+from parallelz.transport.sockets import mpi_world, new_session_id
 from parallelz.transport.task_cluster import note_cluster
 
 FILE_CHECK_PERIOD_S = 0.01
@@ -207,18 +208,21 @@ def _run_rank(plan: Plan, module: str) -> int:
     (slot,) = plan.slots().take(1, plan.options)
     os.environ.update(slot.variables)
     try:
-        mpi = importlib.import_module("mpi4py.MPI" if module == "mpi4py" else module)
+        importlib.import_module("mpi4py.MPI" if module == "mpi4py" else module)
     except ImportError as error:
         sys.stderr.write(f"ipenginez: --mpi={module} cannot be imported: {error}\n")
         return 1
-    rank, count, program = os.getpid(), 1, new_session_id()
-    if module == "mpi4py":
-        rank, program = mpi.COMM_WORLD.Get_rank(), mpi.COMM_WORLD.bcast(program)
+    rank, count = os.getpid(), 1
+    mpi_world.program = new_session_id()
+    if (mpi := sys.modules.get("mpi4py.MPI")) and mpi.Is_initialized():
+        rank = mpi_world.rank = mpi.COMM_WORLD.Get_rank()
+        mpi_world.size = mpi.COMM_WORLD.Get_size()
+        mpi_world.program = mpi.COMM_WORLD.bcast(mpi_world.program)
+        initial_names.update(MPI=mpi, mpi_rank=rank, mpi_size=mpi_world.size)
         # MPI may have bound each rank to its own cores, or all ranks of a host to the same.
         cores = sorted(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else []
         neighbours = mpi.COMM_WORLD.Split_type(mpi.COMM_TYPE_SHARED)
         count = neighbours.allgather(cores).count(cores)
-    mpi_program.append(program)
     return run_engine(
         plan._replace(engine_count=count), new_session_id(), log_name=f"rank-{rank}"
     )

@@ -62,12 +62,17 @@ def suggesting(function: Callable[P, T]) -> Callable[P, T]:
     return checked
 
 
+def is_bool(value: object) -> bool:
+    """Return whether a value is a bool of Python or of numpy."""
+    return type(value).__name__ in ("bool", "bool_")
+
+
 def integer_of(value: object) -> int | None:
     """Return a value as an integer, including numpy integers, or None if it is not one.
 
     A bool is not accepted, because it usually means that arguments were mixed up.
     """
-    if type(value).__name__ in ("bool", "bool_"):  # older versions of numpy index with theirs
+    if is_bool(value):  # older versions of numpy index with theirs
         return None
     try:
         return operator.index(value)  # type: ignore[arg-type]

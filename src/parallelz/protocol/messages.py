@@ -91,6 +91,8 @@ class PeerInfo(MessagePart, frozen=True):
     job_span_s: float = 0.0  # how much time the engines of such a job have
     mpi_program: str = ""  # equal for the ranks of one MPI program; "": it is not a rank
     memory_limit: int = 0  # of an engine: above this, its supervisor kills it; 0: none
+    mpi_rank: int = 0
+    mpi_size: int = 1  # the number of ranks in `mpi_program`
 
 
 class EngineInfo(MessagePart, frozen=True):

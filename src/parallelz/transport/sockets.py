@@ -14,6 +14,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import msgspec
 import zmq
 
 from parallelz.ids import PROGRAM_LENGTH, SessionId, program_of
@@ -99,8 +100,15 @@ def is_this_host(other_id: str) -> bool:
     return other_id == host_id() or (name == socket.gethostname() and rest in ("", host_id()))
 
 
-mpi_program: list[str] = []
-"""Contains the id of the MPI program if this process is an engine and one of its ranks."""
+class MPIWorld(msgspec.Struct):
+    """The MPI program of which this process is a rank, if it is an engine; see `PeerInfo`."""
+
+    program: str = ""
+    rank: int = 0
+    size: int = 1
+
+
+mpi_world = MPIWorld()
 
 
 def peer_info() -> PeerInfo:
@@ -120,7 +128,9 @@ def peer_info() -> PeerInfo:
         memory_bytes=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
         job=job_name(os.environ),
         usable_bytes=usable_memory_bytes(),
-        mpi_program="".join(mpi_program),
+        mpi_program=mpi_world.program,
+        mpi_rank=mpi_world.rank,
+        mpi_size=mpi_world.size,
     )
 
 

@@ -123,3 +123,13 @@ def test_a_module_that_is_no_mpi_is_told_of(tmp_path: Path) -> None:
     cluster = Cluster(n=2, profile_dir=tmp_path, engines="mpi", launcher_options=options)
     with pytest.raises(ClusterError, match="--mpi=no_such_mpi cannot be imported"), cluster:
         pass
+
+
+def test_engines_are_in_the_order_of_ranks_also_after_a_restart(tmp_path: Path) -> None:
+    last_rank_first = "import time; time.sleep(0.5 * (mpi_size - 1 - mpi_rank))"
+    with Cluster(n=3, profile_dir=tmp_path, startup_code=last_rank_first, **OPTIONS) as rc:
+        assert rc.ids == rc[:]["MPI.COMM_WORLD.rank"] == [0, 1, 2]
+        assert rc.direct_view("all")["mpi_rank"] == [0, 1, 2]
+        rc.cluster.restart_engines_sync()
+        wait_until(rc, lambda: rc.ids == [3, 4, 5])
+        assert rc[:]["MPI.COMM_WORLD.rank"] == [0, 1, 2]

@@ -44,11 +44,11 @@ def register_joblib_backend(
     register(name, make_default=make_default, view=view, find=_find_view)
 
 
-def default_backend(**kwargs: object) -> object:
+def default_backend(view: View | None = None, **kwargs: object) -> object:
     """Create the backend that joblib uses for the name "parallelz" by default."""
     from parallelz.client.views.joblib_backend import ParallelzBackend
 
-    return ParallelzBackend(find=_find_view, **kwargs)  # type: ignore[arg-type]
+    return ParallelzBackend(view, find=_find_view, **kwargs)  # type: ignore[arg-type]
 
 
 def _find_view() -> tuple[View, Callable[[], None] | None]:

@@ -78,6 +78,7 @@ from parallelz.client.results.task_group import (
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing import arguments
 from parallelz.client.wire.pending.submission import Answer, Hold, Submission
+from parallelz.compat.keywords import ipyparallel_keywords
 from parallelz.errors import (
     ClientClosed,
     ClusterError,
@@ -280,6 +281,7 @@ class AsyncResult(Future[Any]):
             interrupt.add_note(CONTINUING_NOTE)
             raise interrupt.with_traceback(None)  # noqa: B904 - it is the same
 
+    @ipyparallel_keywords
     def wait_interactive(
         self,
         interval: float = 0.1,

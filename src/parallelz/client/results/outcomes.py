@@ -8,7 +8,7 @@ import functools
 import itertools
 import operator
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, MutableMapping
 from typing import Any, NoReturn, cast
 
 import msgspec
@@ -344,8 +344,10 @@ def _rebuild(make: Callable[..., Exception], args: tuple[object, ...]) -> Except
 # -- results by id, for as long as their AsyncResults are alive ------------------------
 
 
-class ResultRegistry(Mapping[str, object]):
+class ResultRegistry(MutableMapping[str, object]):
     """Looks tasks up in the ledger of their client.
+
+    It keeps no result alive, so deleting an entry only hides it.
 
     Parameters
     ----------
@@ -356,24 +358,49 @@ class ResultRegistry(Mapping[str, object]):
     def __init__(self, ledger: Ledger, *, is_metadata: bool) -> None:
         self._ledger = ledger
         self._is_metadata = is_metadata
+        self._deleted = ledger.deleted_metadata if is_metadata else ledger.deleted_results
 
     def __getitem__(self, task_id: str) -> object:
-        place = self._ledger.find(TaskId(task_id))
-        if place is None:
-            raise KeyError(task_id)
-        submission, index = place
+        submission, index = self._find(task_id)
         if self._is_metadata:
             return metadata_of(self._ledger, submission, index)
-        if submission.answers[index] is None:
-            raise KeyError(task_id)
         submission.mark_failures_seen()
         return value_of(self._ledger, submission, index)
 
+    def __setitem__(self, task_id: str, value: object) -> None:
+        raise TypeError("only tasks add entries here; to add your own, copy it with dict(...)")
+
+    def __delitem__(self, task_id: str) -> None:
+        self._delete(*self._find(task_id))
+
     def __iter__(self) -> Iterator[str]:
-        for submission in self._ledger.live():
-            for index, answer in enumerate(submission.answers):
-                if (self._is_metadata or answer is not None) and not submission.is_freed(index):
-                    yield submission.task_id(index)
+        return (submission.task_id(index) for submission, index in self._places())
 
     def __len__(self) -> int:
-        return sum(1 for _ in self)
+        return sum(1 for _ in self._places())
+
+    def clear(self) -> None:
+        """Delete all entries, without unpickling them."""
+        for submission, index in self._places():
+            self._delete(submission, index)
+
+    def _delete(self, submission: Submission, index: int) -> None:
+        self._deleted.setdefault(submission, set()).add(index)
+
+    def _find(self, task_id: str) -> tuple[Submission, int]:
+        place = self._ledger.find(TaskId(task_id))
+        if place is None or not self._has(*place):
+            raise KeyError(task_id)
+        return place
+
+    def _places(self) -> Iterator[tuple[Submission, int]]:
+        for submission in self._ledger.live():
+            if len(self._deleted.get(submission, ())) < submission.count:
+                for index in range(submission.count):
+                    if self._has(submission, index):
+                        yield submission, index
+
+    def _has(self, submission: Submission, index: int) -> bool:
+        if submission.is_freed(index) or index in self._deleted.get(submission, ()):
+            return False
+        return self._is_metadata or submission.answers[index] is not None

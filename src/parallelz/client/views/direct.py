@@ -30,6 +30,7 @@ from parallelz.client.views.partition import (
 from parallelz.client.views.view import View
 from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
 from parallelz.client.wire.pending.submission import Submission
+from parallelz.compat.targets import targets_by_position
 from parallelz.errors import CannotCache, ParallelzError
 from parallelz.ids import EngineId
 from parallelz.protocol.messages import ClearEngines
@@ -137,6 +138,7 @@ class DirectView(View):
 
     # -- namespaces ------------------------------------------------------------------------
 
+    @targets_by_position("targets", "block", "track")
     def push(
         self,
         ns: Mapping[str, object],
@@ -184,6 +186,7 @@ class DirectView(View):
         self._note(submission)
         return AsyncResult(connection, submission, "push", is_single=is_single)
 
+    @targets_by_position("targets", "block")
     def pull(
         self,
         names: str | Iterable[str],
@@ -223,6 +226,7 @@ class DirectView(View):
         """Assign a name on the engines. This waits, so that it can raise their errors."""
         self.push({key: value}, block=True)
 
+    @targets_by_position("targets", "block", "track")
     def scatter(
         self,
         key: str,
@@ -264,6 +268,7 @@ class DirectView(View):
         result = AsyncResult(self._connection, submission, "scatter", is_single=is_single)
         return self._finish(result, block)
 
+    @targets_by_position("targets", "block")
     def gather(
         self,
         key: str,

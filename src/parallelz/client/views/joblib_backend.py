@@ -29,6 +29,8 @@ from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.views.executor import TaskFuture
 from parallelz.client.views.view import View
 from parallelz.client.wire.outgoing.definitions import distinct_name
+from parallelz.compat.paths import JOBLIB_ALIAS
+from parallelz.system.joblib_hook import JOBLIB_NAME
 
 Found = tuple[View, Callable[[], None] | None]
 """A view for one Parallel, and a function that closes the client created for it."""
@@ -200,6 +202,8 @@ def register(name: str, *, make_default: bool, **engines: object) -> None:
     """
     make = partial(ParallelzBackend, **engines)  # type: ignore[arg-type]
     register_parallel_backend(name, make, make_default=make_default)
+    if name == JOBLIB_NAME:
+        register_parallel_backend(JOBLIB_ALIAS, make)
 
 
 def _call(

@@ -7,7 +7,7 @@ import functools
 import time
 from abc import ABC, abstractmethod
 from array import array
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from contextlib import AbstractContextManager
 from itertools import chain, cycle, islice, repeat
 from pathlib import Path
@@ -73,6 +73,8 @@ from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
 from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.pending.submission import Submission
+from parallelz.compat.keywords import ipyparallel_keywords
+from parallelz.compat.targets import targets_by_position
 from parallelz.ids import EngineId, TaskId, task_id_of
 from parallelz.protocol.messages import TaskOptions
 from parallelz.serialize.functions.definitions import Definition, builtin_task, named_definition
@@ -121,6 +123,7 @@ class View(ABC):
     _lasting: list[TaskOptions | None]  # prepared options; empty: they must be prepared again
     _streams: Streams | None = None
     _cache: Cache | None = None
+    _history_start = 0  # how many tasks the program has removed from `history`
 
     def __init__(self, client: Owner, targets: int | str | Sequence[int] | None) -> None:
         self._client = client
@@ -342,6 +345,7 @@ class View(ABC):
     def _builtin_task(self, name: str, *args: object) -> AsyncResult:
         return self._submit(builtin_task(name), (BOUND, args, {}), name)
 
+    @targets_by_position("silent", "targets", "block", "label")
     def execute(
         self,
         code: str,
@@ -375,6 +379,7 @@ class View(ABC):
         view = self._at(targets).marked(label, tags)
         return view._execute(code, "", silent, block=block)
 
+    @targets_by_position("targets", "block", "label")
     def run(
         self,
         filename: str | Path,
@@ -429,6 +434,7 @@ class View(ABC):
         cache: CacheChoice | None = None,
         keep: bool | None = None,
         save_as: str | None = None,
+        track: object = None,
         **others: Never,
     ) -> AsyncMapResult:
         """Call `f` on each item without waiting; see `map`."""
@@ -510,6 +516,7 @@ class View(ABC):
         cache: CacheChoice | None = None,
         keep: bool | None = None,
         save_as: str | None = None,
+        track: object = None,
     ) -> ResultValue:
         """Call `f` on each item of a sequence, or on corresponding items of several.
 
@@ -546,6 +553,8 @@ class View(ABC):
         save_as
             A new name, under which all results stay on disk until you delete them; see
             `parallelz.load`. Only for a LoadBalancedView. `chunksize` then has no effect.
+        track
+            Has no effect, because `AsyncResult.wait_for_send` always works.
 
         Returns
         -------
@@ -601,6 +610,7 @@ class View(ABC):
         seed: Seed | None = None,
         cache: CacheChoice | None = None,
         save_as: str | None = None,
+        track: object = None,
         **others: Never,
     ) -> list[ResultValue]:
         """Call `f` on each item and return the list of results; see `map`."""
@@ -808,9 +818,13 @@ class View(ABC):
 
     @property
     def history(self) -> list[TaskId]:
-        """The ids of all tasks of this view, in order of submission."""
-        session_id = self._connection.session_id
-        return [task_id_of(session_id, number) for number in self._numbers()]
+        """The ids of all tasks of this view, in order of submission; see `Client.history`."""
+        numbers = islice(self._numbers(), self._history_start, None)
+        return [task_id_of(self._connection.session_id, number) for number in numbers]
+
+    @history.setter
+    def history(self, kept: Iterable[str]) -> None:
+        self._history_start += tasks.removed_count(self.history, kept)
 
     @property
     def outstanding(self) -> set[TaskId]:
@@ -819,7 +833,7 @@ class View(ABC):
         return {task_id_of(session_id, each) for each in self._numbers() if each in awaited}
 
     @property
-    def results(self) -> Mapping[str, object]:
+    def results(self) -> MutableMapping[str, object]:
         """Results of finished tasks of the client by id; see `Client.results`."""
         return ResultRegistry(self._connection.ledger, is_metadata=False)
 
@@ -858,6 +872,7 @@ class View(ABC):
         """Return the queues of the view's engines; see `Client.queue_status`."""
         return engines.queue_status(self._connection, self._own(targets), verbose=verbose)
 
+    @ipyparallel_keywords
     def get_result(
         self,
         ids: Jobs = None,

@@ -189,6 +189,7 @@ class Sessions:
         # How often a session was dropped.
         self._lives: LRU[SessionId, int] = LRU(PAST_COUNT_MAX)
         self._next_engine_id = 0
+        self._rank_0_ids: LRU[str, int] = LRU(PAST_COUNT_MAX)  # by MPI program
 
     def is_connected(self, session_id: str) -> bool:
         """Return whether a peer has a connection for its tasks."""
@@ -252,21 +253,30 @@ class Sessions:
         return session
 
     def _name_engine(self, session: Session, hello: Hello) -> None:
-        engine_id = hello.engine_id
-        if engine_id < 0 or engine_id in self.by_engine:
-            engine_id = EngineId(self._next_engine_id)
-        self._next_engine_id = max(self._next_engine_id, engine_id + 1)
-        session.engine = EngineInfo(
-            engine_id, session.id, hello.peer, hello.labels, hello.resources
+        """Give an engine its earlier id, or that of its rank, or else the next free one."""
+        peer = hello.peer
+        rank_0_id = self._rank_0_ids.get(peer.mpi_program, self._next_engine_id)
+        wanted = hello.engine_id, rank_0_id + peer.mpi_rank, self._next_engine_id
+        engine_id = next(EngineId(k) for k in wanted if k >= 0 and k not in self.by_engine)
+        self._add_engine(
+            session, EngineInfo(engine_id, session.id, peer, hello.labels, hello.resources)
         )
-        self.by_engine[engine_id] = session
+
+    def _add_engine(self, session: Session, engine: EngineInfo) -> None:
+        """Note an engine. The first rank of an MPI program reserves ids for all, in order."""
+        session.engine, peer = engine, engine.peer
+        self.by_engine[engine.engine_id] = session
+        self.skip_engine_ids(engine.engine_id + 1)
+        if peer.mpi_program and peer.mpi_program not in self._rank_0_ids:
+            rank_0_id = engine.engine_id - peer.mpi_rank
+            self._rank_0_ids.put(peer.mpi_program, rank_0_id)
+            self.skip_engine_ids(rank_0_id + peer.mpi_size)
 
     def expect_engine(self, engine: EngineInfo) -> Session:
         """Make a session for an engine that should return after a restart of the controller."""
         session = self._new(engine.session_id, "engine", engine.peer)
-        session.engine = engine
         session.is_returning = session.is_expected = session.is_recorded = True
-        self.by_engine[engine.engine_id] = session
+        self._add_engine(session, engine)
         return session
 
     def expect_client(self, session_id: SessionId) -> Session:

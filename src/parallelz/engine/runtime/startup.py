@@ -22,6 +22,9 @@ logger = logging.getLogger(__name__)
 CODE_NAME = "<startup>"  # the file name of startup code in tracebacks
 EXIT_STARTUP = 78  # a status that tasks are unlikely to exit with
 
+initial_names: dict[str, object] = {}
+"""The variables that the startup code finds, such as the rank of an MPI engine."""
+
 
 class StartupFailed(Exception):
     """The startup file or code of an engine failed; the error is in its log."""
@@ -36,6 +39,7 @@ def run_startup(main: Main, options: EngineOptions) -> None:
         If one of them fails. The traceback is in the log, with the exception on the last line.
     """
     pid = os.getpid()
+    main.names.update(initial_names)
     try:
         if options.startup_file:
             path = Path(options.startup_file).expanduser()

@@ -119,6 +119,9 @@ class Ledger:
         self.awaited = AwaitedTasks()
         self.remembered: dict[int, weakref.ref[Submission]] = {}
         self.sweep_count = REMEMBERED_SLACK
+        # The tasks that the program has deleted from `Client.results` and `Client.metadata`.
+        self.deleted_results = weakref.WeakKeyDictionary[Submission, set[int]]()
+        self.deleted_metadata = weakref.WeakKeyDictionary[Submission, set[int]]()
         self.replies: dict[int, tuple[Reply, Sequence[Buffer]]] = {}
         self.wanted_replies: dict[int, Message] = {}  # unanswered requests, by id
         self.unread_replies: set[int] = set()  # ids of requests whose replies nobody will read

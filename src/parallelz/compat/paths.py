@@ -1,0 +1,31 @@
+"""The import paths of ipyparallel, in the notation of `moved_modules`, which serves them."""
+
+from __future__ import annotations
+
+PATHS = {
+    ":IPythonError": ":ParallelzError",
+    ":TaskRejectError": ":UnmetDependency",
+    ":collect_exceptions": "errors:collect_exceptions",
+    "client.asyncresult": "",
+    "client.remotefunction": "client.views.remote",
+    "client.view:BroadcastView": ":BroadcastView",
+    "client.view:DirectView": ":DirectView",
+    "client.view:LoadBalancedView": ":LoadBalancedView",
+    "client.view:ViewExecutor": ":ViewExecutor",
+    "controller.dependency": "dependency",
+    "datapub": "engine.runtime.output",
+    "engine.datapub": "engine.runtime.output",
+    "error:IPythonError": ":ParallelzError",
+    "error:TaskRejectError": ":UnmetDependency",
+    "joblib": "client.interop.register_joblib",
+    "joblib:IPythonParallelBackend": "client.interop.register_joblib:default_backend",
+    "joblib:register": ":register_joblib_backend",
+    "serialize:Reference": ":Reference",
+    "serialize:use_cloudpickle": ":use_cloudpickle",
+    "serialize:use_dill": ":use_dill",
+    "serialize:use_pickle": ":use_pickle",
+    "util": "serialize.conditions",
+}
+
+JOBLIB_ALIAS = "ipyparallel"
+"""The name under which such programs expect a backend that they have registered."""

@@ -1,0 +1,116 @@
+"""Programs for ipyparallel run after a change of the import."""
+
+from __future__ import annotations
+
+import logging
+import os
+
+import joblib
+import numpy as np
+import pytest
+
+import parallelz as ipp
+
+pytestmark = pytest.mark.process
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda dv: dv.push({"x": [9]}, [1]),
+        lambda dv: dv.push({"x": [9]}, -1, True),
+        lambda dv: dv.push({"x": [9]}, 1, block=True),
+        lambda dv: dv.push({"x": [9]}, 1, True, False),
+        lambda dv: dv.push({"x": [9]}, 1, targets=1),
+        lambda dv: dv.push({"x": [9]}, np.array([1])),
+        lambda dv: dv.scatter("x", [9], "b", False, slice(1, None)),
+        lambda dv: dv.execute("x = [9]", False, 1),
+        lambda dv: dv.execute("x = [9]", [1], True),
+        lambda dv: dv.client.push({"x": [9]}, 1, 1),
+    ],
+)
+def test_targets_by_position_choose_engines(dv, change):
+    dv.scatter("x", [0, 1], block=True)
+    change(dv)
+    assert dv["x"] == [[0], [9]]
+    assert dv.pull("x", 1, True) == dv.gather("x", "b", [1], True) == [9]
+
+
+def test_block_by_position_keeps_its_meaning(dv):
+    dv.push({"x": 5}, True)
+    assert dv.pull("x", np.True_) == dv.pull("x", False).get() == [5, 5]
+    with pytest.warns(UserWarning, match="write targets=1") as warned:
+        assert dv.pull("x", 1) == [5, 5]
+    assert warned[0].filename == __file__
+    with pytest.warns(UserWarning, match="write targets=0"):
+        assert dv.pull("x", 0).get() == [5, 5]
+    with pytest.raises(IndexError):
+        dv.pull("x", 7)
+
+
+def test_deleting_results_leaves_other_entries_and_the_async_result(rc, lv):
+    ar = lv.map_async(abs, [-1, -2, -3], track=False)
+    ar.wait()
+    first, second, _ = ar.msg_ids
+    assert rc.results.pop(first) == 1
+    assert (first in rc.results, first in rc.metadata, lv.results[second]) == (False, True, 2)
+    lv.results.clear()
+    rc.metadata.clear()
+    assert len(rc.results) == len(rc.metadata) == 0
+    assert lv.apply_sync(sum, ar) == 6
+
+
+def test_a_history_can_lose_its_oldest_ids(rc, lv):
+    for owner in (rc, lv):
+        ar = lv.map_async(abs, [1, 2, 3])
+        owner.history = owner.history[-2:]
+        assert owner.history == ar.msg_ids[1:]
+        with pytest.raises(ValueError, match="oldest ids"):
+            owner.history = ar.msg_ids
+        owner.history = []
+        assert owner.history == []
+        owner.wait()
+        assert ar.ready()
+
+
+def test_keywords_of_clients_find_the_cluster(rc, tmp_path):
+    (tmp_path / "profile_other").symlink_to(rc.cluster.profile_dir)
+    for keywords in (
+        {"cluster": rc.cluster, "debug": False},
+        {"url_file": str(rc.cluster.client_connection_file)},
+        {"ipython_dir": str(tmp_path), "profile": "other"},
+    ):
+        with ipp.Client(**keywords) as other:
+            assert other.ids == rc.ids
+    with pytest.raises(TypeError, match="sshkey"):
+        ipp.Client(password="secret")
+
+
+@pytest.mark.parametrize("name", ["MPI", "ipyparallel.cluster.launcher.MPIEngineSetLauncher"])
+def test_a_launcher_class_names_a_launcher(name, tmp_path):
+    keywords = {"engine_launcher_class": name, "profile_dir": tmp_path}
+    assert ipp.Cluster(log_level=logging.ERROR, **keywords)._config.cluster.engines == "mpi"
+    with pytest.raises(TypeError, match="engines is given twice"):
+        ipp.Cluster(engines="slurm", **keywords)
+
+
+def test_import_paths_work_on_engines_and_here(rc):
+    def publish():
+        from parallelz.datapub import publish_data
+
+        publish_data({"step": 2})
+
+    ar = rc[0].apply_async(publish)
+    ar.get()
+    assert ar.data == {"step": 2}
+    assert isinstance(ar, ipp.client.asyncresult.AsyncResult)
+    assert ipp.util.interactive is ipp.interactive
+
+
+def test_joblib_knows_the_name_and_the_backend(rc, monkeypatch):
+    monkeypatch.setattr(joblib.parallel, "BACKENDS", dict(joblib.parallel.BACKENDS))
+    view = rc.load_balanced_view()
+    view.register_joblib_backend()
+    for backend in ("ipyparallel", ipp.joblib.IPythonParallelBackend(view)):
+        pids = joblib.Parallel(2, backend)(joblib.delayed(os.getpid)() for _ in range(4))
+        assert set(pids) <= set(rc[:].apply_sync(os.getpid))
