@@ -51,6 +51,14 @@ from parallelz.serialize.references import Reference
 from parallelz.store.result_cache import Cache
 from parallelz.store.saved_maps import delete_saved
 from parallelz.system.cores import cores
+from parallelz.warning_categories import (
+    ClusterWarning,
+    CorrectnessWarning,
+    DataLossWarning,
+    ParallelzWarning,
+    PerformanceWarning,
+    UsageWarning,
+)
 
 def load_ipython_extension(shell: object) -> None: ...
 
@@ -72,8 +80,11 @@ __all__ = [
     "ClientClosed",
     "Cluster",
     "ClusterError",
+    "ClusterWarning",
     "CompositeError",
     "ConnectionFileError",
+    "CorrectnessWarning",
+    "DataLossWarning",
     "Dependency",
     "DependencyTimeout",
     "DetachedResult",
@@ -88,6 +99,8 @@ __all__ = [
     "NothingToDebug",
     "ParallelFunction",
     "ParallelzError",
+    "ParallelzWarning",
+    "PerformanceWarning",
     "Pool",
     "QueueFull",
     "Reference",
@@ -99,6 +112,7 @@ __all__ = [
     "TaskLost",
     "TaskTimeout",
     "UnmetDependency",
+    "UsageWarning",
     "ViewExecutor",
     "bind_kernel",
     "cores",

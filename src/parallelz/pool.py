@@ -27,6 +27,7 @@ from parallelz.serialize.functions.definitions import builtin_task
 from parallelz.serialize.payload import PLAIN, Call
 from parallelz.serialize.reducers.unsendable import never_sent
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import ClusterWarning, DataLossWarning
 
 # Nobody can read the history of a pool, or attach a debugger to it.
 _DEFAULTS: Mapping[str, Any] = {"store": "none", "debug_memory": 0, "breakpoint_wait": 0}
@@ -112,7 +113,8 @@ def _terminate_at_exit(jobs: Jobs, pid: int) -> None:
     if count:
         warn_user(
             f"the program exits before {counted(count, 'task')} of its pool finished. To wait"
-            " for them, call close() and join()"
+            " for them, call close() and join()",
+            DataLossWarning,
         )
 
 
@@ -188,6 +190,8 @@ def _start(cluster: Cluster, options: dict[str, Any], started: ExitStack) -> tup
                 raise
             if not has_told:
                 has_told = True
-                warn_user(f"the pool keeps waiting for its first worker: {error}")
+                warn_user(
+                    f"the pool keeps waiting for its first worker: {error}", ClusterWarning
+                )
         else:
             return client, count

@@ -20,6 +20,7 @@ from parallelz.serialize.modules import user_modules
 from parallelz.system.forks import fork_program, library_with_threads, open_descriptors
 from parallelz.system.lending import lenders
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import CorrectnessWarning
 
 _CONTROLLER = "parallelz.cli.ipcontrollerz"
 _SUPERVISOR = "parallelz.engine.process"
@@ -51,7 +52,8 @@ def _warn_once(why: str) -> None:
     warn_user(
         f"the workers of this pool are no forks of the program, because {why}. They lack its"
         " open files and locks, and what it has changed in modules. To accept this, pass"
-        " context=multiprocessing.get_context('spawn')"
+        " context=multiprocessing.get_context('spawn')",
+        CorrectnessWarning,
     )
 
 

@@ -61,6 +61,7 @@ from parallelz.serialize.payload import PLAIN
 from parallelz.serialize.reducers.unsendable import never_sent
 from parallelz.store.tags import TagValue
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import UsageWarning
 
 __tracebackhide__ = is_parallelz_error
 
@@ -942,7 +943,8 @@ class Client:
         except ModuleNotFoundError:
             warn_user(
                 "the table does not change, because anywidget is not installed; for a live one:"
-                " pip install 'parallelz[notebook]'"
+                " pip install 'parallelz[notebook]'",
+                UsageWarning,
             )
             return self
         return LiveTable(self.connection)

@@ -42,6 +42,7 @@ from parallelz.store.query import (
 )
 from parallelz.store.rows import PENDING
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import UsageWarning
 
 ALL = "all"
 # No valid query has more. One that repeats a part on each level has billions.
@@ -73,13 +74,16 @@ def plain_query(query: Mapping[str, object]) -> Mapping[str, object]:
     if unknown and "pending" not in named:
         warn_user(
             f"no task in the history has the status {unknown[0]!r}, because it records all"
-            " unfinished tasks as 'pending'. Ask for that, or use rc.queue_status() or rc.why()"
+            " unfinished tasks as 'pending'. Ask for that, or use rc.queue_status() or"
+            " rc.why()",
+            UsageWarning,
         )
     known = {*STATES, *STATES.values()}
     for status in named - {*known, *unknown, None}:
         warn_user(
             f"no task has the status {status!r}. Ask for 'done', 'failed', 'aborted'"
-            " (cancelled) or 'pending'"
+            " (cancelled) or 'pending'",
+            UsageWarning,
         )
     return plainer
 

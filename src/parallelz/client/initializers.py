@@ -33,6 +33,7 @@ from parallelz.serialize.modules import user_modules
 from parallelz.serialize.mutable_members import is_mutable
 from parallelz.serialize.payload import PLAIN, Call, Payload, dump
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import CorrectnessWarning
 
 
 def add_initializer(
@@ -59,7 +60,8 @@ def add_initializer(
             warn_user(
                 f"the arguments of the initializer {name} share objects with the data that it"
                 " uses, but engines get separate copies. Pass both as arguments, or both as"
-                " globals"
+                " globals",
+                CorrectnessWarning,
             )
     if links:
         call = (call[0], call[1], {**call[2], LINKS: links})

@@ -18,6 +18,7 @@ from parallelz.errors import ClientClosed, ClusterError
 from parallelz.protocol.messages import AskHistory
 from parallelz.protocol.safe_strings import counted
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import ClusterWarning, DataLossWarning
 
 CLUSTER_STOPPED = "the cluster of this client was stopped"
 NOTICE_S = 2.0
@@ -71,7 +72,8 @@ class LastTasks(msgspec.Struct):
             tasks = counted(unfinished_count(self.connections), "unfinished task")
             warn_user(
                 f"the cluster waits for {tasks} before it stops; press Ctrl-C to stop it now"
-                + _cause(self.connections)
+                + _cause(self.connections),
+                ClusterWarning,
             )
 
 
@@ -86,7 +88,8 @@ def warn_of_unfinished(connections: Sequence[Connection]) -> None:
         how = "; to let tasks finish, call wait() of the client first"
         warn_user(
             f"the cluster stops before {counted(count, 'task')} of this program finished"
-            + (_cause(connections) or how)
+            + (_cause(connections) or how),
+            DataLossWarning,
         )
 
 
@@ -120,11 +123,15 @@ def wait_for_history(connections: Sequence[Connection]) -> None:
         ).is_answered
         if connection.wait(is_stored, HISTORY_NOTICE_S):
             return
-        warn_user("the cluster writes its history before it stops; press Ctrl-C to stop it now")
+        warn_user(
+            "the cluster writes its history before it stops; press Ctrl-C to stop it now",
+            ClusterWarning,
+        )
         if not connection.wait(is_stored, HISTORY_TIMEOUT_S):
             warn_user(
                 f"the history may lack the latest tasks, because writing it took more than"
-                f" {HISTORY_TIMEOUT_S:g} s; check the disk or the database"
+                f" {HISTORY_TIMEOUT_S:g} s; check the disk or the database",
+                DataLossWarning,
             )
 
 

@@ -10,15 +10,16 @@ from types import FrameType
 import cloudpickle
 
 from parallelz.errors import PACKAGE_DIR
+from parallelz.warning_categories import ParallelzWarning
 
 _OURS = (PACKAGE_DIR, str(Path(cloudpickle.__file__).parent))
 
 
-def warn_user(text: str) -> None:
+def warn_user(text: str, category: type[ParallelzWarning] = ParallelzWarning) -> None:
     """Issue a warning for the innermost line that belongs to the user."""
     level = 1
     frame: FrameType | None = sys._getframe()
     while frame is not None and frame.f_code.co_filename.startswith(_OURS):
         frame = frame.f_back
         level += 1
-    warnings.warn(text, stacklevel=level)
+    warnings.warn(text, category, stacklevel=level)

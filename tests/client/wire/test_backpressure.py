@@ -10,6 +10,7 @@ from parallelz.client.wire.backpressure import NOTICE_S, Backpressure
 from parallelz.ids import Digest, EngineId, TaskId
 from parallelz.protocol.envelope import Item
 from parallelz.protocol.messages import DefineFunction, SubmitDirect, SubmitMap, SubmitTask
+from parallelz.warning_categories import ParallelzWarning
 
 F = Digest(b"f")
 
@@ -25,7 +26,7 @@ def task(number: int) -> Item:
 
 
 def test_it_is_said_once_when_nothing_has_moved_for_long() -> None:
-    link, notices = Link(), list[str]()
+    link, notices = Link(), list[ParallelzWarning]()
     backpressure = Backpressure(link, deque([task(0), task(1)]), notices)
     assert backpressure.tick(100.0) == 100.0 + NOTICE_S
     link.acknowledged_count += 1
@@ -34,7 +35,7 @@ def test_it_is_said_once_when_nothing_has_moved_for_long() -> None:
     assert not notices
     assert backpressure.tick(108.0) == 108.0  # it is to be shown now
     assert backpressure.tick(109.0) == math.inf
-    (notice,) = notices
+    (notice,) = map(str, notices)
     assert "5,120 MiB" in notice
     assert "2 more calls" in notice
     link.acknowledged_count += 1
@@ -42,7 +43,7 @@ def test_it_is_said_once_when_nothing_has_moved_for_long() -> None:
 
 
 def test_nothing_is_said_when_there_is_room_or_nothing_to_send() -> None:
-    link, notices = Link(), list[str]()
+    link, notices = Link(), list[ParallelzWarning]()
     assert Backpressure(link, deque(), notices).tick(0.0) == math.inf
     link.has_room = True
     assert Backpressure(link, deque([task(0)]), notices).tick(0.0) == math.inf

@@ -265,7 +265,7 @@ def test_a_stop_waits_until_the_journal_is_in_the_history(tmp_path, monkeypatch)
         recorder.suspend()
         monkeypatch.setattr(
             "parallelz.client.last_tasks.warn_user",
-            lambda t: (told.append(t), recorder.resume()),
+            lambda t, _: (told.append(t), recorder.resume()),
         )
     assert "writes its history" in told[0]
 
@@ -279,7 +279,7 @@ def test_a_stop_waits_for_a_slow_recorder(tmp_path, monkeypatch):
         recorder = psutil.Process(recorder_pid(cluster))
         recorder.suspend()
         monkeypatch.setattr(
-            "parallelz.client.last_tasks.warn_user", lambda _: recorder.resume()
+            "parallelz.client.last_tasks.warn_user", lambda *_: recorder.resume()
         )
         result = rc.load_balanced_view().map_async(abs, range(10))
         result.get(TIMEOUT_S)

@@ -16,6 +16,7 @@ import pytest
 
 from parallelz import Cluster, EngineError, TaskAborted, TaskTimeout
 from parallelz.protocol.outputs import STREAM_LENGTH_MAX
+from parallelz.warning_categories import ClusterWarning
 
 pytestmark = pytest.mark.process
 
@@ -165,7 +166,7 @@ def test_a_balanced_task_that_changes_the_directory_causes_one_warning(rc, tmp_p
 
 def test_get_gives_a_warning_that_has_arrived_with_the_result(rc):
     result = finished(rc.load_balanced_view(), abs, -1)
-    rc.connection.pump.notices.append("a notice")
+    rc.connection.pump.notices.append(ClusterWarning("a notice"))
     with pytest.warns(UserWarning, match="a notice"):
         assert result.get() == 1
 

@@ -92,7 +92,7 @@ def test_a_query_that_takes_long_says_why(
     family, said = psutil.Process().children(recursive=True), []
     recorders = [each for each in family if "recorder" in " ".join(each.cmdline())]
 
-    def resume(text):
+    def resume(text, _category=None):
         said.append(text)
         for each in recorders:
             each.resume()

@@ -9,6 +9,7 @@ from typing import Any, cast
 
 from parallelz.client.views.direct import DirectView
 from parallelz.ipython_shell import running_shell
+from parallelz.warning_categories import UsageWarning
 
 Shell = Any
 """The shell of IPython, whose module is slow to import."""
@@ -29,6 +30,7 @@ def activate(view: DirectView, suffix: str) -> None:
     if shell is None:
         warnings.warn(
             "activate() has no effect here, because only IPython and Jupyter have magics",
+            UsageWarning,
             stacklevel=3,
         )
         return

@@ -7,6 +7,7 @@ import os
 from pathlib import Path
 
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import UsageWarning
 
 _OTHER_FORMATS = (
     *(".html", ".htm", ".json", ".pdf", ".png", ".svg", ".jpg", ".jpeg"),
@@ -30,7 +31,9 @@ def file_for(path: str | os.PathLike[str], what: str, *suffixes: str) -> Path:
         return asked
     file = asked.with_name(asked.name + suffixes[0])
     hint = "; a browser can print it as PDF" if (suffix, what) == (".pdf", "report") else ""
-    warn_user(f"a {what} cannot be written as {suffix}, so it is in {str(file)!r}{hint}")
+    warn_user(
+        f"a {what} cannot be written as {suffix}, so it is in {str(file)!r}{hint}", UsageWarning
+    )
     return file
 
 

@@ -15,6 +15,7 @@ from parallelz.protocol.buffers import size_of
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.settings import PAYLOAD_BYTES_MAX
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import PerformanceWarning
 
 HOSTS_COUNT_MAX = 3  # that a text names
 STALL_S = 5.0  # a copy stalls while its host is unreachable, or its task waits to run again
@@ -105,7 +106,10 @@ def is_read_only(value: object) -> bool:
 def warn_of_download(tasks: Numbered, why: str) -> None:
     """Warn if kept results must come here although the program has not asked for them."""
     if any(held.is_kept and not held.is_settled for _, held in held_among(tasks)):
-        warn_user(f"results with keep=True are copied to this process and back, because {why}")
+        warn_user(
+            f"results with keep=True are copied to this process and back, because {why}",
+            PerformanceWarning,
+        )
 
 
 def warn_unless_here(connection: Connection, place: Place) -> None:
@@ -117,7 +121,8 @@ def warn_unless_here(connection: Connection, place: Place) -> None:
     if engine is not None and engine.peer.host_id != connection.info.host_id:
         warn_user(
             "large results of an imap are copied to this process and back for the next map;"
-            " give its view keep=True to leave them on their hosts"
+            " give its view keep=True to leave them on their hosts",
+            PerformanceWarning,
         )
 
 

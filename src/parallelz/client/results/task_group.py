@@ -23,6 +23,7 @@ from parallelz.client.wire.registration import CANCELLED_NOTE
 from parallelz.ids import TaskId
 from parallelz.protocol.messages import CancelTasks
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import ClusterWarning
 
 CANCEL_GRACE_S = 2.0
 """From the interrupt of a task that is cancelled to the end of its engine."""
@@ -332,7 +333,7 @@ def wait_for_ranks(
         if raises:
             error.add_note(RANKS_NOTE)
             raise error
-        warn_user(f"{error}\n{RANKS_NOTE}")
+        warn_user(f"{error}\n{RANKS_NOTE}", ClusterWarning)
     if until_s is not None and not wait("ALL_COMPLETED", time_left(until_s)):
         connection.check_open()
         raise not_ready(len(pending_of(places)), len(places))

@@ -28,6 +28,7 @@ from parallelz.system.forks import disowned_by_forks
 from parallelz.system.warn_user import warn_user
 from parallelz.transport.addresses import LOOPBACK, Listening
 from parallelz.transport.sockets import host_id
+from parallelz.warning_categories import ClusterWarning
 
 END_TIMEOUT_S = 15.0
 
@@ -69,7 +70,8 @@ class Sidecars:
         if not self.free(chosen):
             warn_user(
                 f"{self.library} starts when an engine has ended its present task, because all"
-                " that can start it are busy"
+                " that can start it are busy",
+                ClusterWarning,
             )
         (answer,) = self._answers([self._submit(module, options, chosen)])
         assert answer.head is not None
@@ -102,7 +104,8 @@ class Sidecars:
         if self.late_count:
             warn_user(
                 f"{self.late_count} of {len(results)} engines are busy; {self.library} starts"
-                " beside them when their present tasks have ended"
+                " beside them when their present tasks have ended",
+                ClusterWarning,
             )
 
     def start_here(self, module: str, options: object, chosen: Sequence[EngineInfo]) -> None:

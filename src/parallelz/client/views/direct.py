@@ -39,6 +39,7 @@ from parallelz.serialize.payload import BOUND, PLAIN, Call
 from parallelz.serialize.reducers.dill_fallback import use_cloudpickle, use_dill
 from parallelz.serialize.reducers.unsendable import never_sent
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import UsageWarning
 
 __tracebackhide__ = is_parallelz_error
 
@@ -118,7 +119,7 @@ class DirectView(View):
 
     def _checked_chunksize(self, chunksize: SupportsIndex | None) -> None:
         if chunksize is not None:
-            warn_user("`chunksize` is ignored unless load balancing")
+            warn_user("`chunksize` is ignored unless load balancing", UsageWarning)
 
     def _map(
         self, f: UserFunction, kind: int, sequences: Columns, size: int, how: MapOptions

@@ -34,6 +34,7 @@ from parallelz.store.tags import (
     is_value,
 )
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import UsageWarning
 
 T = TypeVar("T")
 
@@ -287,7 +288,8 @@ def checked_size_or_none(name: str, value: object) -> int | str | None:
         if (count := to_size(size)) < _INTEGER_MAX:
             if count < _MEMORY_LIKELY_MIN:
                 warn_user(
-                    f"{name}={value!r} reserves only {count} bytes. Add a unit, as in '30GB'"
+                    f"{name}={value!r} reserves only {count} bytes. Add a unit, as in '30GB'",
+                    UsageWarning,
                 )
             return size
     raise ValueError(f"{name} must be {wanted}, not {brief_repr(value)}")

@@ -23,6 +23,7 @@ from parallelz.serialize.inspection import is_sent_by_value
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import CorrectnessWarning
 
 WATCHED_BYTES_MAX = 64 * 1024 * 1024  # of an array that is copied to see whether it changes
 WATCHED_COUNT_MAX = 100_000  # of the objects in an item that is searched for changes
@@ -153,7 +154,8 @@ class _Variables:
                 self._has_warned = True
                 warn_user(
                     f"{name} has changed while this map read its generator, and tasks do not"
-                    " follow such changes. If they should, make it a part of each item"
+                    " follow such changes. If they should, make it a part of each item",
+                    CorrectnessWarning,
                 )
                 return
 
@@ -184,7 +186,8 @@ def _stretches(generator: Iterable[object]) -> Iterator[Iterable[object]]:
     if _has_lost(before, contents) or not (is_refilled or _is_equal(first, before)):
         warn_user(
             "the generator of this map has changed an item after yielding it, so tasks may get"
-            " later contents. Yield a copy of it"
+            " later contents. Yield a copy of it",
+            CorrectnessWarning,
         )
 
 

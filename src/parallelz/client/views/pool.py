@@ -33,6 +33,7 @@ from parallelz.serialize.payload import CHUNK, PLAIN, SIMPLE_TYPES, Call
 from parallelz.serialize.reducers.unsendable import never_sent
 from parallelz.serialize.writable_arrays import wanting_writable
 from parallelz.system import log_relay
+from parallelz.warning_categories import UnclosedPoolWarning
 
 __tracebackhide__ = is_parallelz_error
 
@@ -374,4 +375,4 @@ def _close_dropped(jobs: Jobs) -> None:
     was_running = not jobs.is_closed
     jobs.close()
     if was_running:
-        warnings.warn("unclosed running parallelz pool", ResourceWarning, stacklevel=1)
+        warnings.warn("unclosed running parallelz pool", UnclosedPoolWarning, stacklevel=1)

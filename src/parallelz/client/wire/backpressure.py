@@ -13,6 +13,7 @@ from parallelz.options.values import integer_of
 from parallelz.protocol.messages import SubmitMap
 from parallelz.protocol.roles import ToClient
 from parallelz.transport.peer import PeerLink
+from parallelz.warning_categories import ClusterWarning, ParallelzWarning
 
 OUTSTANDING_MAX = 2_000_000
 """The default limit of unfinished tasks per client."""
@@ -49,7 +50,10 @@ class Backpressure:
     """
 
     def __init__(
-        self, link: PeerLink[ToClient], waiting: deque[Unsent], notices: MutableSequence[str]
+        self,
+        link: PeerLink[ToClient],
+        waiting: deque[Unsent],
+        notices: MutableSequence[ParallelzWarning],
     ) -> None:
         self._link = link
         self._waiting = waiting
@@ -65,10 +69,11 @@ class Backpressure:
             self._count, self._due_s = self._link.acknowledged_count, now_s + NOTICE_S
         elif now_s >= self._due_s:
             self._due_s = math.inf
-            self._notices.append(
+            text = (
                 f"{self._cause()}: {len(self._waiting)} more calls are sent when earlier tasks"
                 " finish"
             )
+            self._notices.append(ClusterWarning(text))
             return now_s  # a waiting thread must show it now
         return self._due_s
 

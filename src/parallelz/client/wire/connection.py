@@ -93,6 +93,7 @@ from parallelz.transport.peer import PeerLink
 from parallelz.transport.pool import PACKED_BYTES, Pool
 from parallelz.transport.sockets import new_client_id
 from parallelz.transport.tunnel import Tunnel
+from parallelz.warning_categories import ClusterWarning
 
 SPARE_SEGMENTS_COUNT = 48  # see `Connection._packed`
 SLOW_S = 20.0
@@ -734,7 +735,7 @@ class Connection:
         asked = self.ask(request)
         try:
             if if_slow and not self.wait(asked.is_answered, SLOW_S):
-                warn_user(if_slow)
+                warn_user(if_slow, ClusterWarning)
             self.wait(asked.is_answered)
             return asked.take(kind)
         finally:

@@ -46,6 +46,7 @@ from parallelz.protocol.messages import (
 from parallelz.protocol.roles import FromClient, ToClient
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.system import log_relay
+from parallelz.warning_categories import ClusterWarning, CorrectnessWarning
 
 _decode = msgspec.msgpack.Decoder(list[FromClient]).decode
 
@@ -102,7 +103,7 @@ class Inbox:
             case TasksConfirmed():
                 self.receipts.confirm(message.number_end, is_leaving=message.is_leaving)
             case Notice():
-                self.pump.notices.append(message.text)
+                self.pump.notices.append(ClusterWarning(message.text))
             case Goodbye():
                 reason = f"the controller has ended: {message.reason or 'it was stopped'}"
                 self._lose(self.pump.expected_end or reason, is_last=not is_control)
@@ -121,7 +122,7 @@ class Inbox:
     def _check_new_engines(self) -> None:
         """Warn if waiting tasks may run on an engine that lacks a name."""
         if self._ledger.awaited and self.engine_names.checked is not self._ledger.engines:
-            self.pump.notices.extend(self.engine_names.take_warnings())
+            self.pump.notices.extend(map(CorrectnessWarning, self.engine_names.take_warnings()))
 
     def _provide(self, task_id: TaskId) -> None:
         """Send a result that another task needs, as soon as it is ready."""
@@ -156,7 +157,7 @@ class Inbox:
     def _warn_once(self, text: str, topic: str = "") -> None:
         if (topic or text) not in self._warnings:
             self._warnings.add(topic or text)
-            self.pump.notices.append(text)
+            self.pump.notices.append(CorrectnessWarning(text))
 
     def _is_new(self, ended: TaskEnded) -> bool:
         found = self._ledger.find(ended.task_id)

@@ -47,6 +47,7 @@ from parallelz.system.signal_delay import signal_delay
 from parallelz.system.warn_user import warn_user
 from parallelz.transport.peer import PeerLink, PeerPoller
 from parallelz.transport.sockets import Waker
+from parallelz.warning_categories import ClusterWarning, ParallelzWarning
 
 logger = logging.getLogger(__name__)
 
@@ -92,7 +93,7 @@ class OutageNotice:
         Where to add messages for the user.
     """
 
-    def __init__(self, notices: MutableSequence[str]) -> None:
+    def __init__(self, notices: MutableSequence[ParallelzWarning]) -> None:
         self._notices = notices
         self._due_s: float | None = math.inf  # None: it is connected; inf: no warning is due
 
@@ -104,10 +105,11 @@ class OutageNotice:
             self._due_s = now_s + NOTICE_S
         elif now_s >= self._due_s:
             self._due_s = math.inf
-            self._notices.append(
+            text = (
                 f"the controller has not answered for {NOTICE_S:g} s: engines go on with their"
                 " tasks, and you get the results when the controller is back"
             )
+            self._notices.append(ClusterWarning(text))
 
 
 class EndWatcher(Protocol):
@@ -165,7 +167,7 @@ class Pump:
     ) -> None:
         self.waiting = waiting
         self.control_waiting: deque[Unsent] = deque()
-        self.notices: deque[str] = deque()
+        self.notices: deque[ParallelzWarning] = deque()
         self.obstacle = ""
         self.expected_end = ""
         self.is_abandoned = False
@@ -270,10 +272,10 @@ class Pump:
 
     def warn(self) -> None:
         """Turn the notices into warnings in this thread."""
-        while (text := self._next_notice()) is not None:
-            warn_user(text)
+        while (notice := self._next_notice()) is not None:
+            warn_user(str(notice), type(notice))
 
-    def _next_notice(self) -> str | None:
+    def _next_notice(self) -> ParallelzWarning | None:
         with self._lock:  # other threads take them, too
             self._noticed_s = 0.0
             return self.notices.popleft() if self.notices else None
@@ -416,8 +418,8 @@ class Pump:
                 self._log_now()
 
     def _log_now(self) -> None:
-        while (text := self._next_notice()) is not None:
-            logger.warning("%s", text)
+        while (notice := self._next_notice()) is not None:
+            logger.warning("%s", notice)
 
     def _got_background_turn(self) -> bool:
         with self._lock:

@@ -12,6 +12,7 @@ from typing import Any
 
 from parallelz.system.after_import import call_after_import
 from parallelz.system.cores import CORES_VARIABLE, THREAD_VARIABLES
+from parallelz.warning_categories import PerformanceWarning
 
 NUMBA_POOL = "numba.np.ufunc.parallel"
 NUMBA_VARIABLE = "NUMBA_NUM_THREADS"
@@ -90,6 +91,7 @@ def _resize_numba(count: int) -> None:
                 warnings.warn(
                     f"numba keeps {pool.NUM_THREADS} threads instead of {count}, because its"
                     " workqueue layer cannot grow; install tbb or OpenMP on the engines",
+                    PerformanceWarning,
                     stacklevel=1,
                 )
                 count = pool.NUM_THREADS

@@ -28,6 +28,7 @@ from parallelz.serialize.modules.files import tree_of
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.reducers.table import is_copied_generator
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import CorrectnessWarning
 
 _DEPTH_MAX = 3  # of attributes, as in ``study.sampler._rng._rng``; no limit inside samplers
 _OBJECTS_MAX = 500  # that are searched in one value
@@ -71,7 +72,8 @@ def warn_of_generators(
     for name, generator, _ in generators_among(values, function):
         warn_user(
             f"{function_name} uses the random generator {name!r}. Each engine gets a"
-            f" copy of it, so all draw the same numbers. {advice_for(generator)}"
+            f" copy of it, so all draw the same numbers. {advice_for(generator)}",
+            CorrectnessWarning,
         )
 
 
@@ -242,7 +244,8 @@ def warn_of_seeded_rng(
             warn_user(
                 f"{function_name} uses the random generator '{module}.{name}', which its module"
                 " makes from a fixed seed. Each engine does so when it imports the module, so"
-                f" all draw the same numbers. {advice_for(generator)}"
+                f" all draw the same numbers. {advice_for(generator)}",
+                CorrectnessWarning,
             )
 
 

@@ -38,6 +38,7 @@ from parallelz.serialize.modules.user_modules import UserModules, is_own
 from parallelz.serialize.namespace.injected import MISSING
 from parallelz.serialize.reducers.table import MAIN_MODULES
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import CorrectnessWarning
 
 WATCHED_COUNT_MAX = 50
 """Looking at one constant takes a third of a microsecond."""
@@ -220,7 +221,8 @@ def warn_of_assignments(function_name: str, constants: Iterable[ModuleConstant])
     warn_user(
         f"{function_name} uses what your program has changed in a module. Engines do not see"
         f" this, because they have their own copy of it: there, {there}. Pass the values"
-        f" as arguments instead, or let the code go by value: {calls}"
+        f" as arguments instead, or let the code go by value: {calls}",
+        CorrectnessWarning,
     )
 
 

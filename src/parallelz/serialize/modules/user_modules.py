@@ -43,6 +43,7 @@ from parallelz.serialize.modules.program_settings import (
 from parallelz.serialize.modules.uploads import Upload
 from parallelz.serialize.reducers.table import MAIN_MODULES
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import CorrectnessWarning
 
 TEXTS_LENGTH_MAX = 8 * 1024 * 1024
 """Total length of the modules in a package. If there is more, only their digests are sent."""
@@ -267,7 +268,8 @@ class _ModuleTracker:
             if source is not None and source.text != patched and has_changed(spec):
                 warn_user(
                     f"{spec.origin} has changed since this program imported it, and engines use"
-                    f" the new file. To use it here, too, call importlib.reload({name})"
+                    f" the new file. To use it here, too, call importlib.reload({name})",
+                    CorrectnessWarning,
                 )
             return None if source is None else _Known(spec, source, patched)
         if patched is None or known.patched in (None, patched):

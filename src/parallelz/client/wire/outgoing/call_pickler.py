@@ -59,6 +59,7 @@ from parallelz.serialize.writable_arrays import WRITABLE
 from parallelz.system.signal_errors import pass_on_signal_error
 from parallelz.system.warn_user import warn_user
 from parallelz.transport.sockets import host_id
+from parallelz.warning_categories import PerformanceWarning
 
 COPIED_BYTES_MAX = 1024**3
 """Users are warned if the tasks of a map unpickle more than this, apart from arrays."""
@@ -254,7 +255,8 @@ class CallPickler:
             warn_user(
                 f"each of these {count:,} tasks may need its own copy of"
                 f" {nbytes / 2**20:.1f} MiB, because its arguments are part of data that the"
-                " function uses, too. Pass indices or copies instead, or set a chunksize"
+                " function uses, too. Pass indices or copies instead, or set a chunksize",
+                PerformanceWarning,
             )
 
     @cached_property

@@ -32,6 +32,7 @@ from parallelz.serialize.functions.large_values import LargeValues
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.references import Reference
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import PerformanceWarning
 
 CHECK_S_MAX = 0.01
 """Checking the values that a function reads for changes should not take longer."""
@@ -167,7 +168,8 @@ class Definitions:
                 f"each call of {definition.name} takes {duration_s:.2g} s to submit, because it"
                 " reads large global values, and parallelz looks whether you have changed them."
                 " A map looks only once: use map_async(f, items) or executor.map(f, items)."
-                " docs/functions.md says what else helps"
+                " docs/functions.md says what else helps",
+                PerformanceWarning,
             )
 
     def with_classes(self, definition: Definition, classes: Classes) -> Definition:

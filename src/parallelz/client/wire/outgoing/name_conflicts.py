@@ -34,6 +34,7 @@ from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.namespace import variables
 from parallelz.serialize.payload import BOUND, Call
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import CorrectnessWarning
 
 _MISSING = object()
 _TEXT_LENGTH_MAX = 1000
@@ -184,12 +185,12 @@ class NameConflicts:
         read = [name for name in names if name not in own.bound and name not in own.changed]
         self._readers.update(dict.fromkeys(read, function.__name__))
         for text in (*self._rebound(read), *self._lacking(read)):
-            warn_user(text)
+            warn_user(text, CorrectnessWarning)
 
     def warn_of_new_engines(self) -> None:
         """Warn about names that new engines lack, before a task is submitted."""
         for text in self.take_warnings():
-            warn_user(text)
+            warn_user(text, CorrectnessWarning)
 
     def take_warnings(self) -> list[str]:
         """Return warnings about names that new engines lack, each once."""

@@ -20,6 +20,7 @@ from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.payload import Call, arguments_in
 from parallelz.serialize.reducers.table import copied_generators
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import CorrectnessWarning
 
 _LATEST_COUNT_MAX = 2048
 
@@ -75,7 +76,8 @@ class SentGenerators:
             warn_user(
                 f"several tasks of {function_name}, or this and an earlier call, get a copy of"
                 " the same random generator, so they draw the same numbers. "
-                + advice_for(again[0].generator)
+                + advice_for(again[0].generator),
+                CorrectnessWarning,
             )
 
     def _note(self, found: Found) -> bool:
