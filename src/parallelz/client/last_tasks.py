@@ -117,9 +117,8 @@ def wait_for_history(connections: Sequence[Connection]) -> None:
         if not (overview.totals.unrecorded_bytes or overview.totals.ran_count):
             return
         # The recorder answers after it has turned all earlier records into rows.
-        nothing = msgspec.msgpack.encode({})
         is_stored = connection.ask(
-            lambda number: AskHistory(number, "runs", nothing)
+            lambda number: AskHistory(number, "prepare_stop", b"")
         ).is_answered
         if connection.wait(is_stored, HISTORY_NOTICE_S):
             return

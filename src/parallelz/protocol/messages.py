@@ -46,6 +46,7 @@ Question = Literal[
     "functions",
     "ends",
     "restore",
+    "prepare_stop",
 ]
 Status = Literal["ok", "error", "aborted", "engine-lost", "impossible", "timeout", "lost"]
 FinishStatus = Literal["ok", "error", "unmet"]  # unmet: the task refuses to run on this engine

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from typing import NamedTuple, cast
 
 import msgspec
@@ -254,6 +254,10 @@ class Store(ABC):
     def rest(self) -> bool:
         """Do some of the work that `hurry` has postponed; return False to be called again."""
         return True
+
+    def bulk_load(self) -> AbstractContextManager[None]:
+        """Return a context in which much data is written faster, but readers must wait."""
+        return nullcontext()
 
     def restore(self, after: int = 0, bytes_max: int = PAGE_BYTES_MAX) -> Restored:
         """Return a page of `pending` tasks, with all that is needed to run them."""

@@ -11,7 +11,8 @@ database could store is found, dropped and counted.
 Questions
 ---------
 `AskHistory.question` names a method of `Store`. `AskHistory.data` is a dictionary of its
-arguments, and `Reply.data` is what it returns, both as msgpack.
+arguments, and `Reply.data` is what it returns, both as msgpack. Only `prepare_stop` is no such
+method: it announces the cluster's stop, and its empty answer says that all rows are written.
 
 If an answer is larger than `INLINE_BYTES_MAX`, it is the frame of the reply, and `data` is
 empty.
@@ -42,7 +43,14 @@ from parallelz.errors import SerializationError
 from parallelz.moved_modules import PICKLE_VERSION
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Buffer, is_gone, size_of
 from parallelz.protocol.envelope import DECODE_ERRORS
-from parallelz.protocol.messages import AskHistory, ErrorInfo, Reply, StoreRecords, StoreTrouble
+from parallelz.protocol.messages import (
+    AskHistory,
+    ErrorInfo,
+    Question,
+    Reply,
+    StoreRecords,
+    StoreTrouble,
+)
 from parallelz.store import pruning, record
 from parallelz.store.choice import NO_LIMITS, HistoryOptions
 from parallelz.store.folding import (
@@ -157,7 +165,7 @@ class Recorder:
                 if self._rest_s < math.inf:
                     self._rest_s = now_s + REST_S
             else:
-                self._write(now_s, as_rows=True)
+                self._write(now_s, message.question)
                 self._answers.append(self._answer(message, now_s))
         self._write(now_s)
         if self._store is not None and self._trouble is None:
@@ -193,13 +201,13 @@ class Recorder:
 
     # -- keeping ---------------------------------------------------------------------------
 
-    def _write(self, now_s: float, *, as_rows: bool = False) -> None:
+    def _write(self, now_s: float, question: Question | None = None) -> None:
         """Write all kept records, or note why that fails.
 
         Parameters
         ----------
-        as_rows
-            Whether queries must find the records. If not, the journal is enough.
+        question
+            The question that needs the records as rows. Without one, the journal is enough.
         """
         if self._trouble is not None and now_s < self._retry_s:
             return
@@ -213,8 +221,8 @@ class Recorder:
                 self._keep(self._store, self._kept[:count], now_s)
                 del self._kept[:count]
                 self._make_room(self._store, now_s)
-            if as_rows:
-                self._catch_up(self._store, now_s)
+            if question is not None:
+                self._catch_up(self._store, now_s, is_stopping=question == "prepare_stop")
             elif now_s >= self._folding.due_s():
                 self._fold_some(self._store, now_s)
             elif self._rest_s <= now_s < self._cull_s:  # culling writes as much as folding
@@ -262,15 +270,27 @@ class Recorder:
             self._hurry(store, now_s)
             self._fold(store, step, absent)
 
-    def _catch_up(self, store: Store, now_s: float) -> None:
+    def _skip_surplus(self, store: Store) -> None:
+        """Fold the oldest entries without their large items, if later ones fill the history."""
+        if (kept_bytes := self._limits.bytes_max) is None:
+            return
+        while self._folding.frames_bytes_after(0) > kept_bytes:
+            self._fold(store, self._folding.frames_bytes - kept_bytes, self._absent)
+
+    def _catch_up(self, store: Store, now_s: float, *, is_stopping: bool) -> None:
         """Turn the whole journal into rows for a question that is waiting."""
         if self._folding.is_busy:
             self._hurry(store, now_s)
             self._rest_s = now_s  # unless records arrive meanwhile, this is a pause
-        # If questions follow each other closely, culling would otherwise fall ever more behind.
-        for _ in range(self._folding.frames_bytes // pruning.CULL_BYTES_MAX):
-            self._cull(store, now_s)
-        self._fold_all(store)
+        self._skip_surplus(store)
+        is_bulk = is_stopping and self._folding.frames_bytes > URGENT_BYTES_MAX
+        with store.bulk_load() if is_bulk else contextlib.nullcontext():
+            while nbytes := min(self._folding.frames_bytes, URGENT_BYTES_MAX):
+                # By turns, so that new items take the room of old ones in a full history.
+                for _ in range(math.ceil(nbytes / pruning.CULL_BYTES_MAX)):
+                    self._cull(store, now_s)
+                self._fold(store, URGENT_BYTES_MAX)
+            self._fold_all(store)
 
     def _hurry(self, store: Store, now_s: float) -> None:
         if store.has_journal:
@@ -280,6 +300,7 @@ class Recorder:
     def _fold_some(self, store: Store, now_s: float) -> None:
         if self._folding.frames_bytes:
             self._hurry(store, now_s)
+            self._skip_surplus(store)
         self._fold(store, FULL_BYTES_MAX if self._folding.is_full else FOLDED_BYTES_MAX)
 
     def _fold_all(self, store: Store) -> None:
@@ -371,6 +392,8 @@ class Recorder:
         number, question = message.request_id, message.question
         if self._store is None or self._trouble is not None:
             return Reply(number, error=ErrorInfo("StoreError", str(self._trouble))), ()
+        if question == "prepare_stop":
+            return Reply(number), ()
         timeout_s = ANSWER_S if question in BOUNDED else math.inf
         limit = TimeLimit(timeout_s, self._is_wanted)
         try:

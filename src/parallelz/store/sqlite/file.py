@@ -31,6 +31,21 @@ def open_for_writing(path: Path) -> sqlite3.Connection:
     return db
 
 
+def bypass_log(db: sqlite3.Connection) -> None:
+    """Lock others out until `db` closes, and let it write each new page once instead of twice.
+
+    A rollback journal replaces the write-ahead log. Transactions are as safe, but only pages
+    that were in use are copied. Nothing changes if another connection has the file open.
+    """
+    try:
+        db.execute("PRAGMA journal_mode = DELETE")
+    except sqlite3.OperationalError as error:
+        if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY:
+            raise
+    else:
+        db.execute("PRAGMA locking_mode = EXCLUSIVE")  # or a reader could delay each commit
+
+
 def open_for_reading(path: Path) -> sqlite3.Connection:
     """Connect to a history; on a network file system, its recorder must have ended."""
     real = path.resolve()
@@ -39,8 +54,8 @@ def open_for_reading(path: Path) -> sqlite3.Connection:
     if not mount_of(path).is_network:
         return _connect(path, "mode=rw")  # mode=ro would leave the write-ahead log behind
     with _recovering:
-        if Path(f"{real}-wal").exists():
-            # The recorder was killed. Closing moves its last transactions into the file.
+        if Path(f"{real}-wal").exists() or Path(f"{real}-journal").exists():
+            # The recorder was killed. This leaves the file with just its complete transactions.
             with contextlib.closing(open_for_writing(path)) as db:
                 db.execute("PRAGMA user_version")
     return _connect(path, "immutable=1")
@@ -51,6 +66,11 @@ def _open_protected(path: Path) -> sqlite3.Connection:
 
     Such a file would be write-protected, too, and keep the next cluster from recording.
     """
+    if Path(f"{path}-journal").exists():  # see `bypass_log`; the file may be half written
+        raise sqlite3.OperationalError(
+            "its cluster is stopping, or was killed while it stopped; in the latter case, copy"
+            f" all files named {path.name}* and make the copies writable"
+        )
     if not Path(f"{path}-wal").exists():
         return _connect(path, "immutable=1")
     if Path(f"{path}-shm").exists() and not mount_of(path).is_network:

@@ -40,7 +40,7 @@ from parallelz.store.query import Condition
 from parallelz.store.record import Record
 from parallelz.store.slices import write
 from parallelz.store.sqlite import schema
-from parallelz.store.sqlite.file import Checkpointer, open_for_writing
+from parallelz.store.sqlite.file import Checkpointer, bypass_log, open_for_writing
 from parallelz.store.sqlite.journal_files import Extent, JournalFiles
 from parallelz.store.sqlite.limits import SqlitePruning, delete_unused_functions, tighten
 from parallelz.store.sqlite.tables import SqliteTables, add_functions
@@ -206,7 +206,7 @@ class SqliteStore(Store):
         """Move the damaged file aside; return the error to raise."""
         aside = _unused(self._path, time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()))
         try:
-            for suffix in ("", "-wal", "-shm"):
+            for suffix in ("", "-wal", "-shm", "-journal"):
                 with contextlib.suppress(FileNotFoundError):
                     os.rename(f"{self._path}{suffix}", f"{aside}{suffix}")
         except OSError as error:
@@ -291,8 +291,7 @@ class SqliteStore(Store):
     def _remove_folded(self, tables: SqliteTables) -> None:
         """Remove the files that no entry of the journal needs."""
         with contextlib.suppress(OSError):
-            extents = tables.execute(_EXTENTS)
-            self._files.keep_only({_decode_extent(each).file for (each,) in extents})
+            self._files.keep_only({extent.file for extent in _extents(tables)})
 
     def hurry(self) -> None:
         """Let the write-ahead log grow, because moving it into the file waits for the disk."""
@@ -312,6 +311,19 @@ class SqliteStore(Store):
             _limit_log(db, LOG_BYTES)
             self._checkpointer.start(db)
         return False
+
+    @contextlib.contextmanager
+    def bulk_load(self) -> Iterator[None]:
+        """Write straight into the file, unless another program has it open."""
+        with self._failures():
+            self._checkpointer.wait()
+            bypass_log(self._connected())
+        try:
+            yield
+            with self._failures():  # now, because a waiting reader could prevent it later
+                self._connected().execute("PRAGMA journal_mode = WAL")
+        finally:
+            self.close()  # the next call connects with the usual settings
 
     # -- forgetting ------------------------------------------------------------------------
 
@@ -335,10 +347,27 @@ class SqliteStore(Store):
                 tables.delete_unused_values(shared_values.SEARCHED_BYTES_MIN)
         count = count or super().cull(limits, now_s)
         if count or is_full:
+            self._shrink()
+        return count
+
+    def _shrink(self) -> None:
+        """Give some free pages back, except those that the journal's items are about to fill.
+
+        The file shrinks by moving its last pages, which writes the latest data once more.
+        """
+        with self._tables() as tables:
+            awaited_bytes = sum(sum(extent.sizes) for extent in _extents(tables))
+            awaited_count = awaited_bytes // tables.number("PRAGMA page_size")
+            count = min(tables.number("PRAGMA freelist_count") - awaited_count, VACUUM_PAGES)
+        if count > 0:
             with self._failures():
                 # As a script, because `execute` would stop after the first page.
-                self._connected().executescript(f"PRAGMA incremental_vacuum({VACUUM_PAGES})")
-        return count
+                self._connected().executescript(f"PRAGMA incremental_vacuum({count})")
+
+
+def _extents(tables: SqliteTables) -> list[Extent]:
+    """Return where the large items of the journal are."""
+    return [_decode_extent(each) for (each,) in tables.execute(_EXTENTS)]
 
 
 def _limit_log(db: sqlite3.Connection, nbytes: int) -> None:
