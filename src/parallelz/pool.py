@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import Any, SupportsIndex
 from weakref import WeakSet
 
+from msgspec.structs import replace
+
 from parallelz.client.client import Client
 from parallelz.client.initializers import add_step
 from parallelz.client.views.pool import ViewPool, check_initializer
@@ -169,7 +171,10 @@ def _new_cluster(options: dict[str, Any], started: ExitStack) -> Cluster:
         )
         started.callback(shutil.rmtree, directory, ignore_errors=True)
         options = {**options, "profile_dir": directory}
-    return Cluster(**options)
+    cluster = Cluster(**options)
+    workers = replace(cluster._config.engine, pauses_with_parent=is_local)
+    cluster._config = cluster._config._replace(engine=workers)
+    return cluster
 
 
 def _start(cluster: Cluster, options: dict[str, Any], started: ExitStack) -> tuple[Client, int]:

@@ -26,6 +26,7 @@ from parallelz.core.ended import EndedTasks
 from parallelz.core.events import (
     Action,
     EndsFound,
+    EnginePaused,
     EnginesDismissed,
     Event,
     InputsAwaited,
@@ -673,6 +674,18 @@ def test_story_tells_what_happened() -> None:
         (TaskState.READY, TaskState.PLACED),
         (TaskState.PLACED, TaskState.ENDED),
     ]
+
+
+def test_max_runtime_does_not_count_a_pause() -> None:
+    play = Play(1)
+    play(msgspec.structs.replace(submit(0), options=TaskOptions(max_runtime_s=2.0)))
+    (session_id,) = play.scheduler.roster.by_session
+    for play.now_s in (1.0, 4.0):
+        assert play(Tick()) == play(EnginePaused(session_id, 3.0)) == []
+    play.now_s = 7.9
+    assert play(Tick()) == []
+    play.now_s = 8.1
+    assert [type(action) for action in play(Tick())].count(StopTask) == 1
 
 
 def test_max_runtime_does_not_count_the_wait_for_data() -> None:

@@ -9,6 +9,7 @@ from typing import Any, ParamSpec, TypeVar
 
 from parallelz.options.values import integer_of, is_bool
 from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import CorrectnessWarning
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -43,7 +44,8 @@ def targets_by_position(*order: str) -> Callable[[Callable[P, R]], Callable[P, R
                 warn_user(
                     f"{name}(..., {first}) means block={bool(first)}, and uses all engines of"
                     f" the view. For engine {first} alone, as in ipyparallel, write"
-                    f" targets={first}; otherwise write block={bool(first)}"
+                    f" targets={first}; otherwise write block={bool(first)}",
+                    CorrectnessWarning,
                 )
                 return method(*args, **keywords)
             # `execute` has `silent` first, which older versions lacked.

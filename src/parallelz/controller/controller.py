@@ -45,6 +45,7 @@ from parallelz.protocol.messages import (
     EngineDied,
     EngineReturned,
     EnginesFailed,
+    EnginesPaused,
     Goodbye,
     Hello,
     Leaving,
@@ -162,6 +163,7 @@ class Controller:
         self._membership = membership = Membership(
             self._router, sessions, tasks, self._requests, recording, judge_peer, log, limits
         )
+        self.pauses = membership.pauses
         self._rejoining = Rejoining(
             scheduler, tasks, recording, membership, sessions, self._catch_up
         )
@@ -338,7 +340,10 @@ class Controller:
             case EngineDied():
                 session.dead_children.add(message.session_id)
                 self._rejoining.engine_died(link, message, buffers, now_s)
+            case EnginesPaused():
+                self.pauses.note_paused_engines(session, message.span_s, now_s)
             case Leaving():
+                session.is_leaving = not session.is_dismissed
                 self._requests.dismiss(session, message.reason, now_s)
             case EnginesFailed():
                 self._expected_engines.engines_failed(message.offer, now_s)

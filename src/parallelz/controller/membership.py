@@ -21,6 +21,7 @@ from parallelz.controller.history.recording import Recording
 from parallelz.controller.links.sessions import Link, Session, Sessions
 from parallelz.controller.links.throttled_log import ThrottledLog
 from parallelz.controller.options import USUAL_LIMITS, ControllerLimits
+from parallelz.controller.pauses import Pauses
 from parallelz.controller.requests import Requests
 from parallelz.controller.tasks import Tasks
 from parallelz.core.events import ClientForgotten, EngineArrived, EngineReachability
@@ -53,6 +54,7 @@ CONNECTED_SUPERVISOR_GRACE_S = 30.0  # the wait ends sooner if the supervisor is
 
 STOPPED_FACTOR = 4  # times the grace of an absent peer, because it may be resumed
 
+PAUSED_PERIOD_S = 5.0  # between two decisions on whether to keep a paused peer
 CHECK_PERIOD_S = 0.1  # a process may still exist when its connection breaks
 ENDED = "its process has ended"
 HELD_COUNT_MAX = 100_000
@@ -138,6 +140,7 @@ class Membership:
         limits: ControllerLimits = USUAL_LIMITS,
     ) -> None:
         self.limits = limits
+        self.pauses = Pauses(sessions, tasks, recording, limits)
         self.is_closed = False
         self.holds_newcomers = False
         self.newcomers: set[SessionId] = set()
@@ -375,7 +378,7 @@ class Membership:
         pid, host = session.peer.pid, session.peer.host
         if session.has_joined:
             trouble = ""
-            if session.is_stopped:
+            if session.is_stopped and now_s >= session.paused_until_s:
                 trouble = (
                     f"(pid {pid} on {host}) is {verdict.value}: its tasks wait until it goes on"
                     f" (`kill -CONT {pid}`; `kill -9 {pid}` ends it)"
@@ -394,7 +397,11 @@ class Membership:
         elif session.is_stopped:
             grace_s *= STOPPED_FACTOR
             cause = f"it has been {verdict.value} for {grace_s:g} s"
-        self._suspects.setdefault(session.id, (now_s + grace_s, cause, session))
+        if session.id not in self._suspects:
+            self._suspects[session.id] = (now_s + grace_s, cause, session)
+            session.silent_since_s = now_s
+            if session.role == "client" and verdict is Verdict.STOPPED:
+                self.pauses.note_stopped_client(session, now_s)
 
     def _report_wait_s(self, dead: Session) -> float:
         """Return how long to wait for the report about a dead peer."""
@@ -435,7 +442,8 @@ class Membership:
 
     def handle_goodbye(self, session: Session, goodbye: Goodbye, now_s: float) -> None:
         """Handle the goodbye of a peer."""
-        supervisor = self._sessions.supervisor_of(session) if session.is_dismissed else None
+        was_told = session.is_dismissed and not session.is_leaving
+        supervisor = self._sessions.supervisor_of(session) if was_told else None
         if supervisor is not None and supervisor.control.routing_id is not None:
             return  # the supervisor reports the end of the process
         if session.role == "engine":
@@ -521,6 +529,8 @@ class Membership:
             if self._is_running_again(session):
                 del self._suspects[session.id]
                 self._suspect(session, now_s)  # restart the clock for its new state
+            elif cause != ENDED and self.pauses.keeps(session, now_s):
+                self._suspects[session.id] = (now_s + PAUSED_PERIOD_S, cause, session)
             else:
                 self._give_up(session, cause, now_s)
 

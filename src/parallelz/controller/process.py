@@ -31,6 +31,7 @@ from parallelz.options.option import as_arguments, from_json
 from parallelz.store.argument_files import ArgumentFiles
 from parallelz.store.choice import HistoryOptions, to_store
 from parallelz.system.descriptors import allow_open_files
+from parallelz.system.job_control import write_to_stderr_of
 from parallelz.system.log_tee import LOG_FORMAT, copy_log
 from parallelz.transport.security import (
     ClusterSecrets,
@@ -92,6 +93,7 @@ def _serve(
         shared_memory=Path(shared_memory) if shared_memory else None,
         limits=options.limits,
     )
+    controller.pauses.tell_stopped = write_to_stderr_of
     stop_signals = (signal.SIGTERM, signal.SIGINT)
     for signum in stop_signals:
         signal.signal(signum, lambda number, _frame: controller.stop(_reason_for(number)))

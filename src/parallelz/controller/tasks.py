@@ -128,6 +128,10 @@ class Tasks:
         scheduler.roster.function_of = self.function_of
         self.lookups = LookUps(scheduler, sessions, recording, later)
 
+    def are_left(self, client: SessionId) -> bool:
+        """Return whether a client has tasks that have not ended."""
+        return any(True for _ in self._scheduler.tasks.by_arrival(client))
+
     def function_of(self, batch: Batch) -> str:
         """Return the name of the function that live tasks call."""
         work = self._work.get((batch.session_id, batch.origin))
@@ -434,7 +438,7 @@ class Tasks:
                 self.data.staging.recall(engine, runs)
             case StopTask():
                 engine = self._sessions.by_engine[action.engine_id]
-                engine.control.put(InterruptTask(action.task_id, action.run))
+                engine.control.put(InterruptTask(action.task_id, action.run, action.grace_s))
             case KillEngine():
                 self.end_engine(action.engine_id, action.reason, grace_s=0.0)
             case ReleaseEngine():

@@ -54,6 +54,13 @@ class EngineReachability(Item, frozen=True):
     trouble: str = ""  # what to tell clients whose tasks wait for this engine
 
 
+class EnginePaused(Item, frozen=True):
+    """An engine is stopped on purpose for `span_s`, which does not count for its task."""
+
+    session_id: SessionId
+    span_s: float
+
+
 class EnginesDismissed(Item, frozen=True):
     """These engines were told to end and must not be relied on any more."""
 
@@ -192,6 +199,7 @@ Event = (
     | InputLost
     | EngineArrived
     | EngineReachability
+    | EnginePaused
     | EngineDied
     | EnginesDismissed
     | EnginesMissed
@@ -250,6 +258,7 @@ class StopTask(Item, frozen=True):
     engine_id: EngineId
     task_id: TaskId
     run: int
+    grace_s: float = 0.0  # see `InterruptTask`
 
 
 class KillEngine(Item, frozen=True):

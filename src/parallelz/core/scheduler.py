@@ -25,6 +25,7 @@ from parallelz.core.events import (
     ClientForgotten,
     EndsFound,
     EngineArrived,
+    EnginePaused,
     EngineReachability,
     EnginesDismissed,
     EnginesMissed,
@@ -162,6 +163,8 @@ class Scheduler:
                 self.intake.take_value(event)
             case InputsAwaited():
                 self.board.postpone_limit(event.task_id, event.next_s)
+            case EnginePaused():
+                stopping.postpone(board, event)
             case InputLost():
                 self.intake.await_inputs(event)
             case ClientForgotten():

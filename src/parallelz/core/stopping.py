@@ -8,7 +8,7 @@ from collections.abc import Container
 from parallelz.core.alarms import Alarm
 from parallelz.core.batch import Batch
 from parallelz.core.board import Board
-from parallelz.core.events import KillEngine, StopTask
+from parallelz.core.events import EnginePaused, KillEngine, StopTask
 from parallelz.core.roster import Engine
 from parallelz.core.task import ENDED, Stop
 from parallelz.ids import (
@@ -148,8 +148,17 @@ def interrupt(board: Board, task: Batch, engine: Engine, grace_s: float) -> None
     is_current = engine.current is task
     engine.is_late = engine.is_late or is_current
     board.recall(engine, engine.placed if is_current else [task])
-    board.actions.append(StopTask(engine.id, task.id, task.placed_count))
+    board.actions.append(StopTask(engine.id, task.id, task.placed_count, grace_s))
     board.alarms.set(task.id, Alarm.KILL, board.now_s + grace_s)
+
+
+def postpone(board: Board, event: EnginePaused) -> None:
+    """Move the time limit, or the end of the grace, of the task on a paused engine."""
+    engine = board.roster.by_session.get(event.session_id)
+    task = None if engine is None else engine.current
+    if task is not None and task.id in board.alarms.by_task:
+        due_s, alarm = board.alarms.by_task[task.id]
+        board.alarms.set(task.id, alarm, due_s + event.span_s)
 
 
 def kill(board: Board, task: Batch) -> None:

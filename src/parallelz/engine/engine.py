@@ -44,6 +44,7 @@ from parallelz.engine.runtime.startup import run_startup
 from parallelz.engine.stacks import serve_dumps, take_stacks
 from parallelz.engine.tasks import flush_interval
 from parallelz.engine.tasks.batch_runner import BatchRunner
+from parallelz.engine.tasks.grace import Grace
 from parallelz.engine.tasks.import_hooks import watch_imports
 from parallelz.engine.tasks.interrupts import INTERRUPT_TASK_SIGNAL, Interrupts
 from parallelz.engine.tasks.kept_results import KeptResults
@@ -108,6 +109,7 @@ EARLY_S = 0.05  # if the I/O thread is awake anyway, it looks after tasks so muc
 ORPHANED = "its supervisor is gone"
 ORPHAN_GRACE_S = 0.3  # to finish what clients sent before they knew
 TASK_GRACE_S = 0.25  # for the running task to end; then the process ends anyway
+TERMINATED = "stopped by SIGTERM, as when its cluster or batch job ends"
 EXIT_BROKEN = 76
 EXIT_REFUSED = 77  # a status that tasks are unlikely to exit with
 
@@ -198,6 +200,7 @@ class Engine:
         self._between: list[Callable[[], object]] = []  # called between two tasks
         self._reports: list[Message] = []  # of any thread, for `control`
         self._stop_reason = ""
+        self._grace: Grace | None = None
         self._exit_code = 0
         self._must_crash = False  # so that mpiexec ends all ranks, and they are replaced
         self._main_is_done = threading.Event()
@@ -528,8 +531,7 @@ class Engine:
         """Stop, unless a task is running that may have sent this to its own children."""
         is_asked = self._parent is None or self._started.phase is Phase.LEAVING
         if is_asked or self._runner.running is None:
-            name = signal.Signals(number).name
-            self.stop(f"stopped by {name}, as when its cluster or batch job ends")
+            self.stop(TERMINATED)
 
     def stop(self, reason: str, exit_code: int = 0) -> None:
         """See `Lender`."""
@@ -551,7 +553,7 @@ class Engine:
     def _serve_control(self) -> None:
         watched = [] if self._parent is None else [self._parent]
         poller = PeerPoller(self._control, self._io_waker, *watched)
-        while not self._stop_reason:
+        while self._must_serve():
             timeout_s = self._control.tick(time.monotonic()) - time.monotonic()
             if self._is_armed and self._control.has_room:
                 timeout_s = min(timeout_s, RESCUE_PERIOD_S - min(self._results.held_s, 0.0))
@@ -581,6 +583,19 @@ class Engine:
             self._control.flush()
         self._leave(poller)
 
+    def _must_serve(self) -> bool:
+        """Return whether the engine keeps running, or its last task is using its grace."""
+        if self._started.phase is Phase.LEAVING and not self._stop_reason:
+            self.stop(TERMINATED)  # a task has replaced the handler
+        if self._stop_reason != TERMINATED or self._orphaned_s < math.inf:
+            return not self._stop_reason
+        if self._grace is None:
+            limit_s = self._options.engine_grace_s if self._parent is None else math.inf
+            self._grace = Grace(self._runner, self._on_terminate, limit_s)
+            if self._grace.is_needed:  # so that queued tasks move before the engine is killed
+                self._report(Leaving(TERMINATED))
+        return self._grace.is_needed
+
     def _look_after_tasks(self) -> None:
         self._monitor_s = self._runner.monitor.tick() + time.monotonic()
         if self._kept is not None:
@@ -605,7 +620,7 @@ class Engine:
             case InterruptTask(""):
                 signal.pthread_kill(self._main_thread_id, signal.SIGINT)
             case InterruptTask():
-                self._interrupts.request(message.task_id, message.run)
+                self._interrupts.request(message.task_id, message.run, message.grace_s)
             case SendSignal():
                 os.kill(os.getpid(), signal_number(message.signal))
                 self._control.put(SignalSent(message.request_key, message.session_id))

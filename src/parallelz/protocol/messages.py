@@ -31,7 +31,7 @@ from parallelz.protocol.slices import (
     with_frames,
 )
 
-PROTOCOL_VERSION = 18
+PROTOCOL_VERSION = 19
 
 Role = Literal["client", "engine", "supervisor", "depot", "recorder"]
 LinkName = Literal["bulk", "control"]
@@ -778,6 +778,7 @@ class InterruptTask(Message, frozen=True):
 
     task_id: TaskId = TaskId("")  # only if this task is running; "": any task
     run: int = 0  # its `RunTask.run`; if it has not started, it is interrupted when it does
+    grace_s: float = 0.0  # until the engine is killed, unless the task has ended; 0: unknown
 
 
 class ClearNamespace(Message, frozen=True):
@@ -876,6 +877,12 @@ class Supervises(Message, frozen=True):
     session_ids: list[SessionId]
     successors_count: int = 0  # replacements that it is going to start
     starting: list[SessionId] = []  # those that no controller has heard of yet
+
+
+class EnginesPaused(Message, frozen=True):
+    """Supervisor to controller: I keep my engines stopped, for at most so much longer."""
+
+    span_s: float  # in addition to what earlier messages have said
 
 
 class EnginesFailed(Message, frozen=True):

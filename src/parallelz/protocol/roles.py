@@ -30,6 +30,7 @@ from parallelz.protocol.messages import (
     EngineReturned,
     EnginesFailed,
     EnginesMeasured,
+    EnginesPaused,
     FetchValues,
     Goodbye,
     InterruptEngines,
@@ -136,6 +137,7 @@ FromSupervisor = (
     | DrainChildren
     | EngineDied
     | EnginesFailed
+    | EnginesPaused
     | EnginesMeasured
     | SignalSent
     | StacksTaken

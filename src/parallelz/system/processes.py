@@ -22,7 +22,7 @@ import psutil
 OWNER_VARIABLE = "PARALLELZ_OWNER"
 """Contains the session id of the engine that has started a process."""
 
-END_GRACE_S = 1.0  # between SIGTERM and SIGKILL; shorter than the grace of a cancelled task
+END_GRACE_S = 1.0  # between SIGTERM and SIGKILL, at least
 _POLL_PERIOD_S = 0.01
 _IS_LINUX = sys.platform == "linux"
 _FORKED_FLAG = 0x40  # PF_FORKNOEXEC

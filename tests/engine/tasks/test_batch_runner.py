@@ -166,7 +166,7 @@ def test_what_a_task_prints_is_reported_with_it(stage: Stage) -> None:
 
 
 def test_only_the_task_that_is_meant_is_interrupted(stage: Stage) -> None:
-    stage.runner.to_interrupt.put((TaskId("me-1"), 1), None)
+    stage.runner.to_interrupt.put((TaskId("me-1"), 1), 0.0)
     batch = stage.begin(abs, 3)
     task, result = stage.last_of(batch)
     assert task.task_id == "me-1"
@@ -296,7 +296,7 @@ def test_errors_output_and_interrupts_among_numbers_belong_to_their_tasks(stage,
             print("here", file=output.stdout)
         return usual if x != 600 else 1 // 0
 
-    stage.runner.to_interrupt.put((TaskId("me-900"), 1), None)
+    stage.runner.to_interrupt.put((TaskId("me-900"), 1), 0.0)
     [*over_a_range(stage, run, 1000)]
     finished = [each for each, _ in stage.started.finished(pytest.fail)]
     assert [each.task_id for each in finished] == [f"me-{x}" for x in range(1000)]

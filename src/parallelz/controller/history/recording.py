@@ -528,6 +528,11 @@ class Recording:
         self._failing_since_s = min(self._failing_since_s, self._clock())
 
     @property
+    def has_history(self) -> bool:
+        """Whether the cluster keeps a history."""
+        return self._start is not None
+
+    @property
     def is_healthy(self) -> bool:
         """Whether the recorder is connected and has not failed, however slow it is."""
         return self._is_connected and self._failing_since_s == math.inf

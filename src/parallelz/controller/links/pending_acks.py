@@ -99,6 +99,10 @@ class PendingAcks:
         """Whether any envelope of this link is held."""
         return link in self._links
 
+    def awaits_delivery_to(self, client: Link) -> bool:
+        """Whether engines keep results until this client has received them."""
+        return client in self._undelivered
+
     def awaits_delivery_from(self, engine: Session) -> bool:
         """Whether the record of a result of this engine waits for its client."""
         senders = (engine, engine.result_holder.session)

@@ -11,6 +11,7 @@ controller.
 from __future__ import annotations
 
 import hmac
+import math
 from collections.abc import Iterable, Mapping, Sequence, Set
 from types import MappingProxyType
 from typing import NamedTuple
@@ -122,6 +123,9 @@ class Session:
         self.is_introduced = False
         self.is_dismissed = False  # it was told to end
         self.is_stopped = False  # when its connection broke
+        self.silent_since_s = 0.0  # when that was
+        self.paused_until_s = -math.inf  # its supervisor keeps this engine stopped
+        self.is_leaving = False  # this engine has announced its end
         self.is_supervised = False  # an engine whose supervisor has joined or will join
         self.depot = ""  # the id of this depot, or of the depot of this engine
         self.backlog: list[tuple[Link, int, Message | None, Sequence[Buffer]]] = []

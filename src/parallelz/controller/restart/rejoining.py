@@ -59,8 +59,8 @@ logger = logging.getLogger(__name__)
 LOOKED_UP_COUNT = 1000  # ids in one query
 ASK_AGAIN_S = 1.0
 NOBODY_KNOWS = (
-    "the controller was restarted, and neither the history nor an engine knows this task;"
-    " it may or may not have run"
+    "the controller was restarted or had given up this client, and neither the history nor an"
+    " engine knows this task; it may or may not have run"
 )
 NOT_SENT_AGAIN = (
     "the controller was restarted, and the history lacks the arguments of this task, because"

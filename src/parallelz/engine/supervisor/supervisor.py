@@ -42,6 +42,7 @@ from parallelz.engine.supervisor.children import (
     log_path,
     spawn,
 )
+from parallelz.engine.supervisor.pausing import Pauser
 from parallelz.errors import ClusterError, SerializationError
 from parallelz.ids import SessionId
 from parallelz.options.values import signal_number, size_text
@@ -131,6 +132,7 @@ class Supervisor:
         self._plan = plan
         self._slots = plan.slots()
         self._parent_pid = parent_pid
+        self._pauser = Pauser(parent_pid if plan.options.pauses_with_parent else None)
         self._orders_fd = orders_fd
         self._drain_s = math.inf if drain_after_s is None else time.monotonic() + drain_after_s
         self._is_draining = False
@@ -221,6 +223,7 @@ class Supervisor:
             )
             self._drain_if_due(now_s, link)
             self._pass_signals()
+            self._pause_with_program(now_s, link)
             for child, code in self._reap():
                 self._handle_exit(child, code, link)
             link.flush()
@@ -240,6 +243,11 @@ class Supervisor:
             elif now_s > self._answered_s + self._controller_wait_s:
                 wait_s = self._controller_wait_s
                 self._stop_reason = f"no controller has answered for {wait_s:g} s"
+
+    def _pause_with_program(self, now_s: float, link: PeerLink[ToSupervisor]) -> None:
+        pids = [child.pid for child in self._children.values()]
+        if (paused := self._pauser.follow(pids, now_s)) is not None:
+            link.put(paused)
 
     def _may_wait(self) -> bool:
         """Return whether there is still time for the depot to hand its values over."""
@@ -438,18 +446,23 @@ class Supervisor:
 
     def _end_children(self, waker: Waker) -> None:
         """End all engines: with SIGTERM, and after a grace period with SIGKILL."""
+        self._pauser.resume()
         if self._depot is not None:
             self._depot.ask_to_leave()
         for child in self._children.values():
             child.ask_to_end()
         give_up_s = time.monotonic() + self._plan.options.engine_grace_s
+        if self._is_in_job and self._stop_reason == "SIGTERM":
+            give_up_s = math.inf  # the batch system kills the job when its own grace is over
         self._reap()
         while self._children and time.monotonic() < give_up_s:
             PeerPoller(waker).poll(0.1)
             waker.drain()
             self._reap()
         for child in self._children.values():
+            programs = child.programs(ProcessTree())
             child.signal(signal.SIGKILL)
+            processes.send(programs, signal.SIGKILL)
             child.wait()
             child.close()
         self._children.clear()

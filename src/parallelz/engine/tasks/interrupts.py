@@ -38,9 +38,9 @@ class Interrupts:
         self.due_s = math.inf  # when to send the signal to a task that must stop
         self._import_end_s = math.inf  # how long to wait for an import
 
-    def request(self, task_id: TaskId, run: int) -> None:
-        """Interrupt a run of a task; called from any thread."""
-        self._runner.to_interrupt.put((task_id, run), None)
+    def request(self, task_id: TaskId, run: int, grace_s: float = 0.0) -> None:
+        """Interrupt a run of a task; called from any thread. See `InterruptTask`."""
+        self._runner.to_interrupt.put((task_id, run), grace_s)
         self.due_s = 0.0
         self._waker.wake()
 
@@ -54,7 +54,7 @@ class Interrupts:
             is_due = self._runner.has_to_interrupt
             self.due_s = now_s + INTERRUPT_PERIOD_S if is_due else math.inf
             if is_due:
-                with self._runner.monitor.stopping(lambda: self._runner.has_to_interrupt):
+                with self._runner.monitor.stopping(self._runner.to_interrupt):
                     signal.pthread_kill(self._main_thread_id, INTERRUPT_TASK_SIGNAL)
 
     def on_sigint(self, number: int, frame: FrameType | None) -> None:

@@ -13,9 +13,10 @@ import math
 import os
 import signal
 import subprocess
+import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 import psutil
@@ -74,14 +75,22 @@ class TaskMonitor:
         self.adopt()
         after_step.append(self.adopt)
         kind: Any = subprocess.Popen
-        execute = kind._execute_child
+        execute, kill = kind._execute_child, kind.kill
 
         @functools.wraps(execute)
         def attended(*args: object, **options: object) -> object:
             self.attend()
             return execute(*args, **options)
 
-        kind._execute_child = attended
+        @functools.wraps(kill)
+        def patient(process: subprocess.Popen[Any]) -> None:
+            # `subprocess.run` kills its child a quarter of a second after an interrupt.
+            if self._stopped is not None and sys._getframe(1).f_globals is vars(subprocess):
+                with contextlib.suppress(subprocess.TimeoutExpired, OSError, ValueError):
+                    process.communicate(timeout=self._kill_s - clock())  # a pipe may fill up
+            kill(process)
+
+        kind._execute_child, kind.kill = attended, patient
 
     # -- the main thread -------------------------------------------------------------------
 
@@ -185,14 +194,14 @@ class TaskMonitor:
             known = {process.pid for process in self._ending}
             new = [each for each in self._programs() if each.pid not in known]
             self._ending += processes.send(new, signal.SIGTERM)
-            processes.wait_or_kill(self._ending, min(self._kill_s - clock(), END_GRACE_S))
+            processes.wait_or_kill(self._ending, self._kill_s - clock())
         self._stopped, self._ending, self._kill_s = None, [], math.inf
 
     # -- any thread ------------------------------------------------------------------------
 
     @contextlib.contextmanager
-    def stopping(self, is_due: Callable[[], bool]) -> Iterator[None]:
-        """End the programs of the running task if `is_due`; the block interrupts the task.
+    def stopping(self, graces_s: Mapping[Any, float]) -> Iterator[None]:
+        """End the programs of the running task if it has a grace; the block interrupts it.
 
         They are found first, because `subprocess.run` kills only its own child. They get the
         signal afterwards, so that the task cannot take their end for a result.
@@ -200,10 +209,12 @@ class TaskMonitor:
         with self._lock:
             self.attend()
             running = self._running()
-            is_new = is_due() and running != self._stopped
-            programs = self._programs() if is_new else []
-            if is_new:
-                self._stopped, self._kill_s = running, clock() + END_GRACE_S
+            programs = []
+            if (grace_s := graces_s.get(running)) is not None and running != self._stopped:
+                programs = self._programs()
+                # The rest is for the task to end, so that its engine survives.
+                grace_s = max(grace_s - END_GRACE_S, END_GRACE_S)
+                self._stopped, self._kill_s = running, clock() + grace_s
             yield
             self._ending += processes.send(programs, signal.SIGTERM)
 
@@ -223,12 +234,24 @@ class TaskMonitor:
                     cpu_s = time.thread_time()  # waiting for a core must not multiply the pause
                     self._measure(self._programs(finds_daemons=False) if _has_child() else [])
                     self._measure_s = now_s + PAUSE_FACTOR * (time.thread_time() - cpu_s)
-            if now_s >= self._kill_s:
-                self._kill_s = math.inf
-                processes.send(ProcessTree().below(self._ending), signal.SIGKILL)
+            if now_s >= self._kill_s and self._ending:
+                below = ProcessTree().below(self._ending)
+                self._ending = processes.send(below, signal.SIGKILL)
             return PERIOD_S
         finally:
             self._lock.release()
+
+    def abandon(self) -> list[Process]:
+        """Send SIGTERM to the programs of the running task, and return them.
+
+        If there are any, the task never ends, because it could take their exit for a result.
+        The calling thread must end the engine.
+        """
+        with self._lock:
+            if programs := self._programs():
+                self._lock.acquire()
+                self.attend()
+            return processes.send(programs, signal.SIGTERM)
 
     def kill_programs(self) -> None:
         """Kill the programs of the running task, because the engine exits in its midst."""

@@ -84,7 +84,7 @@ class Runner:
     tracing
         Records spans for tasks that belong to a trace.
     to_interrupt
-        Runs of tasks that must be interrupted, also if they start later; for any thread.
+        The grace of each run that must be interrupted, also if it starts later; for any thread.
     after_task
         See `Main.after_task`.
     monitor
@@ -104,7 +104,7 @@ class Runner:
         self._client_id = SessionId("")  # whose task ran last
         self._items: Iterator[object] = iter(())  # first arguments of the running chunk
         self._failed_item = -1  # in the chunk that has just failed
-        self.to_interrupt: LRU[tuple[TaskId, int], None] = LRU(INTERRUPTS_COUNT_MAX)
+        self.to_interrupt: LRU[tuple[TaskId, int], float] = LRU(INTERRUPTS_COUNT_MAX)
         self._observer: Any = None  # the `Observer` of the cached function that ran last
         self.monitor = TaskMonitor(self.after_task, self._running_key)
 
@@ -228,7 +228,7 @@ class Runner:
                 self._serve(self.running.session_id)
             if self.running.function is not None:
                 self.running.function.inject()
-            with self.monitor.stopping(lambda: self.has_to_interrupt):
+            with self.monitor.stopping(self.to_interrupt):
                 pass
             self.obey_interrupt(self.running)
 
@@ -249,7 +249,7 @@ class Runner:
     def is_to_interrupt(self, task: QueuedTask) -> bool:
         """Return whether this run must be interrupted, and forget the order."""
         key = (task.task_id, task.run)
-        return self.to_interrupt.pop(key, self) is None
+        return self.to_interrupt.pop(key, None) is not None
 
     def obey_interrupt(self, task: QueuedTask) -> None:
         """Raise KeyboardInterrupt if this run must be interrupted."""

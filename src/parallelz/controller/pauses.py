@@ -1,0 +1,82 @@
+"""Decides which silent peers are only paused, so that giving them up would lose work."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from parallelz.controller.history.recording import Recording
+from parallelz.controller.links.sessions import Session, Sessions
+from parallelz.controller.options import ControllerLimits
+from parallelz.controller.tasks import Tasks
+from parallelz.core.events import EnginePaused
+from parallelz.protocol.messages import Notice
+
+GOING_ON = (
+    "\nparallelz: the engines keep running the tasks of this program while it is stopped\n"
+)
+
+
+class Pauses:
+    """Knows about stopped programs, sleeping laptops, and the paused workers of pools.
+
+    Attributes
+    ----------
+    tell_stopped
+        Shows a text to the user of the stopped process with this pid.
+    """
+
+    def __init__(
+        self, sessions: Sessions, tasks: Tasks, recording: Recording, limits: ControllerLimits
+    ) -> None:
+        self.tell_stopped: Callable[[int, str], None] = lambda pid, text: None
+        self._sessions = sessions
+        self._tasks = tasks
+        self._recording = recording
+        self._limits = limits
+
+    def note_paused_engines(self, supervisor: Session, span_s: float, now_s: float) -> None:
+        """Stop the clocks of a supervisor's engines and their tasks for `span_s` more."""
+        for engine in filter(None, map(self._sessions.by_id.get, supervisor.children)):
+            engine.paused_until_s = max(engine.paused_until_s, now_s) + span_s
+            self._tasks.handle(EnginePaused(engine.id, span_s), supervisor.id, now_s)
+
+    def note_stopped_client(self, client: Session, now_s: float) -> None:
+        """Tell the user if Ctrl-Z has not paused the computation."""
+        engines = self._sessions.by_engine.values()
+        if self._tasks.are_left(client.id) and any(e.paused_until_s < now_s for e in engines):
+            self.tell_stopped(client.peer.pid, GOING_ON)
+
+    def keeps(self, peer: Session, now_s: float) -> bool:
+        """Return whether to keep waiting for a peer whose grace period is over."""
+        if peer.role == "client":
+            return self._keeps_client(peer, now_s)
+        return now_s < peer.paused_until_s + self._limits.away_grace_s
+
+    def _keeps_client(self, client: Session, now_s: float) -> bool:
+        """Keep the results of a client that is known to be alive, or that no history would get.
+
+        Engines hold the large ones, and finally stop for lack of room. So they are not kept
+        for ever at the cost of other clients.
+        """
+        has_history = self._recording.has_history
+        sender = client.bulk.sender
+        has_results = self._tasks.are_left(client.id) or sender.waiting or sender.kept_count
+        if not client.is_stopped and (has_history or not has_results):
+            return False
+        others = [
+            each
+            for each in self._sessions.of_role("client")
+            if each.bulk.routing_id is not None and self._tasks.are_left(each.id)
+        ]
+        if not (others and self._recording.pending_acks.awaits_delivery_to(client.bulk)):
+            return True
+        limit_s = self._limits.held_grace_s
+        if has_history or now_s >= client.silent_since_s + limit_s:
+            return False
+        text = (
+            f"{client!r} does not answer, and engines keep its large results for up to"
+            f" {limit_s:g} s, which can hold up your tasks. Continue or end that program"
+        )
+        for each in others:
+            each.control.put(Notice(text))
+        return True
