@@ -48,6 +48,18 @@ def test_what_another_reader_has_left_does_not_stop_recording(tmp_path):
     subprocess.run([*BOUND, sys.executable, "-c", READ_AND_RECORD, tmp_path / "db"], check=True)
 
 
+def test_a_file_that_may_be_half_written_is_refused(tmp_path):
+    (tmp_path / "live").mkdir()
+    with closing(SqliteStore(tmp_path / "live/db")) as store, store.bulk_load():
+        store.apply([submission(1), end(1)])
+        path = shutil.copytree(tmp_path / "live", tmp_path / "killed") / "db"
+    command = [*BOUND, sys.executable, "-c", READ, path]
+    path.chmod(0o400)
+    assert b"make the copies writable" in subprocess.run(command, capture_output=True).stderr
+    path.chmod(0o600)
+    assert subprocess.check_output(command) == b"1 1\n"
+
+
 def test_it_is_read_whole_and_nothing_is_left_behind(tmp_path):
     for name in ("running", "stopped"):
         (tmp_path / name).mkdir()
