@@ -233,7 +233,11 @@ def _compare(make_jobs: Callable[[], dict[str, Job]], count: int = WORKER_COUNT)
             row = {key: round(statistics.median(each), 3) for key, each in times_s.items()}
             figures[name] = row | {"ratio": round(row[OURS] / min(row["Pool"], row["loky"]), 2)}
     mean = statistics.geometric_mean(row["ratio"] for row in figures.values())
-    return {**figures, "geometric mean of the ratios": mean}
+    caught_up = statistics.geometric_mean(
+        (row[OURS] + row["catch-up"]) / min(row["Pool"], row["loky"])
+        for row in figures.values()
+    )
+    return {**figures, "geometric mean of the ratios": mean, "with the catch-up": caught_up}
 
 
 def usual() -> Figures:

@@ -34,9 +34,14 @@ def measure_parts(
             shown = f"{shown:,.0f}" if isinstance(shown, float) else shown
             print(f"   {title:<52} {shown}", flush=True)
     if args.json:
-        RESULTS_DIR.mkdir(exist_ok=True)
-        path = RESULTS_DIR / f"{name}.json"
-        entry = {"date": begun.isoformat(timespec="seconds"), "machine": describe_machine()}
-        path.write_text(json.dumps({**entry, "figures": figures}, indent=1) + "\n")
-        print(path)
+        save(name, begun, figures)
     return 0
+
+
+def save(name: str, begun: datetime, figures: Mapping[str, object]) -> None:
+    """Write figures to results/, with the date and the machine, and print the path."""
+    RESULTS_DIR.mkdir(exist_ok=True)
+    path = RESULTS_DIR / f"{name}.json"
+    entry = {"date": begun.isoformat(timespec="seconds"), "machine": describe_machine()}
+    path.write_text(json.dumps({**entry, "figures": figures}, indent=1) + "\n")
+    print(path)

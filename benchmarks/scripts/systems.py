@@ -1,0 +1,65 @@
+"""The parallel map of each system, with its default options.
+
+Each function imports its library itself, so that a script pays for no other.
+"""
+
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any
+
+Map = Callable[[Callable[[Any], Any], Sequence[Any]], list[Any]]
+
+
+def _multiprocessing(count: int) -> Iterator[Map]:
+    import multiprocessing
+
+    with multiprocessing.get_context("fork").Pool(count) as pool:
+        yield pool.map
+
+
+def _joblib(count: int) -> Iterator[Map]:
+    import joblib
+
+    with joblib.Parallel(count) as parallel:
+        yield lambda function, items: parallel(map(joblib.delayed(function), items))
+
+
+def _dask(count: int) -> Iterator[Map]:
+    from distributed import Client
+
+    # Otherwise dask divides the memory among the workers, and pauses those that need more.
+    with Client(
+        n_workers=count, threads_per_worker=1, memory_limit=0, dashboard_address=None
+    ) as client:
+        yield lambda function, items: client.gather(client.map(function, items, pure=False))
+
+
+def _cluster(count: int) -> Iterator[Map]:
+    import parallelz
+
+    with parallelz.Cluster(n=count) as client:
+        yield client.load_balanced_view().map_sync
+
+
+def _pool(count: int) -> Iterator[Map]:
+    import parallelz
+
+    with parallelz.Pool(count) as pool:
+        yield pool.map
+
+
+SYSTEMS = {
+    "multiprocessing": _multiprocessing,
+    "joblib": _joblib,
+    "dask": _dask,
+    "Cluster": _cluster,
+    "Pool": _pool,
+}
+
+
+def workers(count: int) -> AbstractContextManager[Map]:
+    """Return a context with the workers of the system that the command line names."""
+    if len(sys.argv) != 2 or sys.argv[1] not in SYSTEMS:
+        sys.exit(f"usage: python {sys.argv[0]} {{{','.join(SYSTEMS)}}}")
+    return contextmanager(SYSTEMS[sys.argv[1]])(count)
