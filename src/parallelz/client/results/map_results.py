@@ -452,10 +452,14 @@ def _warn_if_kept(result: AsyncResult, why: str) -> None:
         warn_of_download(result._notable_places(), why)
 
 
+class _Released(itertools.chain[T]):
+    """An iterator of our own class, which maps therefore know to be passive."""
+
+
 def _released(items: Iterable[T]) -> Iterator[T]:
     """Read all items now; return an iterator that holds none that it has yielded."""
     left = deque(items)
-    return map(deque.popleft, itertools.repeat(left, len(left)))
+    return _Released(map(deque.popleft, itertools.repeat(left, len(left))))
 
 
 def has_results(items: Iterable[object]) -> bool:

@@ -33,7 +33,6 @@ from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.results.slice_values import SliceValues
 from parallelz.client.results.task_group import Place, has_failed
 from parallelz.client.tasks import abort
-from parallelz.client.views.generators import as_yielded
 from parallelz.client.views.partition import (
     check_chunksize,
     chunk_call,
@@ -47,6 +46,9 @@ from parallelz.client.wire.outgoing.slicing import Arriving, known_count
 from parallelz.client.wire.pending.ledger import Ledger
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.options.values import integer_of
+from parallelz.serialize.lazy_input.passive import are_passive
+from parallelz.serialize.lazy_input.undo_log import UndoLog
+from parallelz.serialize.lazy_input.variables import watching_variables
 from parallelz.serialize.payload import PLAIN, Call
 from parallelz.settings import PAYLOAD_BYTES_MAX
 
@@ -119,7 +121,7 @@ class Feed:
     submit
         Submits a task for each of its arguments, which are calls; all or none.
     function
-        What the tasks call; see `as_yielded`. None: the caller has applied that already.
+        What the tasks call, for `watching_variables`. None: the caller has applied that.
     may_group
         Whether several tasks may be read and submitted together.
     """
@@ -146,11 +148,13 @@ class Feed:
         indices = () if streams is None else [streams.indices]
         self.chunksize = size = 1 if chunksize is None else check_chunksize(chunksize)
         if function is not None:
-            sequences = [as_yielded(k, function, reads_ahead=size > 1) for k in sequences]
+            sequences = [watching_variables(k, function) for k in sequences]
         columns = as_arguments(sequences)
         count = known_count(columns)  # another map's items come one by one anyway
         self.is_short = 0 < count <= SPLIT_COUNT_MAX or Arriving in map(type, columns)
-        self._chunks = _chunks_of(zip(*columns, *indices, strict=False), size)
+        # A single item is pickled before the next one is read.
+        divide = _chunks_of if size == 1 or are_passive(columns) else _chunks_as_read
+        self._chunks = divide(zip(*columns, *indices, strict=False), size)
         self._alone: deque[Chunk] = deque()  # were read, and could not be submitted together
         self._item_count = 0
 
@@ -469,6 +473,21 @@ def _chunks_of(items: Iterable[tuple[object, ...]], size: int) -> Iterator[Chunk
         raise
     if chunk:
         yield tuple(chunk)
+
+
+def _chunks_as_read(items: Iterable[tuple[object, ...]], size: int) -> Iterator[Chunk]:
+    """Do the same for an input that may change its earlier items."""
+    log = UndoLog()
+    while True:
+        try:
+            log.read(islice(items, size))
+        except Exception:
+            yield from _chunks_of(log.rows(), size)
+            raise
+        if chunk := tuple(log.rows()):
+            yield chunk
+        if len(chunk) < size:
+            return
 
 
 def submitter_of(

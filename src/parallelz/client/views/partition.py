@@ -9,7 +9,6 @@ import contextlib
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
-from itertools import islice
 from typing import Any, SupportsIndex
 
 from parallelz.client.results.joining import Item, check_dist, cut, kind_of
@@ -18,6 +17,7 @@ from parallelz.client.wire.queries import chunked
 from parallelz.errors import SerializationError
 from parallelz.options.values import integer_of
 from parallelz.protocol.safe_strings import brief_repr
+from parallelz.serialize.lazy_input.undo_log import columns_as_read, list_as_read
 from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, Call, describe_unpicklable
 
 Columns = Sequence[Iterable[object]]
@@ -98,6 +98,7 @@ def chunks_of_columns(
     >>> list(chunks_of_columns([range(5)], 3))
     [(range(0, 3),), (range(3, 5),)]
     """
+    sequences = columns_as_read(sequences)
     if are_in_memory(sequences):
         shortest = min(map(len, sequences))
         for start in range(0, shortest, length):
@@ -126,15 +127,20 @@ def columns(sequences: Sequence[Item]) -> tuple[Sequence[object], ...]:
     """
     sequences = [
         list(each) if (kind := kind_of(each)) and not kind.has_items else each
-        for each in sequences
+        for each in columns_as_read(sequences)
     ]
-    sized = [each for each in sequences if _is_sliceable(each)]
-    shortest = min(map(len, sized), default=None)
-    lists = [
-        each if _is_sliceable(each) else list(islice(each, shortest)) for each in sequences
-    ]
-    length = min(map(len, lists))
-    return tuple(each if len(each) == length else cut(each, slice(length)) for each in lists)
+    if not all(map(_is_sliceable, sequences)):
+        # In step, because several may be one iterator, or depend on each other.
+        steps = (range(len(each)) if _is_sliceable(each) else each for each in sequences)
+        rows = [*zip(*steps, strict=False)]
+        sequences = [
+            each if _is_sliceable(each) else [row[place] for row in rows]
+            for place, each in enumerate(sequences)
+        ]
+    length = min(map(len, sequences))
+    return tuple(
+        each if len(each) == length else cut(each, slice(length)) for each in sequences
+    )
 
 
 def as_sliceable(sequence: Iterable[object]) -> Sliceable:
@@ -153,7 +159,7 @@ def as_sliceable(sequence: Iterable[object]) -> Sliceable:
             "give a sequence to be cut, such as a list or an array, not"
             f" {brief_repr(sequence)} ({type(sequence).__name__})"
         )
-    return list(sequence)
+    return list_as_read(sequence)
 
 
 def _is_scalar(candidate: object) -> bool:

@@ -16,7 +16,6 @@ from parallelz.client.results.map_results import as_arguments
 from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.results.task_group import cancel_soon, note_cancellation, places_of
 from parallelz.client.views.balanced import LoadBalancedView
-from parallelz.client.views.generators import as_yielded
 from parallelz.client.views.imap import Feed
 from parallelz.client.views.partition import (
     check_chunksize,
@@ -29,6 +28,8 @@ from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CompositeError, RemoteError, SerializationError, as_original
 from parallelz.serialize.functions.whole_script import with_script
+from parallelz.serialize.lazy_input.undo_log import list_as_read
+from parallelz.serialize.lazy_input.variables import watching_variables
 from parallelz.serialize.payload import CHUNK, PLAIN, SIMPLE_TYPES, Call
 from parallelz.serialize.reducers.unsendable import never_sent
 from parallelz.serialize.writable_arrays import wanting_writable
@@ -161,8 +162,10 @@ class ViewPool:
     ) -> PoolResult[list[T]]:
         """The same as `map`, without waiting; see `apply_async` for the callbacks."""
         self._check_running()
-        iterable = as_yielded(iterable, func)
-        items: Any = iterable if are_in_memory([iterable]) else list(*as_arguments([iterable]))
+        iterable = watching_variables(iterable, func)
+        items: Any = (
+            iterable if are_in_memory([iterable]) else list_as_read(*as_arguments([iterable]))
+        )
         return self._map(func, [items], chunksize, (callback, error_callback))
 
     def starmap(
@@ -184,7 +187,7 @@ class ViewPool:
     ) -> PoolResult[list[T]]:
         """The same as `starmap`, without waiting; see `apply_async` for the callbacks."""
         self._check_running()
-        rows: list[Any] = list(as_yielded(iterable, func))
+        rows: list[Any] = list_as_read(watching_variables(iterable, func))
         columns: Sequence[Sequence[object]] = ()
         if {*map(type, rows)} <= {tuple, list} and len({*map(len, rows)}) == 1:
             columns = [*zip(*rows, strict=True)]

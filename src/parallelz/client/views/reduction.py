@@ -10,6 +10,8 @@ from typing import TypeVar
 
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.map_results import ItemOf, as_arguments, has_results
+from parallelz.serialize.lazy_input.passive import is_passive
+from parallelz.serialize.lazy_input.undo_log import list_as_read
 from parallelz.serialize.writable_arrays import with_writable_arrays
 
 # Partial results to combine here; more are combined on the engines first.
@@ -78,13 +80,14 @@ def reduced(
 def _windows(sequence: Iterable[object], engine_count: int) -> Iterator[list[ResultValue]]:
     """Yield the items in lists: all at once if they exist already, otherwise as they come."""
     if isinstance(sequence, Sized):
-        yield from filter(None, [[*as_arguments([sequence])[0]]])
+        yield from filter(None, [list_as_read(*as_arguments([sequence]))])
         return
     items = iter(as_arguments([sequence])[0])
+    read = list if is_passive(items) else list_as_read
     for first in items:
         count = FAN_IN if has_results([first]) else WINDOW_BYTES // _bytes_of(first)
         count = max(count, 2 * engine_count)
-        yield [first, *itertools.islice(items, count - 1)]
+        yield read(itertools.chain([first], itertools.islice(items, count - 1)))
 
 
 def _bytes_of(item: object) -> int:

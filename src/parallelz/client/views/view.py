@@ -45,7 +45,6 @@ from parallelz.client.views.flags import (
     lasting_options,
     refuse,
 )
-from parallelz.client.views.generators import as_yielded
 from parallelz.client.views.imap import (
     Feed,
     LazyMapIterator,
@@ -78,6 +77,8 @@ from parallelz.compat.targets import targets_by_position
 from parallelz.ids import EngineId, TaskId, task_id_of
 from parallelz.protocol.messages import TaskOptions
 from parallelz.serialize.functions.definitions import Definition, builtin_task, named_definition
+from parallelz.serialize.lazy_input.undo_log import columns_as_read
+from parallelz.serialize.lazy_input.variables import watching_variables
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.modules.files import imports_in
 from parallelz.serialize.payload import BOUND, PLAIN, Call
@@ -445,7 +446,7 @@ class View(ABC):
                 "fail_fast ends the map at the first exception, and return_exceptions collects"
                 " all of them: choose one"
             )
-        sequences = tuple(map(as_yielded, sequences, repeat(f)))
+        sequences = tuple(map(watching_variables, sequences, repeat(f)))
         size = self._checked_chunksize(chunksize) or 1
         kind = BOUND if (self.bound if bound is None else bound) else PLAIN
         view = self.marked(label, tags, seed=seed, keep=keep, cache=cache)
@@ -454,6 +455,7 @@ class View(ABC):
         )
         if save_as is not None or view._cache is not None:
             warn_of_downloads(sequences)
+            sequences = tuple(columns_as_read(sequences))
         if save_as is not None:
             return view._map_saved(save_as, f, kind, sequences, how)
         if view._cache is not None:
@@ -679,7 +681,7 @@ class View(ABC):
         if view._cache is not None:
             how = {"ordered": ordered, "return_exceptions": return_exceptions}
             warn_of_downloads(sequences)
-            watched = [as_yielded(each, f, reads_ahead=False) for each in sequences]
+            watched = [watching_variables(each, f) for each in sequences]
             return CachedCalls(view, f, kind).imap(watched, limit, **how)
         feed = Feed(
             self._connection.ledger,

@@ -15,7 +15,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import zip_longest
+from itertools import chain, zip_longest
 from typing import Any, NamedTuple, NoReturn
 
 import msgspec
@@ -53,7 +53,9 @@ from parallelz.client.wire.outgoing.slicing import (
     Part,
     PreparedTask,
     Slicer,
+    Take,
     are_in_memory,
+    calls_as_read,
     groups_of,
     known_count,
     number_slices,
@@ -74,6 +76,7 @@ from parallelz.protocol.roles import ToClient
 from parallelz.protocol.slices import ITEM_BYTES_MAX, SLICE_COUNT_MAX
 from parallelz.serialize.exceptions import rebuild
 from parallelz.serialize.functions.definitions import Definition
+from parallelz.serialize.lazy_input.passive import are_passive
 from parallelz.serialize.payload import (
     Call,
     Payload,
@@ -498,9 +501,10 @@ class Connection:
                 if sent.count < sent.expected_count:
                     self.spin()  # the engines can begin
             if not 0 < sent.count == sent.expected_count:
+                take: Take = list if are_passive(sequences) else partial(calls_as_read, kind)
                 for calls in groups_of(kind, sequences, sent.count):
                     for parts in self._sliced(
-                        function, definition, calls, sent.count, pauses_gc=pauses
+                        function, definition, calls, sent.count, pauses_gc=pauses, take=take
                     ):
                         self._add_to_map(sent, parts)
         return sent.submissions
@@ -523,6 +527,7 @@ class Connection:
         count: int = 0,
         *,
         pauses_gc: bool = False,
+        take: Take = list,
     ) -> Iterator[list[tuple[Definition, Part]]]:
         """Pickle calls; yield each slice, and tasks of their own once one fits into none.
 
@@ -531,7 +536,7 @@ class Connection:
         sequence may leave much garbage.
         """
         joint = CallPickler(self.definitions, function, ())
-        slicer = Slicer(calls, self._sharing.pack, joint)
+        slicer = Slicer(calls, self._sharing.pack, joint, take)
         reading = collection_paused if pauses_gc else contextlib.nullcontext
         while True:
             with reading():
@@ -549,7 +554,7 @@ class Connection:
             count += len(items)
             yield [(self.definitions.with_classes(definition, slicer.classes), items)]
         with reading():
-            rest = [*slicer.calls, *calls]
+            rest = take(chain(slicer.calls, calls))
         groups = self._dumped(function, definition, rest, count)
         while True:
             with collection_paused():

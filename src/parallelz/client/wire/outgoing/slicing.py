@@ -39,6 +39,7 @@ from parallelz.serialize.by_value.captured import members_of
 from parallelz.serialize.by_value.class_cache import Classes
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.item_pickler import ItemPickler, dump_flat
+from parallelz.serialize.lazy_input.undo_log import rows_as_read
 from parallelz.serialize.payload import PLAIN, Call, Payload, members_of_classes
 from parallelz.serialize.reducers.arrays import array_type
 
@@ -46,6 +47,8 @@ SLICE_BYTES = 2 * 1024 * 1024  # a slice of this size gets no more items
 SLICE_BYTES_MAX = 6 * 1024 * 1024  # the same later in a map, when the engines have work
 TINY_COUNT = 4096  # of the items in a slice, if they are tiny
 HEADED_COUNT_MIN = 64  # fewer small calls cost less if each has its own head
+
+Take = Callable[[Iterable[Call]], list[Call]]
 
 
 class Arriving(chain[object]):
@@ -62,6 +65,12 @@ def groups_of(kind: int, sequences: Sequence[Any], start: int) -> Iterable[Itera
     """Return a map's calls from an index on: together, or singly if they are `Arriving`."""
     calls = islice(calls_of(kind, sequences), start, None)
     return map(iter, zip(calls)) if Arriving in map(type, sequences) else [calls]
+
+
+def calls_as_read(kind: int, calls: Iterable[Call]) -> list[Call]:
+    """Read calls from `calls_of` whose inputs may change their earlier items."""
+    rows = rows_as_read(map(operator.itemgetter(1), calls))
+    return [*zip(repeat(kind), rows, repeat(dict[str, object]()))]
 
 
 def are_in_memory(sequences: Iterable[object]) -> bool:
@@ -137,6 +146,8 @@ class Slicer:
         Copies slices that are too large for a message into shared memory, if there is any.
     joint
         Knows which objects the function refers to. Calls that share them fit into no slice.
+    take
+        Reads calls into a list; see `calls_as_read`.
 
     Attributes
     ----------
@@ -151,8 +162,10 @@ class Slicer:
         unread: Iterator[Call],
         pack: Callable[[Sequence[Frame]], SharedBuffer | None],
         joint: CallPickler,
+        take: Take,
     ) -> None:
         self._unread = unread
+        self._take = take
         self._pack = pack
         self._joint = joint
         self._pickler: ItemPickler | None = None
@@ -165,7 +178,7 @@ class Slicer:
     def read(self) -> bool:
         """Fill `calls`; return whether there are any."""
         if not self.calls:
-            self.calls = list(islice(self._unread, self._count))
+            self.calls = self._take(islice(self._unread, self._count))
         return bool(self.calls)
 
     def pickled(self) -> Items | None:

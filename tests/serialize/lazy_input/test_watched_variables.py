@@ -1,4 +1,4 @@
-"""Generators that change their items, or the variables that tasks read."""
+"""Iterators that change the variables that tasks read."""
 
 import pickle
 import warnings
@@ -10,76 +10,11 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from parallelz.client.views.generators import as_yielded
-
-
-@pytest.mark.parametrize("buffer", [np.zeros(1), [0], {0: 0}, bytearray(1)], ids=type)
-def test_a_generator_may_refill_one_buffer(buffer) -> None:
-    def filled():
-        for number in range(4):
-            buffer[0] = number
-            yield number, buffer
-
-    assert [each[0] for _, each in list(as_yielded(filled(), len))] == [0, 1, 2, 3]
-
-
-def test_a_generator_that_changes_its_buffer_only_later_causes_a_warning() -> None:
-    def filled(row):
-        for number in (0, 0, 1):
-            row[0] = number
-            yield row
-
-    with pytest.warns(UserWarning, match="Yield a copy"):
-        list(as_yielded(filled([0]), len))
-
-
-@pytest.mark.parametrize("kind", ["attribute", "slot", "in a dict", "large", "series", "frame"])
-def test_a_generator_that_changes_another_kind_of_object_causes_a_warning(kind, monkeypatch):
-    pd = pytest.importorskip("pandas")
-    monkeypatch.setattr("parallelz.client.views.generators.WATCHED_BYTES_MAX", 8)
-    point = make_dataclass("Point", ["x"], slots=kind == "slot")(0)
-    others = {"large": np.zeros(5000), "series": pd.Series([0]), "frame": pd.DataFrame([0])}
-    item = others.get(kind, {"point": point} if kind == "in a dict" else point)
-
-    def filled():
-        for number in range(3):
-            if kind in others:
-                item[:] = number
-            point.x = number
-            yield item
-
-    with pytest.warns(UserWarning, match="Yield a copy"):
-        list(as_yielded(filled(), len))
-
-
-@pytest.mark.parametrize("is_item", [True, False])
-def test_a_change_of_one_cell_of_a_large_table_causes_a_warning(is_item) -> None:
-    table = pytest.importorskip("pandas").DataFrame({"a": np.zeros(50_000)})
-
-    def changed():
-        for number in range(3):
-            table.iloc[1234, 0] = number
-            yield table if is_item else number
-
-    with pytest.warns(UserWarning, match="Yield a copy" if is_item else "table has changed"):
-        list(as_yielded(changed(), len if is_item else lambda _: table.sum()))
+from parallelz.serialize.lazy_input.variables import watching_variables
 
 
 @pytest.mark.filterwarnings("error")
-@pytest.mark.parametrize("first", [0, np.zeros(3)], ids=["no array", "an array"])
-def test_a_huge_array_that_an_item_caches_later_is_not_read(first) -> None:
-    item = SimpleNamespace(first=first)
-
-    def caching():
-        yield item
-        item.cached = np.broadcast_to(0.0, 10**14)  # a copy would fit into no memory
-        yield item
-
-    assert len(list(as_yielded(caching(), len))) == 2
-
-
-@pytest.mark.filterwarnings("error")
-def test_reading_what_a_generator_has_yielded_causes_no_warning() -> None:
+def test_reading_what_a_generator_hwatching_variables_causes_no_warning() -> None:
     pd = pytest.importorskip("pandas")
     table = pd.DataFrame({"key": [*"aabc"], "x": [np.nan, 1, 2, 3]}, index=[5, 3, 9, 1])
     for generator in (
@@ -88,19 +23,13 @@ def test_reading_what_a_generator_has_yielded_causes_no_warning() -> None:
         (row for row in table.iterrows()),
         (table[table.key == key] for key in "abc"),
     ):
-        for item in as_yielded(generator, lambda _: table):
+        for item in watching_variables(generator, lambda _: table):
             pickle.dumps(item)
             repr(item)
 
 
-def test_what_a_generator_repeats_unchanged_is_not_copied() -> None:
-    table = np.full(3, np.nan)
-    assert all(each is table for each in as_yielded((table for _ in range(3)), len))
-    assert list(as_yielded((each for each in ()), len)) == []
-
-
 def test_the_item_before_an_error_of_a_generator_is_not_lost() -> None:
-    items = iter(as_yielded((1 / each for each in (2, 0)), len))
+    items = iter(watching_variables((1 / each for each in (2, 0)), len))
     assert next(items) == 0.5
     with pytest.raises(ZeroDivisionError):
         next(items)
@@ -139,13 +68,12 @@ def points():
 """
 
 
-def read_all(step, end="pass", **options):
+def read_all(step, end="pass"):
     program = {"__name__": "__main__"}
     exec(PROGRAM.replace("{step}", step).replace("{end}", end), program)
-    return list(as_yielded(program["points"](), program["function"], **options))
+    return list(watching_variables(program["points"](), program["function"]))
 
 
-@pytest.mark.parametrize("reads_ahead", [True, False])
 @pytest.mark.parametrize(
     ("name", "step", "end"),
     [
@@ -159,9 +87,9 @@ def read_all(step, end="pass", **options):
         ("Point.factor", "Point.configure(number + 1)", "pass"),
     ],
 )
-def test_changing_a_variable_that_tasks_read_causes_one_warning(name, step, end, reads_ahead):
+def test_changing_a_variable_that_tasks_read_causes_one_warning(name, step, end):
     with pytest.warns(UserWarning, match=f"^{name} has changed") as caught:
-        assert len(read_all(step, end, reads_ahead=reads_ahead)) == 4
+        assert len(read_all(step, end)) == 4
     assert len(caught) == 1
 
 
@@ -189,7 +117,7 @@ def test_a_wrapped_generator_is_watched_too(wrap) -> None:
     seen = []
     items = wrap(seen.append(number) for number in range(4))
     with pytest.warns(UserWarning, match="^seen has changed"):
-        assert len([*as_yielded(items, lambda _: len(seen))]) == 4
+        assert len([*watching_variables(items, lambda _: len(seen))]) == 4
 
 
 def test_other_sequences_stay_as_they_are() -> None:
@@ -202,7 +130,7 @@ def test_other_sequences_stay_as_they_are() -> None:
         {1: 2},
         "a",
     ):
-        assert as_yielded(each, len) is each
+        assert watching_variables(each, len) is each
 
 
 def test_the_object_of_a_method_and_the_arguments_of_a_partial_are_watched() -> None:
@@ -219,8 +147,34 @@ def test_the_object_of_a_method_and_the_arguments_of_a_partial_are_watched() -> 
     sweep = Sweep()
     sweep.scale = sweep.progress = 9
     with warnings.catch_warnings(action="error"):
-        list(as_yielded(sweep.jobs("progress"), sweep.__call__))
+        list(watching_variables(sweep.jobs("progress"), sweep.__call__))
     for function in (sweep, sweep.__call__, partial(Sweep.__call__, sweep)):
         sweep.scale = 9
         with pytest.warns(UserWarning, match="^(self.scale|an argument of the partial) has"):
-            list(as_yielded(sweep.jobs("scale"), function))
+            list(watching_variables(sweep.jobs("scale"), function))
+
+
+def test_a_change_of_one_cell_of_a_large_table_causes_a_warning() -> None:
+    table = pytest.importorskip("pandas").DataFrame({"a": np.zeros(50_000)})
+    numbers = (0 for table.iloc[1234, 0] in range(3))
+    with pytest.warns(UserWarning, match="table has changed"):
+        list(watching_variables(numbers, lambda _: table.sum()))
+
+
+def test_a_new_order_causes_a_warning() -> None:
+    route = [1, 2, 3]
+    with pytest.warns(UserWarning, match="route has changed"):
+        list(watching_variables((route.reverse() for _ in "ab"), lambda _: route[0]))
+
+
+@pytest.mark.parametrize(
+    "kind", [dict, SimpleNamespace, make_dataclass("Run", ["rate", "done"])]
+)
+def test_only_the_keys_and_attributes_that_the_function_names_count(kind) -> None:
+    run = kind(rate=9, done=9)
+    values = run if kind is dict else vars(run)
+    function = (lambda _: run["rate"]) if kind is dict else (lambda _: run.rate)
+    with warnings.catch_warnings(action="error"):
+        list(watching_variables((0 for values["done"] in range(3)), function))
+    with pytest.warns(UserWarning, match="run has changed"):
+        list(watching_variables((0 for values["rate"] in range(3)), function))
