@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import atexit
-import contextlib
 import gc
 import os
 import re
@@ -13,10 +12,10 @@ import traceback
 import warnings
 import weakref
 from collections.abc import Callable, Container, Iterable
-from pathlib import Path
 from typing import Any, Protocol
 
 from parallelz.system.cores import loaded_libraries
+from parallelz.system.native_threads import has_native_threads, owner_of_threads
 
 _HANGING = {
     "CUDA": r"/libcuda\.so",
@@ -28,8 +27,6 @@ _HANGING = {
     "TBB": r"/libtbb",
 }
 """Libraries whose copy would wait forever for their threads, and the paths of their code."""
-
-_HARMLESS_THREADS = ("ZMQbg", "jemalloc", "polars-ooc")  # which an import may start
 
 
 class Disownable(Protocol):
@@ -72,25 +69,15 @@ if hasattr(os, "register_at_fork"):
 
 def library_with_threads() -> str:
     """Return a library that would hang in a fork of this process; "" if there is none."""
-    if not _has_native_threads():
+    if not has_native_threads():
         return ""
     paths = "\n".join(loaded_libraries())
-    found = next((name for name, path in _HANGING.items() if re.search(path, paths)), "")
-    if found:  # the threads may be those of OpenBLAS, which ends them before each fork
-        wait_for(fork_program(lambda: 0))
-    return found if found and _has_native_threads() else ""
-
-
-def _has_native_threads() -> bool:
-    count = -len(sys._current_frames())
-    for task in Path("/proc/self/task").iterdir():
-        with contextlib.suppress(OSError):  # it has just ended
-            flags = int((task / "stat").read_text().rpartition(")")[2].split()[6])
-            is_exiting = flags & 4
-            count += not (
-                is_exiting or (task / "comm").read_text().startswith(_HARMLESS_THREADS)
-            )
-    return count > 0
+    loaded = {name: path for name, path in _HANGING.items() if re.search(path, paths)}
+    if not loaded:
+        return ""
+    # The threads may be those of OpenBLAS, which ends them before each fork.
+    wait_for(fork_program(lambda: 0))
+    return owner_of_threads(loaded) if has_native_threads() else ""
 
 
 def fork_program(
