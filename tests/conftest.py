@@ -25,6 +25,7 @@ from hypothesis import HealthCheck, Phase
 from hypothesis import settings as hypothesis_settings
 
 from parallelz import settings
+from parallelz.engine.preloading import choice
 from parallelz.serialize.modules import program_settings
 
 SETTLE_TIMEOUT_S = 5.0
@@ -66,6 +67,14 @@ def usual_open_files() -> Iterator[None]:
     """Give tests and their processes the limit that most logins have; a test may raise it."""
     yield
     _limit_open_files()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def no_libraries_of_other_tests() -> Iterator[None]:
+    """Keep each cluster of this process from preloading all that any test has imported."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(choice, "LIBRARIES", ())
+        yield
 
 
 @pytest.fixture(scope="session", autouse=True)

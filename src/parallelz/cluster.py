@@ -46,6 +46,7 @@ from parallelz.client.wire.connection import Connection
 from parallelz.compat.keywords import ipyparallel_keywords
 from parallelz.core.demand import Demand
 from parallelz.engine.options import EngineOptions
+from parallelz.engine.preloading.choice import with_program_libraries
 from parallelz.errors import ClusterError
 from parallelz.launch import cluster_file
 from parallelz.launch.cluster_file import ClusterFacts, ClusterRunning, LaunchedFacts, NoCluster
@@ -207,6 +208,10 @@ class Cluster:
     listen
         Open a port on the engines' host, at which other hosts fetch large data; without one,
         this data passes through the controller (default: yes).
+    preload
+        More modules to import once for all engines of a host, which saves time and memory;
+        False turns all preloading off (default: numpy, scipy, pandas and similar libraries, if
+        the program that starts the engines has imported them).
     profile, profile_dir
         Name of the IPython profile, or its directory. It is created if it does not exist.
     cluster_id
@@ -270,6 +275,7 @@ class Cluster:
         data_memory: int | str | None = None,
         spill_dir: str | os.PathLike[str] | None = None,
         listen: bool | None = None,
+        preload: Sequence[str] | str | bool | None = None,
         profile: str | None = None,
         profile_dir: str | os.PathLike[str] | None = None,
         cluster_id: str | None = None,
@@ -475,6 +481,7 @@ class Cluster:
         data_memory: int | str | None = None,
         spill_dir: str | os.PathLike[str] | None = None,
         listen: bool | None = None,
+        preload: Sequence[str] | str | bool | None = None,
         engines: str | None = None,
         launcher_options: Mapping[str, Any] | None = None,
     ) -> str:
@@ -500,6 +507,7 @@ class Cluster:
         if n is None and engines is not None:
             n = default_count(engines, launcher_options, options)
         options = with_room_for(self._count_max, name, options)
+        options = with_program_libraries(options, self.engine_timeout)
         if self._controller is None:
             raise ClusterError("start the controller before its engines: start_cluster_sync()")
         place, count = self._place(), self._engine_count(n, options)

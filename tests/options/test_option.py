@@ -35,6 +35,7 @@ GIVEN = {
     "startup_code": "x = 'a'; y = 2",
     "controller_ip": "*",
     "controller_location": "login1",
+    "preload": "h5py",
 }
 """What a user may write for options that are no numbers."""
 

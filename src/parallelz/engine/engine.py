@@ -161,7 +161,7 @@ class Engine:
         self._session_id = session_id
         self._main = Main()
         watch_imports()
-        importable.started_s = time.time()
+        importable.started_s = importable.started_s or time.time()  # or that of preloading
         self.runtime_dir = endpoint_for(info).runtime_dir
         uploaded_files.keep_in(self.runtime_dir)
         run_startup(self._main, options)

@@ -21,6 +21,7 @@ from parallelz.options.values import (
     check_labels,
     to_allowance,
     to_count,
+    to_flag,
     to_gpu_share,
     to_grace,
     to_path,
@@ -240,6 +241,26 @@ class EngineOptions(msgspec.Struct, frozen=True, array_like=True):
     job_drain_s: float | None = None  # from draining to the job's end; None: it is not replaced
     job_times_s: tuple[float, float] = (0.0, 0.0)  # its end and span; the supervisor sets them
     pauses_with_parent: bool = False  # for the workers of a `Pool`
+    preload: Annotated[
+        tuple[str, ...] | bool,
+        Option(
+            "more modules to import once for all engines of a host, which saves time and"
+            " memory; False turns all preloading off",
+            to_preload,
+            default_means="numpy, scipy, pandas and similar libraries, if the program that"
+            " starts the engines has imported them",
+            accepts=Sequence[str] | str | bool,
+            keyword="preload",
+            metavar="A,B",
+        ),
+    ] = ()
+    libraries: tuple[str, ...] = ()  # of the starting program; see `preloading.choice`
+    libraries_wait_s: float = 0.0  # if their import takes longer, engines start without them
+
+    @property
+    def named_modules(self) -> tuple[str, ...]:
+        """The modules that the user has named in `preload`."""
+        return () if isinstance(self.preload, bool) else self.preload
 
     @property
     def engines_per_gpu(self) -> int:
@@ -297,6 +318,20 @@ def to_resources(resources: Mapping[str, float] | str) -> dict[str, float]:
         return dict(_resource(name, amount) for name, amount in pairs)
     check_labels(resources.keys())
     return dict(_resource(name, amount) for name, amount in resources.items())
+
+
+def to_preload(given: Sequence[str] | str | bool) -> tuple[str, ...] | bool:  # noqa: FBT001
+    """Return False, or the modules in a collection or in a string such as ``"torch,h5py"``."""
+    with contextlib.suppress(ClusterError):
+        return () if to_flag(given) else False
+    names = _parts(given) if isinstance(given, str) else list(given)  # type: ignore[arg-type]
+    for name in names:
+        if not isinstance(name, str) or not all(map(str.isidentifier, name.split("."))):
+            raise ClusterError(
+                f"{name!r} is not the name of a module: give names such as 'scipy.stats', or"
+                " False"
+            )
+    return tuple(dict.fromkeys(map(str.__str__, names)))
 
 
 def check_engine_count(count: int) -> None:

@@ -329,6 +329,9 @@ def test_each_option_is_explained(command: Command) -> None:
             "engine_count_max",
             "job_drain_s",
             "job_times_s",
+            "pauses_with_parent",
+            "libraries",
+            "libraries_wait_s",
         } <= set(options_of(struct))
         for field in options_of(struct).values():
             assert len(field.option.text) > 5, f"{name}.{field.name}"

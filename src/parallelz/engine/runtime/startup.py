@@ -6,6 +6,7 @@ whose startup fails never gets a task.
 
 from __future__ import annotations
 
+import importlib
 import logging
 import os
 import traceback
@@ -31,7 +32,7 @@ class StartupFailed(Exception):
 
 
 def run_startup(main: Main, options: EngineOptions) -> None:
-    """Run the startup file, then the startup code.
+    """Run the startup file, then the startup code, and import the modules of `preload`.
 
     Raises
     ------
@@ -46,12 +47,24 @@ def run_startup(main: Main, options: EngineOptions) -> None:
             main.run(read_text(path), str(path))
         if options.startup_code:
             main.run(options.startup_code, CODE_NAME)
+        for name in options.named_modules:
+            _import_named(name)
     except (Exception, SystemExit) as error:
         if os.getpid() != pid:
             forked.leave(error)
         lines = traceback.format_exception(type(error), error, users_part(error.__traceback__))
         text = "".join(lines).rstrip()
-        logger.error("! the startup file or code of the engine failed\n%s", text)
+        logger.error("! the startup of the engine failed\n%s", text)
         raise StartupFailed(text.splitlines()[-1]) from error
     if os.getpid() != pid:
         forked.leave()
+
+
+def _import_named(name: str) -> None:
+    """Import a module of `preload`, unless this engine has inherited it."""
+    try:
+        importlib.import_module(name)
+    except Exception as error:
+        raise ImportError(
+            f"cannot preload {name!r}: {type(error).__name__}: {error}"
+        ) from error

@@ -4,6 +4,7 @@ The first engines are forked, which takes milliseconds, before the supervisor ha
 thread. Later a fork would not be safe, and on macOS it never is, because system libraries such
 as Metal crash in the child. Such engines are started as programs, with the hidden options of
 `engine.process`. Only a fork of the user's program always forks (`isolation.inheriting`).
+If there are modules to preload, `fork_server` starts the engines instead.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, NoReturn
 
 import msgspec
 
@@ -231,15 +232,33 @@ def fork(
     pid = os.fork()
     if pid:
         return Child(session_id, pid, slot, started, files)
+    try:
+        signal.signal(
+            signal.SIGTERM, signal.SIG_DFL
+        )  # first, or the supervisor's handler takes it
+        os.close(kept_fd)
+        for sibling in siblings:
+            sibling.close()
+        become_engine(plan, slot, session_id, alive_fd, started, files)
+    finally:
+        os._exit(1)
+
+
+def become_engine(
+    plan: Plan,
+    slot: Slot,
+    session_id: SessionId,
+    alive_fd: int,
+    started: CrashLog,
+    files: Sequence[int],
+) -> NoReturn:
+    """Run an engine in a process that has just been forked, and exit."""
     code = 1
     try:
         for number in (signal.SIGCHLD, signal.SIGTERM, *PASSED_ON):
             signal.signal(number, signal.SIG_DFL)  # until the engine installs its own
-        os.close(kept_fd)
-        for sibling in siblings:
-            sibling.close()
         os.environ.update(slot.variables)
-        draw_other_numbers()  # a site's configuration may import numpy at the start of Python
+        draw_other_numbers()
         if plan.has_groups:
             os.setpgid(0, 0)
             redirect(0)  # reading from a terminal would stop the engine
@@ -340,7 +359,13 @@ def run_engine(
 
 
 def _share_cores(plan: Plan, given: Mapping[str, str], *, has_supervisor: bool) -> None:
-    """Limit the libraries that this engine will import to its share of the cores.
+    os.environ.update(core_variables(plan, given, has_supervisor=has_supervisor))
+
+
+def core_variables(
+    plan: Plan, given: Mapping[str, str], *, has_supervisor: bool
+) -> dict[str, str]:
+    """Return the variables that limit the libraries of an engine to its share of the cores.
 
     Parameters
     ----------
@@ -355,5 +380,7 @@ def _share_cores(plan: Plan, given: Mapping[str, str], *, has_supervisor: bool) 
             with contextlib.closing(plan.slots(only_looks=True)) as slots:
                 engine_count = max(engine_count, slots.core_sharer_count(core_count))
         count = max(core_count // engine_count, 1)
-    os.environ[CORES_VARIABLE] = str(count)
-    os.environ.update(thread_variables(count, {} if options.threads else given))
+    return {
+        CORES_VARIABLE: str(count),
+        **thread_variables(count, {} if options.threads else given),
+    }

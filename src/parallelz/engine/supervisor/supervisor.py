@@ -14,6 +14,7 @@ import contextlib
 import logging
 import math
 import os
+import select
 import signal
 import sys
 import time
@@ -42,6 +43,7 @@ from parallelz.engine.supervisor.children import (
     log_path,
     spawn,
 )
+from parallelz.engine.supervisor.fork_server import ForkServer
 from parallelz.engine.supervisor.pausing import Pauser
 from parallelz.errors import ClusterError, SerializationError
 from parallelz.ids import SessionId
@@ -150,6 +152,7 @@ class Supervisor:
         self._can_start = False  # at least one engine has finished its startup
         self._exit_code = 0
         self._alive_fd, self._kept_fd = os.pipe()
+        self._fork_server = ForkServer(self._alive_fd, self._kept_fd)
         self._stop_reason = ""
         self._stopped_s = math.inf  # when it began to obey that reason
         self._ack_by_s = 0.0  # how long to wait for a controller, to report a death
@@ -162,7 +165,8 @@ class Supervisor:
         Raises
         ------
         ClusterError
-            If there are too few GPUs or open files. Then no engine has started.
+            If there are too few GPUs or open files, or a module of `preload` cannot be
+            imported. Then no engine has started.
         """
         allow_files_for(n)
         slots = self._slots.take(n, self._plan.options)
@@ -172,15 +176,13 @@ class Supervisor:
         if self._is_in_job:
             for number in PASSED_ON:
                 signal.signal(number, self._on_passed)
+        self._fork_server.start(self._plan, self._is_wanted)
+        self._answered_s = time.monotonic()  # the imports do not count as waiting
         self._depot = depot = DepotProcess.claim(self._plan.info, self._plan.options)
         if depot is not None:
             self._plan = self._plan._replace(depot_dir=depot.files.directory)
-        for slot in slots:
-            if sys.platform == "darwin":
-                child = spawn(self._plan, slot, self._alive_fd, is_replacement=False)
-            else:
-                siblings = self._children.values()
-                child = fork(self._plan, slot, self._alive_fd, self._kept_fd, siblings)
+        for slot in () if self._stop_reason else slots:
+            child = self._start_first(slot)
             self._children[child.session_id] = child
         if depot is not None:
             depot.fork(self._alive_fd, self._kept_fd)
@@ -196,6 +198,7 @@ class Supervisor:
         finally:
             self._may_wait()  # engines and depot share one grace period
             self._end_children(self._waker)
+            self._fork_server.close()
             link.put(Goodbye("its engines have ended"))
             link.flush()
             link.close(linger_s=0.5)
@@ -236,8 +239,7 @@ class Supervisor:
                 self._take_orders(heard)
             for message, _ in link.receive():
                 self._handle_order(message, link)
-            if self._parent_pid is not None and os.getppid() != self._parent_pid:
-                self._stop_reason = "the process that started it is gone"
+            self._check_parent()
             if link.welcome is not None:
                 self._answered_s = now_s
             elif now_s > self._answered_s + self._controller_wait_s:
@@ -248,6 +250,18 @@ class Supervisor:
         pids = [child.pid for child in self._children.values()]
         if (paused := self._pauser.follow(pids, now_s)) is not None:
             link.put(paused)
+
+    def _check_parent(self) -> None:
+        if self._parent_pid is not None and os.getppid() != self._parent_pid:
+            self._stop_reason = "the process that started it is gone"
+
+    def _is_wanted(self) -> bool:
+        """Return whether to go on starting, before there is a link or an engine."""
+        self._check_parent()
+        if self._orders_fd is not None and select.select([self._orders_fd], [], [], 0)[0]:
+            self._take_orders(self._orders_fd)
+        self._to_pass.clear()
+        return not self._stop_reason
 
     def _may_wait(self) -> bool:
         """Return whether there is still time for the depot to hand its values over."""
@@ -469,6 +483,13 @@ class Supervisor:
 
     # -- starts ----------------------------------------------------------------------------
 
+    def _start_first(self, slot: Slot) -> Child:
+        if child := self._fork_server.fork(self._plan, slot):
+            return child
+        if sys.platform == "darwin":
+            return spawn(self._plan, slot, self._alive_fd, is_replacement=False)
+        return fork(self._plan, slot, self._alive_fd, self._kept_fd, self._children.values())
+
     def _has_successor(self, child: Child, code: int) -> bool:
         """Return whether to replace an engine that has ended."""
         phase = child.started.phase
@@ -495,7 +516,8 @@ class Supervisor:
         backoff = backoff or Backoff(PAUSE_MIN_S)
         try:
             if inheriting.program is None:
-                child = spawn(self._plan, slot, self._alive_fd)
+                warm = self._fork_server.fork(self._plan, slot, is_replacement=True)
+                child = warm or spawn(self._plan, slot, self._alive_fd)
             else:  # its controller is on this host, so this process has no threads
                 child = fork(self._plan, slot, self._alive_fd, self._kept_fd)
         except OSError as error:  # such as too many open files, which may pass

@@ -20,7 +20,7 @@ INLINE_BACKEND = "module://matplotlib_inline.backend_inline"
 
 
 def watch_imports() -> None:
-    """Install hooks for the libraries that the startup code or a task may import."""
+    """Install hooks for the libraries that are preloaded, or that a task may import."""
     prevent_seeding_on_import()
     if inheriting.program is not None:  # its libraries behave as in the program
         tracker = getattr(
@@ -31,11 +31,13 @@ def watch_imports() -> None:
                 "multiprocessing.shared_memory", untrack_attached_blocks, now=True
             )
         return
-    call_after_import("IPython", current_shell)
-    call_after_import("matplotlib", _draw_inline)
-    call_after_import("matplotlib.figure", track_figures)
-    call_after_import("comm", _connect_widgets)
-    call_after_import("multiprocessing.shared_memory", untrack_attached_blocks)
+    call_after_import("IPython", current_shell, now=True)
+    call_after_import("matplotlib", _draw_inline, now=True)
+    call_after_import("matplotlib.figure", track_figures, now=True)
+    call_after_import("comm", _connect_widgets, now=True)
+    call_after_import("multiprocessing.shared_memory", untrack_attached_blocks, now=True)
+    if "__mp_main__" in sys.modules:  # multiprocessing's name for the main module of its import
+        sys.modules["__mp_main__"] = sys.modules["__main__"]
 
 
 def _draw_inline() -> None:

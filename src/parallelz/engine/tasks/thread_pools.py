@@ -35,7 +35,7 @@ def call_with_threads(count: int, function: Callable[..., object], *args: object
     names = (CORES_VARIABLE, *THREAD_VARIABLES)
     defaults = {name: text for name, text in MPI_DEFAULTS.items() if name not in os.environ}
     variables = {name: os.environ.get(name) for name in (*names, *defaults)}
-    before = {pool.filepath: pool.num_threads for pool in _native_pools(len(sys.modules))}
+    before = {pool.filepath: pool.num_threads for pool in native_pools(len(sys.modules))}
     torch = sys.modules.get("torch")
     torch_count = 0 if torch is None else torch.get_num_threads()
     try:
@@ -66,13 +66,13 @@ def _set_variable(name: str, text: str | None) -> None:
 def _resize(count: int, by_library: dict[str, int], torch_count: int) -> None:
     if (torch := sys.modules.get("torch")) is not None:
         torch.set_num_threads(torch_count)
-    for pool in _native_pools(len(sys.modules)):
+    for pool in native_pools(len(sys.modules)):
         pool.set_num_threads(by_library.get(pool.filepath, count))
     call_after_import(NUMBA_POOL, functools.partial(_resize_numba, count), now=True)
 
 
 @functools.lru_cache(maxsize=1)
-def _native_pools(_module_count: int) -> list[Any]:
+def native_pools(_module_count: int) -> list[Any]:
     """Return the BLAS and OpenMP libraries; the slow search is repeated after imports."""
     from threadpoolctl import ThreadpoolController
 

@@ -64,7 +64,8 @@ def _trait(field: OptionField) -> AnyTrait:
     may_be_none = types.NoneType in _alternatives(field.type)
     # If an option accepts several items, a string on a command line is one item.
     many = [kind for kind in kinds if typing.get_origin(kind) in _MANY]
-    traits = [_one(kind) for kind in many or kinds if kind in _SIMPLE or kind in many]
+    single = () if many and bool not in kinds else _SIMPLE  # a union does not do that
+    traits = [_one(kind) for kind in kinds if kind in single or kind in many]
     make: Callable[..., AnyTrait] = traits[0]
     if len(traits) > 1:
         # Strings come last, so that a numeric string becomes a number.

@@ -1,0 +1,56 @@
+"""Which modules are imported before the engines are forked."""
+
+from __future__ import annotations
+
+import sys
+
+from msgspec.structs import replace
+
+from parallelz.engine.options import EngineOptions
+from parallelz.serialize.modules.files import is_own_file
+
+LIBRARIES = (
+    *("numpy", "scipy", "pyarrow", "pandas", "xarray"),
+    *("sklearn", "skimage", "statsmodels", "networkx", "astropy"),
+)
+"""The libraries that are preloaded unasked. Tests fork each of them, and none uses a GPU."""
+
+
+def with_program_libraries(options: EngineOptions, engine_timeout_s: float) -> EngineOptions:
+    """Return options that name the `LIBRARIES` of this program, with their subpackages."""
+    if options.preload is False or not (libraries := _loaded_packages()):
+        return options
+    # The other half is for starting the engines without them.
+    return replace(options, libraries=libraries, libraries_wait_s=engine_timeout_s / 2)
+
+
+def _loaded_packages() -> tuple[str, ...]:
+    """Return few names, because they go on a command line, and each imports many others."""
+    names = set()
+    for name, module in sys.modules.copy().items():
+        if is_library(name) and "._" not in name:
+            spec = getattr(module, "__spec__", None)
+            if spec is None or spec.name != name or is_own_file(spec.origin):
+                continue
+            if spec.submodule_search_locations is not None or name.endswith(".api"):
+                names.add(name)
+    return tuple(sorted(names - {name.rpartition(".")[0] for name in names}))
+
+
+def is_library(name: str) -> bool:
+    """Return whether a module belongs to one of the `LIBRARIES`."""
+    return name.partition(".")[0] in LIBRARIES
+
+
+def shared_modules(options: EngineOptions) -> tuple[list[str], list[str]]:
+    """Return the modules to import before the fork: those named by the user, and the others.
+
+    Each engine imports the remaining named modules itself, after its startup code.
+    """
+    if options.preload is False or options.startup_file or options.startup_code:
+        return [], []  # startup code may set variables that an import reads
+    named = list(options.named_modules)
+    if options.gpus_per_engine:  # an import may fix which GPUs the process sees
+        named = list(filter(is_library, named))
+    # A library counts towards the limit of each engine, even if no task needs it.
+    return named, [] if options.memory_limit else list(options.libraries)

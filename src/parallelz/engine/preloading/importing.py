@@ -1,0 +1,123 @@
+"""Imports modules, and checks that forks will behave as if each had imported them itself."""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import importlib
+import importlib.util
+import os
+import random
+import sys
+import tempfile
+import threading
+from collections.abc import Iterable, Iterator
+
+from parallelz.engine.slots import SLOT_VARIABLE
+from parallelz.serialize.modules.files import is_own_file
+from parallelz.system.forks import library_with_threads, open_descriptors
+
+
+class NotShareable(Exception):
+    """The imports have left something in this process that engines must not share."""
+
+
+def import_library(name: str) -> None:
+    """Import a module that the user has not named, if it is installed on this host."""
+    spec = importlib.util.find_spec(name.partition(".")[0])
+    if spec is None or spec.origin is None or is_own_file(spec.origin):
+        return
+    try:
+        importlib.import_module(name)
+    except ModuleNotFoundError as error:
+        # This host may have another version, which lacks the subpackage.
+        if not f"{name}.".startswith(f"{error.name}."):
+            raise
+
+
+@contextlib.contextmanager
+def without_own_modules() -> Iterator[None]:
+    """Raise NotShareable if the block imports one of the user's files."""
+    before = set(sys.modules.values())
+    yield
+    for file in filter(is_own_file, map(_file_of, set(sys.modules.values()) - before)):
+        raise NotShareable(f"a library imports your file {file}")
+
+
+@contextlib.contextmanager
+def checked_for_forks() -> Iterator[None]:
+    """Raise NotShareable if the imports in the block make forks wrong or unsafe."""
+    gc.freeze()  # so that `gc.get_objects` returns only new objects
+    descriptors = open_descriptors()
+    with _without_slot():
+        yield
+    if threading.active_count() > 1 or library_with_threads():
+        raise NotShareable("an import starts threads")
+    if open_descriptors() - descriptors:
+        raise NotShareable("an import leaves a file or a connection open")
+    if _has_new_generator():
+        gc.collect()  # only now, because it is slow
+        if _has_new_generator():
+            raise NotShareable("an import creates a random generator")
+
+
+@contextlib.contextmanager
+def _without_slot() -> Iterator[None]:
+    """Raise NotShareable if the block asks for the engine's slot, even if it then fails."""
+    encode, asked = os.environ.encodekey, set()
+
+    def note(name: str) -> str:
+        asked.add(name)
+        return encode(name)
+
+    os.environ.pop(SLOT_VARIABLE, None)  # a task may have started this cluster
+    os.environ.encodekey = note
+    try:
+        yield
+    finally:
+        os.environ.encodekey = encode
+        if SLOT_VARIABLE in asked:
+            raise NotShareable(f"an import reads {SLOT_VARIABLE}")
+
+
+def _has_new_generator() -> bool:
+    """Return whether there is a new generator that would draw the same numbers in all forks."""
+    kinds: tuple[type, ...] = (random.Random,)
+    objects = gc.get_objects()
+    namer = getattr(tempfile, "_RandomNameSequence", None)  # it notices forks
+    reseeded = [vars(each).get("_rng") for each in objects if type(each) is namer]
+    if (numpy_random := sys.modules.get("numpy.random")) is not None:
+        kinds += (numpy_random.BitGenerator,)
+        reseeded.append(numpy_random.mtrand._rand._bit_generator)
+    # Not `isinstance`, which would make lazy proxies load their objects.
+    found = (each for each in objects if issubclass(type(each), kinds))
+    return any(type(each) is not random.SystemRandom and each not in reseeded for each in found)
+
+
+class SourceFiles:
+    """Notices if modules are edited or upgraded after their import."""
+
+    def __init__(self, names: Iterable[str]) -> None:
+        files = {name: _file_of(sys.modules.get(name)) for name in names}
+        self._stamps = {
+            file: _stamp(file)
+            for name, file in files.items()
+            if file and ("." not in name or is_own_file(file))  # upgrades replace all files
+        }
+
+    def have_changed(self) -> bool:
+        """Return whether a new process would import other code."""
+        return any(_stamp(file) != stamp for file, stamp in self._stamps.items())
+
+
+def _file_of(module: object) -> str | None:
+    file = getattr(module, "__dict__", {}).get("__file__")
+    return file if isinstance(file, str) else None
+
+
+def _stamp(file: str) -> tuple[int, int] | None:
+    try:
+        status = os.stat(file)
+    except OSError:
+        return None
+    return status.st_mtime_ns, status.st_size
