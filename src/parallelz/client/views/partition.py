@@ -17,6 +17,7 @@ from parallelz.client.wire.queries import chunked
 from parallelz.errors import SerializationError
 from parallelz.options.values import integer_of
 from parallelz.protocol.safe_strings import brief_repr
+from parallelz.serialize.lazy_input.passive import are_passive
 from parallelz.serialize.lazy_input.undo_log import columns_as_read, list_as_read
 from parallelz.serialize.payload import BOUND, BOUND_CHUNK, CHUNK, Call, describe_unpicklable
 
@@ -98,7 +99,8 @@ def chunks_of_columns(
     >>> list(chunks_of_columns([range(5)], 3))
     [(range(0, 3),), (range(3, 5),)]
     """
-    sequences = columns_as_read(sequences)
+    if not are_passive(sequences):
+        sequences = [*map(tuple, columns_as_read(sequences))]
     if are_in_memory(sequences):
         shortest = min(map(len, sequences))
         for start in range(0, shortest, length):
