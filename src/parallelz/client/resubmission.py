@@ -67,6 +67,8 @@ def resubmit(connection: Connection, jobs: Jobs) -> AsyncResult:
         definition = connection.initializers.wrap(definitions[records[task_id]["digest"]])
         tasks.append(PreparedTask(definition, payloads[task_id], call))
     submissions = connection.submit_prepared(tasks, lambda _: options, engine_ids)
+    for submission in submissions:
+        submission.is_stored = True
     places = [(submission, 0) for submission in submissions]
     return AsyncResult(connection, places, "resubmit", is_single=is_one(chosen, task_ids))
 

@@ -47,7 +47,7 @@ Write = Callable[[Sequence[tuple[Key, bytes, Sequence[memoryview]]]], object]
 def submission_of_hits(name: str) -> Submission:
     """Return a finished submission without tasks, for `add_hits`."""
     hits = Submission(CACHED, next(_hit_numbers), time.time(), name=name).with_tasks(0)
-    hits.holds = None
+    hits.holds, hits.is_stored = None, True
     return hits
 
 
@@ -122,7 +122,7 @@ def with_miss_reasons(
         if parsed is not None and parsed[0] == connection.session_id
     }
     extended = list(sentences)
-    for numbers, reason_for in list(use.misses):
+    for numbers, reason_for in use.misses.copy():
         for number in places.keys() & numbers:
             extended[places[number]] += f". It was not in the cache: {reason_for(number)}"
     return extended
@@ -170,7 +170,7 @@ class Keeper:
         with self._lock:
             self._is_due = False
             # They stay in the queue until they are stored, because Ctrl-C may come between.
-            queued = list(self._ended)
+            queued = self._ended.copy()  # atomic, also without the GIL
             numbers = dict.fromkeys(queued)
             self._store([self._waiting[each] for each in numbers if each in self._waiting])
             for number in numbers:

@@ -65,6 +65,7 @@ class RecordedTask(Submission):
         The host that ran it. "": not known.
     """
 
+    is_stored: bool = True
     recorded_id: TaskId = TaskId("")
     host: str = ""
 

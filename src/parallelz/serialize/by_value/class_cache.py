@@ -146,6 +146,11 @@ def bring(digest: Digest, data: bytes) -> BroughtClass:
     return _brought.setdefault(digest, BroughtClass(data))
 
 
+def brought(digest: Digest) -> bytes:
+    """Return the pickle of a class that `bring` has registered."""
+    return _brought[digest].data
+
+
 def head_of(classes: Classes) -> bytes:
     """Return a pickle prefix that loads these classes for the rest of the pickle.
 
@@ -176,7 +181,7 @@ def arrived_class(
     known = None if kind is None else _arrived.pop(class_id, None)
     if kind is None or known is None or known[:3] != place:
         with injected_globals.collecting() as sent:
-            kind = load(_brought[digest].data if data is None else data)
+            kind = load(brought(digest) if data is None else data)
         known = _Arrived(*place, sent)
     _arrived.put(class_id, known)
     # Another function may have injected other values since.

@@ -52,11 +52,22 @@ class _Setting(NamedTuple):
     local: object  # the fingerprint of the program's value at that time
 
 
-def _fingerprint(value: object) -> object:
+class _Fingerprint(NamedTuple):
+    kind: type
+    value: object  # or its id
+    is_value: bool
+
+
+def _fingerprint(value: object) -> _Fingerprint:
     """Return a fingerprint that identifies a value without keeping it alive."""
     kind = type(value)
     is_small = kind in (int, float, bool) or (kind is str and len(value) < _TEXT_LENGTH_MAX)  # type: ignore[arg-type]
-    return (kind, value if is_small else id(value))
+    return _Fingerprint(kind, value if is_small else id(value), is_small)
+
+
+def is_exact(fingerprint: object) -> bool:
+    """Return whether a fingerprint means the same value in every program."""
+    return isinstance(fingerprint, _Fingerprint) and fingerprint.is_value
 
 
 def _program() -> Mapping[str, object]:
@@ -93,6 +104,10 @@ class NameConflicts:
     def is_set(self, name: str) -> bool:
         """Return whether this client has set a name on any engine."""
         return name in self._settings
+
+    def settings(self) -> list[tuple[str, bool, object]]:
+        """Return each name that is set, whether it persists, and its fingerprint or None."""
+        return [(name, k.is_persistent, k.pushed) for name, k in self._settings.copy().items()]
 
     def note_cell(self, text: str) -> None:
         """Note that engines run a cell."""

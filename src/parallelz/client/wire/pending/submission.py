@@ -199,6 +199,8 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
     watchers, live_watchers
         Called with the index of a task after its answer, and `live_watchers` also after new
         output. They run in the thread that receives messages, so they must be quick.
+    is_stored
+        Whether its results or its function were stored, perhaps with another program's classes.
     """
 
     session_id: SessionId
@@ -219,6 +221,7 @@ class Submission(msgspec.Struct, weakref=True, eq=False):
     live: dict[int, LiveTask] | None = None
     live_watchers: tuple[Callable[[int], None], ...] = ()
     holds: dict[int | None, list[None]] | None = None
+    is_stored: bool = False
 
     def with_tasks(self, count: int) -> Submission:
         """Return this submission after giving it another number of tasks than one."""
