@@ -263,7 +263,9 @@ class SchedulerMachine(RuleBasedStateMachine):
                 is_unsure = not counted and delay_s
                 known.not_before_s = self.cluster.now_s + 0.004 if is_unsure else 0.0
         count = engine.started_count if counted else -1
-        self.cluster.feed(EngineDied(engine_session(number), "killed", count))
+        self.cluster.feed(
+            EngineDied(engine_session(number), "killed", count, killed_bytes=number % 2)
+        )
 
     @precondition(lambda self: self.cluster.engines)
     @rule(data=st.data())

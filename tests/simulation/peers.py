@@ -16,9 +16,11 @@ from parallelz.protocol.messages import (
     AskHistory,
     EndEngine,
     EngineDied,
+    EnginesMeasured,
     Goodbye,
     Hello,
     LinkName,
+    MeasureEngines,
     Message,
     PeerInfo,
     Refused,
@@ -27,6 +29,7 @@ from parallelz.protocol.messages import (
     StoreRecords,
     Supervises,
     TaskFinished,
+    Usage,
     Welcome,
 )
 from parallelz.protocol.roles import ToRecorder, ToSupervisor
@@ -35,7 +38,7 @@ from parallelz.store.recorder import Recorder
 from simulation.history import WitnessStore
 from simulation.network import Network, SimLink
 from simulation.timeline import Loop, Timeline
-from simulation.work import HOST_BYTES, HOST_CORES
+from simulation.work import HOST_BYTES, HOST_CORES, OUT_OF_MEMORY
 
 RUN = Run("run", "cluster")
 TOKEN_FORMAT = "token of the role {}"
@@ -68,7 +71,14 @@ class SimProcess:
         self.name = name
         self.role: Role = role
         self.session_id = SessionId(f"{name}.{pid}")
-        self.peer = PeerInfo(host, host, pid, core_count=HOST_CORES, memory_bytes=HOST_BYTES)
+        self.peer = PeerInfo(
+            host,
+            host,
+            pid,
+            core_count=HOST_CORES,
+            memory_bytes=HOST_BYTES,
+            available_bytes=HOST_BYTES,
+        )
         self.is_alive = True
         self.is_frozen = False
         self.labels: list[str] = []
@@ -211,6 +221,7 @@ class SimSupervisor(SimProcess):
                 child.started,
                 finished,
                 len(buffers),
+                killed_bytes=int(cause == OUT_OF_MEMORY),
             )
             self.control.put(died, buffers)
             self._loop.wake(self.timeline.random.random() * DEATH_NOTICE_MAX_S)
@@ -220,6 +231,10 @@ class SimSupervisor(SimProcess):
             match message:
                 case Welcome():
                     self.control.put(Supervises(list(self._children)))
+                case MeasureEngines():
+                    usage = dict.fromkeys(self._children, Usage(None, 0))
+                    left = self.timeline.random.randint(0, HOST_BYTES)
+                    self.control.put(EnginesMeasured(usage, left, dict.fromkeys(usage, 1)))
                 case EndEngine():
                     child = self._children.get(message.session_id)
                     if child is not None:

@@ -1,4 +1,4 @@
-"""The promises about cores, memory, `max_running` and retries.
+"""The promises about cores, memory, `max_running`, retries and throttles.
 
 They are computed from the placed tasks alone, without the planner's own accounts. That every
 task which fits runs follows from `promises`: each task must end, and needs a reason to fail.
@@ -25,6 +25,7 @@ def breaches(scheduler: Scheduler, actions: list[Action]) -> Iterator[str]:
             if task is not None and not task.is_direct:
                 engine = scheduler.roster.engines[action.engine_id]
                 yield from _overbooking(scheduler, task, engine)
+                yield from _crowding(scheduler, task, engine)
                 yield from _same_place(scheduler, task, engine)
 
 
@@ -51,6 +52,19 @@ def _overbooking(scheduler: Scheduler, task: Batch, engine: Engine) -> Iterator[
         yield f"with {task.id}, tasks with max_running of {limits} run at once"
 
 
+def _crowding(scheduler: Scheduler, task: Batch, engine: Engine) -> Iterator[str]:
+    """After a kill for memory, the victim runs alone, and fewer of its function run at once."""
+    planner, key_of = scheduler.board.planner, scheduler.roster.key_of
+    host = planner.hosts.of[engine.id]
+    here = [t for each in host.engines.values() for t in each.placed if not t.is_direct]
+    if len(here) > 1 and any(each.runs_alone for each in here):
+        yield f"with {task.id}, the retry of a task that ran out of memory is not alone: {here}"
+    limit = planner.throttles.limit(key_of(task), host)
+    count = len({each.engine_id for each in here if key_of(each) == key_of(task)})
+    if limit is not None and count > limit:
+        yield f"with {task.id}, {count} tasks run where only {limit} fit"
+
+
 def _needs_on(engine: Engine) -> list[TaskOptions]:
     balanced = (batch for batch in engine.placed if not batch.is_direct)
     return [batch.options or TaskOptions() for batch in balanced]
@@ -71,7 +85,10 @@ def left_reserved(scheduler: Scheduler) -> Iterator[str]:
     """Yield what is still reserved after all tasks have ended."""
     hosts = scheduler.board.planner.hosts
     for engine in scheduler.roster.engines.values():
-        if engine.is_held or hosts.free_bytes(hosts.of[engine.id]) != HOST_BYTES:
+        host = hosts.of[engine.id]
+        if engine.is_held or hosts.has_reserved_memory or host.reserved_bytes:
             yield f"engine {engine.id} or its memory is still reserved"
+    for function in scheduler.roster.throttled:
+        yield f"{function} is still throttled"
     for group in hosts.groups:
         yield f"tasks {group} still count as running"

@@ -38,7 +38,7 @@ from simulation.promises import Promises
 from simulation.reservations import left_reserved
 from simulation.rules import MoveRules, Rules, transitions_of, unix_s
 from simulation.timeline import Timeline
-from simulation.work import Witness
+from simulation.work import OUT_OF_MEMORY, Witness
 from simulation.workload import LABELS, RESOURCES, Script, Workload
 
 P = TypeVar("P", bound=SimProcess)
@@ -267,7 +267,7 @@ class Simulation:
         process = self._one_of(processes)
         if process is None:
             return
-        process.die("it was killed")
+        process.die(OUT_OF_MEMORY if process.peer.pid % 2 else "it was killed")
         random = self.timeline.random
         if isinstance(process, SimEngine) and random.random() < self.faults.restart:
             host = process.peer.host

@@ -24,6 +24,7 @@ Kind = Literal["balanced", "direct"]
 
 HOST_CORES = 4
 HOST_BYTES = 8
+OUT_OF_MEMORY = "it was killed for lack of memory"
 BROKEN = "Stale file handle"  # what every task raises on a broken engine
 BUSY_S = 0.1  # after which an engine that refused a busy task may have it
 HEAD = b"\xce\0"  # of the results in a batch; with three more bytes it is a number in msgpack

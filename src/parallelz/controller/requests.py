@@ -127,6 +127,7 @@ class Requests:
                 self._done_by(message.session_id, message.request_key)
             case EnginesMeasured():
                 self._usage.take(session, message.usage)
+                self._tasks.handle(message, session.id, now_s)
             case StacksTaken():
                 if (order := self._orders.pop(message.request_key, None)) is not None:
                     order.client.control.put(Reply(order.request_id, message.data))

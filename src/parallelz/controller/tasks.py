@@ -28,6 +28,7 @@ from parallelz.core.events import (
     Event,
     KillEngine,
     LookUpTasks,
+    MeasureHost,
     PlaceBatch,
     RecallTasks,
     ReleaseEngine,
@@ -63,6 +64,7 @@ from parallelz.protocol.messages import (
     EngineLeft,
     ErrorInfo,
     InterruptTask,
+    MeasureEngines,
     Notice,
     RunTask,
     StopEngine,
@@ -445,6 +447,8 @@ class Tasks:
                 self.data.hand_over.release(action.engine_id)
             case LookUpTasks():
                 self.lookups.ask(action.task_ids, self._scheduler.board.now_s)
+            case MeasureHost():
+                self._measure(action.engine_ids)
             case AskValues():
                 self._inputs.ask(action)
             case EngineJoined():
@@ -458,6 +462,14 @@ class Tasks:
                     session.control.put(Notice(action.text))
             case _:
                 assert_never(action)
+
+    def _measure(self, engine_ids: list[EngineId]) -> None:
+        by_engine = self._sessions.by_engine
+        engines = {by_engine[each].id for each in engine_ids if each in by_engine}
+        for supervisor in self._sessions.of_role("supervisor"):
+            is_connected = supervisor.control.routing_id is not None
+            if is_connected and not engines.isdisjoint(supervisor.children):
+                supervisor.control.put(MeasureEngines())
 
     def end_engine(
         self, engine_id: EngineId, reason: str, *, grace_s: float, restart: bool = True

@@ -43,6 +43,7 @@ class Dispatcher:
             self._place_planned(self._planner.plan(self._board.now_s))
             self._fill_lanes()
             if not self._place_planned(self._planner.plan_rest(self._board.now_s)):
+                self._board.actions += self._planner.conclude(self._board.now_s)
                 return
 
     def _place_planned(self, choices: Iterable[tuple[Batch, Engine]]) -> bool:

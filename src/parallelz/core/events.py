@@ -21,6 +21,7 @@ from parallelz.protocol.messages import (
     EngineJoined,
     EngineLeft,
     EngineReturned,
+    EnginesMeasured,
     ErrorInfo,
     FinishStatus,
     Offer,
@@ -203,6 +204,7 @@ Event = (
     | EngineDied
     | EnginesDismissed
     | EnginesMissed
+    | EnginesMeasured
     | RecoveryEvent
     | ClientForgotten
     | Tick
@@ -274,6 +276,12 @@ class ReleaseEngine(Item, frozen=True):
     engine_id: EngineId
 
 
+class MeasureHost(Item, frozen=True):
+    """Ask the supervisors of these engines for `EnginesMeasured`."""
+
+    engine_ids: list[EngineId]
+
+
 class LookUpTasks(Item, frozen=True):
     """Look up in the history how these tasks ended."""
 
@@ -301,6 +309,7 @@ Action = (
     | StopTask
     | KillEngine
     | ReleaseEngine
+    | MeasureHost
     | LookUpTasks
     | AskValues
     | EngineJoined

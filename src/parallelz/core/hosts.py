@@ -11,6 +11,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Collection, Iterable
+from typing import NamedTuple
 
 from parallelz.core.batch import Batch
 from parallelz.core.roster import Engine, Lane, Roster
@@ -22,6 +23,16 @@ from parallelz.protocol.messages import PeerInfo, TaskOptions
 NO_OPTIONS = TaskOptions()
 GONE_COUNT_MAX = 16
 START_SLACK_S = 60.0  # by how much less time the engines of the next job may have
+
+HostKey = tuple[str, str]
+"""The machine and the job."""
+
+
+class EngineMemory(NamedTuple):
+    """What an engine used when it was last measured."""
+
+    task_bytes: int
+    other_bytes: int
 
 
 def options_of(task: Batch) -> TaskOptions:
@@ -39,10 +50,17 @@ class Host:
 
     def __init__(self, peer: PeerInfo) -> None:
         self.peer = peer
+        self.key: HostKey = (peer.host_id, peer.job)
         self.engines: dict[EngineId, Engine] = {}
         self.booked: dict[Batch, Engine] = {}  # the tasks with reservations
         self.reserved_bytes = 0
         self.memory_bytes = peer.usable_bytes or peer.memory_bytes or math.inf
+        # What other processes leave to tasks, and how that is known; see `headroom`.
+        self.room_bytes = min(peer.available_bytes or math.inf, self.memory_bytes)
+        self.usage: dict[EngineId, EngineMemory] = {}
+        self.is_measurable = bool(peer.available_bytes) and not peer.mpi_program
+        self.asked_s = self.measured_s = -math.inf
+        self.is_awaited = False
         self.end_s = math.inf  # of its job, if another job would replace it
         self._core_count = 0
 
@@ -90,7 +108,8 @@ class Host:
     def owed_count(self, tasks: Iterable[Batch]) -> int:
         """Return how many engines these tasks need besides their own."""
         count, core_count = len(self.engines), self.core_count
-        beyond = (max(options_of(task).core_count * count - core_count, 0) for task in tasks)
+        wanted = (core_count if t.runs_alone else options_of(t).core_count for t in tasks)
+        beyond = (max(each * count - core_count, 0) for each in wanted)
         return -(-sum(beyond) // core_count)
 
     def idle_engines(self) -> list[Engine]:
@@ -126,7 +145,7 @@ class Hosts:
 
     def __init__(self, roster: Roster) -> None:
         self._roster = roster
-        self.by_key: dict[tuple[str, str], Host] = {}
+        self.by_key: dict[HostKey, Host] = {}
         self.of: dict[EngineId, Host] = {}
         self.changed: dict[Host, None] = {}
         self.gone: LRU[object, Host] = LRU(GONE_COUNT_MAX)  # one of each size
@@ -151,8 +170,9 @@ class Hosts:
             self.release(batch, engine)
         host = self.of.pop(engine.id)
         del host.engines[engine.id]
+        host.usage.pop(engine.id, None)
         if not host.engines:
-            del self.by_key[host.peer.host_id, host.peer.job]
+            del self.by_key[host.key]
             self.gone.put((host.core_count, host.memory_bytes), host)
             self.changed.pop(host, None)
         elif host.booked:
@@ -194,11 +214,20 @@ class Hosts:
             if not self.groups[group]:
                 del self.groups[group]
 
+    @property
+    def has_reserved_memory(self) -> bool:
+        """Whether any running task has the flag `memory`."""
+        return any(self._machine_bytes.values())
+
+    def wanted_bytes(self, task: Batch, host: Host) -> float:
+        """Return the free memory that a task waits for: at most all that tasks can get."""
+        return min(options_of(task).memory_bytes, host.room_bytes)
+
     def free_bytes(self, host: Host) -> float:
         """Return how much memory is not reserved. Jobs without a limit share the machine's."""
         machine_bytes = host.peer.memory_bytes or math.inf
         return min(
-            host.memory_bytes - host.reserved_bytes,
+            host.room_bytes - host.reserved_bytes,
             machine_bytes - self._machine_bytes[host.peer.host_id],
         )
 

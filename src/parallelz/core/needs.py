@@ -18,19 +18,23 @@ class Needs(NamedTuple):
     resources: tuple[tuple[str, float], ...] = ()
     refused: tuple[EngineId, ...] = ()
     site: str = ""  # where its large inputs are
-    function: str = ""  # if some engines may be set aside for it; see `health.key_of`
+    function: str = (
+        ""  # if some engines may be set aside or throttled for it; see `health.key_of`
+    )
     # These do not decide which engines belong to a lane. The `Planner` meets them.
     core_count: int = 0
     memory_bits: int = 0  # tasks that need similar amounts share a lane
     group: str = ""  # of tasks with `max_running`, as messages name it
     is_retry: bool = False
     is_timed: bool = False  # it has a time limit, and some jobs end
+    is_throttled: bool = False  # memory has run out for its function
+    is_alone: bool = False  # see `Batch.runs_alone`
 
     @property
     def is_planned(self) -> bool:
         """Whether the `Planner` places such tasks."""
-        reserves = self.core_count or self.memory_bits or self.group
-        return bool(reserves or self.is_retry or self.is_timed)
+        reserves = self.core_count or self.memory_bits or self.group or self.is_alone
+        return bool(reserves or self.is_retry or self.is_timed or self.is_throttled)
 
     @property
     def of_engines(self) -> Needs:
@@ -50,7 +54,7 @@ class Needs(NamedTuple):
             parts.append("is on the host that has its inputs")
         if self.core_count:
             parts.append(f"has {self.core_count} free core{'s' * (self.core_count > 1)}")
-        if self.memory_bits:
+        if self.memory_bits or self.is_throttled or self.is_alone:
             parts.append("has enough free memory")
         if self.group:
             parts.append(f"may run another task {self.group}")

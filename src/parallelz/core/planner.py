@@ -2,10 +2,11 @@
 
 Theory of operation
 -------------------
-These are tasks with `cores`, `memory` or `max_running`, retries, and tasks with a time limit in
-jobs that end. They wait in *planned* lanes and start one by one, on idle engines. They take
-their turns with all other tasks, by priority and by their clients' shares; among equals they go
-first. As long as there are none, this module does nothing.
+These are tasks with `cores`, `memory` or `max_running`, retries, tasks with a time limit in
+jobs that end, and those for which memory has run out (`throttles`). They wait in *planned*
+lanes and start one by one, on idle engines. They take their turns with all other tasks, by
+priority and by their clients' shares; among equals they go first. As long as there are none,
+this module does nothing.
 
 Small tasks would take every engine as soon as it is free. So the first task that does not fit
 *claims* the host where it should fit soonest. What it needs there is kept for it as it becomes
@@ -22,12 +23,14 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from parallelz.core.batch import Batch
-from parallelz.core.events import Warn
+from parallelz.core.events import Action, Warn
+from parallelz.core.headroom import Headroom, spare_bytes
 from parallelz.core.health import Health, Place, Record
 from parallelz.core.hosts import Host, Hosts, memory_limit_of, options_of
 from parallelz.core.needs import Needs
 from parallelz.core.roster import Engine, Lane, Roster
 from parallelz.core.task import Stop
+from parallelz.core.throttles import Throttles
 from parallelz.ids import Digest, EngineId, SessionId
 from parallelz.protocol.messages import ErrorInfo
 
@@ -92,6 +95,8 @@ class Planner:
     def __init__(self, roster: Roster) -> None:
         self._roster = roster
         self.hosts = Hosts(roster)
+        self.headroom = Headroom(roster, self.hosts)
+        self.throttles = Throttles(roster, self.hosts)
         self.health = Health(lambda host_id: len(self.hosts.on_machine(host_id)))
         self.is_needed = self.has_misfits = False
         self.claims: dict[Host, Claim] = {}
@@ -129,6 +134,7 @@ class Planner:
         """Note a task that enters a lane."""
         if lane.is_planned:
             self.is_needed = True
+            self.headroom.expect(task, now_s)
             self.has_misfits = self.has_misfits or not self._exists(Choice(task, lane, now_s))
 
     def book(self, task: Batch, engine: Engine) -> None:
@@ -175,6 +181,7 @@ class Planner:
         """
         self._bar(now_s)
         self._doubted.clear()
+        self.headroom.due_s = math.inf
         earlier, self.claims, self._has_yielded = self.claims, {}, False
         self.hosts.changed.update(dict.fromkeys(earlier))
         yield from self._serve(now_s, {claim.task: claim for claim in earlier.values()})
@@ -183,11 +190,21 @@ class Planner:
 
     def plan_rest(self, now_s: float) -> Iterator[tuple[Batch, Engine]]:
         """Yield tasks for the engines that other lanes have left; if any, `plan` again."""
-        self.is_needed = bool(self.paused) or any(
+        self.is_needed = bool(self.paused or self.throttles.by_function) or any(
             lane.queue.count for lane in self._roster.planned
         )
         if self._has_yielded:
             yield from self._serve(now_s, None)
+
+    def conclude(self, now_s: float) -> list[Action]:
+        """Return the requests and warnings that are due when all tasks have been placed."""
+        return [*self.headroom.take_requests(), *self.throttles.settle(now_s)]
+
+    @property
+    def due_s(self) -> float:
+        """When to `plan` again even if nothing happens."""
+        health_s = self.health.due_s if self.paused else math.inf
+        return min(health_s, self.headroom.due_s, self.throttles.due_s)
 
     def _hold(self) -> None:
         changed, self.hosts.changed = self.hosts.changed, {}
@@ -234,6 +251,7 @@ class Planner:
                 self.hosts.changed[host] = None  # the engine may have been held
                 if (claim := self.claims.get(host)) is not None:
                     self.claims[host] = claim._replace(passed_count=claim.passed_count + 1)
+                self.headroom.note_start(task, host, now_s)
                 yield task, engine
                 enter(rest if depth else lane.queue.head_beside(task), lane, depth)
                 continue
@@ -326,10 +344,12 @@ class Planner:
             claim = None if claim is None or claim.task is task else claim
             kept = NOBODY if claim is None or self._may_pass(task, claim) else claim.runners
             idle = [engine for engine in host.idle_engines() if engine.id not in kept]
-            if not idle or not self._has_memory(host, task, claim):
+            if not idle or not self._admits(host, choice, claim):
                 continue
             tasks = [*host.booked, task, *([claim.task] if claim and kept else [])]
             left_count = len(idle) - 1 - host.owed_count(tasks)
+            if task.runs_alone:  # bystanders keep their engines
+                left_count = -1 if kept else 0
             count = left_count if options_of(task).core_count else -left_count
             if left_count >= 0 and count < best_count:
                 able = [e for e in choice.on(host) if e in idle and not e.recall_count]
@@ -337,12 +357,26 @@ class Planner:
                     best, best_count = min(able, key=_spare_first), count
         return best
 
+    def _admits(self, host: Host, choice: Choice, claim: Claim | None) -> bool:
+        """Return whether the memory of a host allows a task to start now."""
+        task = choice.task
+        if self.throttles.is_full(choice.lane.needs.function, host):
+            return False
+        if task.runs_alone and not self.throttles.is_clear_for(task, host):
+            self.headroom.must_wait(host, choice.now_s)  # a measurement may find bystanders
+            return False
+        is_shared = options_of(task).memory_bytes and host.reserved_bytes
+        if is_shared and self.headroom.must_wait(host, choice.now_s):
+            return False
+        return self._has_memory(host, task, claim)
+
     def _may_pass(self, task: Batch, claim: Claim) -> bool:
         """Return whether a task may use the idle engines that are kept for an earlier one."""
         usual_s = self._roster.duration_s(task.digest)
         claimed_s = self._roster.duration_s(claim.task.digest)
         return (
             claim.passed_count < PASSES_MAX
+            and not claim.task.runs_alone
             and task.priority == claim.task.priority
             and usual_s is not None
             and claimed_s is not None
@@ -350,9 +384,15 @@ class Planner:
         )
 
     def _has_memory(self, host: Host, task: Batch, claim: Claim | None = None) -> bool:
-        size = options_of(task).memory_bytes
-        kept_size = 0 if claim is None else options_of(claim.task).memory_bytes
-        return not size or size + kept_size <= self.hosts.free_bytes(host)
+        if not options_of(task).memory_bytes:
+            return True
+        free_bytes = self.hosts.free_bytes(host)
+        if claim is not None:
+            reserved = (options_of(each).memory_bytes for each in host.booked)
+            free_bytes = spare_bytes(
+                free_bytes, self.hosts.wanted_bytes(claim.task, host), reserved
+            )
+        return self.hosts.wanted_bytes(task, host) <= free_bytes
 
     # -- claims ----------------------------------------------------------------------------
 
@@ -361,6 +401,10 @@ class Planner:
         task, now_s = choice.task, choice.now_s
         hosts = self._uncontested([*self.hosts.by_key.values()], ahead)
         hosts = [host for host in hosts if host not in self.claims]
+        if choice.lane.needs.is_throttled and not task.runs_alone:
+            hosts = [
+                h for h in hosts if not self.throttles.is_full(choice.lane.needs.function, h)
+            ]
         is_valid = earlier is not None and earlier.host in hosts and choice.on(earlier.host)
         if earlier is not None and is_valid and now_s < earlier.since_s + earlier.patience_s:
             host, since_s, patience_s = earlier.host, earlier.since_s, earlier.patience_s
@@ -451,6 +495,7 @@ class Planner:
             and engine in Choice(task, lane, now_s).on(host)
             and len(free) > host.owed_count([*running, task])
             and self._has_memory(host, task)
+            and not self.throttles.is_full(lane.needs.function, host, free)
             and not self.hosts.is_full(lane.needs.group, task)
         )
 
@@ -467,7 +512,8 @@ class Planner:
 
         def leaves_memory(host: Host) -> bool:
             waiting = (t for t, e in host.booked.items() if self._is_lent(e, now_s))
-            return size + sum(options_of(t).memory_bytes for t in waiting) <= host.memory_bytes
+            kept_size = sum(options_of(t).memory_bytes for t in waiting)
+            return not (size and kept_size) or size + kept_size <= host.room_bytes
 
         large = [host for host in self.hosts.of_lane(lane) if host.is_large_enough(task)]
         if self.hosts.is_full(lane.needs.group, task) and all(
@@ -491,7 +537,9 @@ class Planner:
 
 def _reserves(task: Batch) -> bool:
     needs = options_of(task)
-    return bool(needs.core_count or needs.memory_bytes or needs.running_count_max)
+    return bool(
+        needs.core_count or needs.memory_bytes or needs.running_count_max or task.runs_alone
+    )
 
 
 def _spare_first(engine: Engine) -> tuple[int, int]:

@@ -177,8 +177,9 @@ class Roster:
         self.lanes: dict[Needs, Lane] = {ANY: self.open}
         self.planned: dict[Lane, None] = {}
         self.function_of: Callable[[Batch], str] = lambda _: ""  # only the controller knows
-        # After a change of these two, call `requeue`.
+        # After a change of these three, call `requeue`.
         self.watched: set[str] = set()  # functions with lanes of their own; see `key_of`
+        self.throttled: set[str] = set()  # likewise; see `throttles`
         self.has_job_ends = False
         self._amounts = defaultdict[str, set[float]](set)  # by resource: what engines have had
         self.awake: dict[Lane, None] = {}  # lanes with tasks and possibly with room
@@ -247,11 +248,16 @@ class Roster:
             or (options.max_runtime_s and self.has_job_ends)
         )
         is_marked = batch.refused or batch.home or batch.failures or self.watched
+        is_marked = is_marked or self.throttled or batch.runs_alone
         if batch.engine_ids is None and not (is_picky or is_marked):
             return self.open
         needs = needs_of(batch)
         if self.watched and (function := self.key_of(batch)) in self.watched:
             needs = needs._replace(function=function)
+        if self.throttled and (function := self.key_of(batch)) in self.throttled:
+            needs = needs._replace(function=function, is_throttled=True)
+        if batch.runs_alone:
+            needs = needs._replace(is_alone=True)
         if options is not None and (is_picky or batch.failures):
             needs = needs._replace(
                 core_count=options.core_count,
@@ -260,8 +266,8 @@ class Roster:
                 is_retry=bool(batch.failures),
                 is_timed=options.max_runtime_s > 0 and self.has_job_ends,
             )
-            if needs.site and needs.is_planned:
-                needs = needs._replace(site="")
+        if needs.site and needs.is_planned:
+            needs = needs._replace(site="")
         if needs.resources:
             resources = tuple((name, self._step(name, need)) for name, need in needs.resources)
             needs = needs._replace(resources=resources)

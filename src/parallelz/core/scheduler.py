@@ -12,6 +12,7 @@ arrived together, `Dispatcher` places every task that can be placed.
 
 from __future__ import annotations
 
+import math
 from typing import assert_never
 
 from parallelz.core import stopping
@@ -38,6 +39,7 @@ from parallelz.core.events import (
     Warn,
 )
 from parallelz.core.intake import Intake
+from parallelz.core.memory_losses import MemoryLosses
 from parallelz.core.needs import needs_of
 from parallelz.core.placement import Draw, LeastLoad, Room
 from parallelz.core.roster import (
@@ -60,6 +62,7 @@ from parallelz.protocol.messages import (
     EngineDied,
     EngineJoined,
     EngineLeft,
+    EnginesMeasured,
     ErrorInfo,
     RunMeanwhile,
     SubmitDirect,
@@ -102,6 +105,7 @@ class Scheduler:
         self.intake = Intake(self.board)
         self.recovery = self.intake.recovery
         self.shortage = Shortage(self.board)
+        self._memory = MemoryLosses(self.board)
         self._stuck_check_s = 0.0
         self._clients_in_tasks: set[SessionId] = set()
 
@@ -157,6 +161,8 @@ class Scheduler:
                 self._dismiss(event)
             case EnginesMissed():
                 self.shortage.check(event)
+            case EnginesMeasured():
+                actions += board.planner.headroom.note(event, now_s)
             case EndsFound():
                 self.intake.take_ends(event)
             case ValueProvided():
@@ -169,6 +175,7 @@ class Scheduler:
                 self.intake.await_inputs(event)
             case ClientForgotten():
                 self.intake.forget(event.session_id)
+                self._memory.forget(event.session_id)
                 self._clients_in_tasks.discard(event.session_id)
             case Tick():
                 self._tick()
@@ -195,8 +202,8 @@ class Scheduler:
         alarm_s = self.board.alarms.next_s()
         if (steal_s := self.board.locality.due_s) is not None:
             alarm_s = steal_s if alarm_s is None else min(steal_s, alarm_s)
-        if self.board.planner.paused:
-            due_s = max(self.board.planner.health.due_s, self.board.now_s)
+        if self.board.planner.is_needed and (due_s := self.board.planner.due_s) < math.inf:
+            due_s = max(due_s, self.board.now_s)
             alarm_s = due_s if alarm_s is None else min(due_s, alarm_s)
         if not self.roster.prefetching:
             return alarm_s
@@ -254,6 +261,7 @@ class Scheduler:
             if event.run == batch.placed_count:
                 engine.task_s = max(DURATION_MIN_S, ran_s / batch.count)
                 self._learn(batch, engine, engine.task_s, None)
+                self._memory.note_success(batch, engine)
                 self._release(batch, engine)
                 self.board.end(batch, "ok", engine_id=engine.id, by_result=True)
         if engine is not None:
@@ -272,6 +280,7 @@ class Scheduler:
         if event.status != "unmet":
             error = None if event.status == "ok" else event.error or FAILED
             self._learn(task, engine, event.completed_s - event.started_s, error)
+            self._memory.note_end(task, engine, event)
         self._release(task, engine)
         self.roster.sort(engine)
         if event.status == "ok":
@@ -454,6 +463,7 @@ class Scheduler:
         if not engine.is_dismissed:
             self.board.actions.append(EngineLeft(engine.id, event.cause))
         text = loss_message(engine.info, event.cause)
+        explained = loss_message(engine.info, self._memory.note_death(engine, event))
         lanes = list(engine.lanes)
         self.board.planner.remove(engine)
         self.roster.remove(engine, text)
@@ -462,8 +472,9 @@ class Scheduler:
         current = engine.current
         for batch, has_started in self._taken_from(engine, event.started_count):
             is_running = has_started and batch is current and batch.count == 1
+            own = ErrorInfo("EngineError", explained) if is_running else error
             if not self._ends_with(
-                batch, engine, error, has_started=has_started, is_running=is_running
+                batch, engine, own, has_started=has_started, is_running=is_running
             ):
                 again.append((batch, has_started))
         for batch, has_started in reversed(again):

@@ -11,7 +11,7 @@ from parallelz.core.roster import Engine, Lane
 from parallelz.ids import SessionId
 from parallelz.options.values import size_text
 from parallelz.protocol.messages import ErrorInfo
-from parallelz.protocol.states import RETIRED
+from parallelz.protocol.states import LEAKED, RETIRED
 
 HOW_TO_START = "start some with `ipclusterz engines -n 4` or `ipenginez -n 4`"
 TOO_LARGE = (
@@ -121,7 +121,7 @@ class Shortage:
         return is_special and needs.is_offered_by(event.lost) and not is_expected
 
     def _is_news(self, lane: Lane) -> bool:
-        if self._roster.last_loss.endswith(RETIRED):
+        if self._roster.last_loss.endswith((RETIRED, LEAKED)):
             return False
         has_none = bool(self._roster.last_loss) and not self._roster.engines
         return has_none or lane.needs in self._without_engines

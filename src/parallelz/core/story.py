@@ -251,8 +251,11 @@ def _why_planned(scheduler: Scheduler, task: Batch, lane: Lane, now_s: float) ->
         return why_too_large(task, hosts)
     if not (in_time := [host for host in large if host.has_time_for(task, now_s)]):
         return NO_TIME
+    if throttled := planner.throttles.why_waiting(task, in_time):
+        return throttled
     free_bytes = max(map(planner.hosts.free_bytes, in_time))
-    if needs.memory_bytes > free_bytes:
+    wanted_bytes = min(planner.hosts.wanted_bytes(task, host) for host in in_time)
+    if needs.memory_bytes and wanted_bytes > free_bytes:
         return (
             f"it needs {size_text(needs.memory_bytes)} of memory, and running tasks leave at"
             f" most {size_text(max(int(free_bytes), 0))} on a host"
@@ -315,7 +318,12 @@ def _why_unused(scheduler: Scheduler, lane: Lane) -> str:
     ]
     if count := sum(engine.is_held and not engine.placed for engine in lane.engines.values()):
         engines = f"{count} engines are" if count > 1 else "1 engine is"
-        parts.append(f"{engines} reserved for tasks with several cores")
+        tasks = [claim.task for claim in planner.claims.values()]
+        tasks += [task for host in planner.hosts.of_lane(lane) for task in host.booked]
+        what = "tasks with several cores"
+        if any(task.runs_alone for task in tasks):
+            what = "a task that was killed for lack of memory, and runs again alone"
+        parts.append(f"{engines} reserved for {what}")
     return "; ".join(parts)
 
 

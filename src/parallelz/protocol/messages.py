@@ -94,6 +94,7 @@ class PeerInfo(MessagePart, frozen=True):
     memory_limit: int = 0  # of an engine: above this, its supervisor kills it; 0: none
     mpi_rank: int = 0
     mpi_size: int = 1  # the number of ranks in `mpi_program`
+    available_bytes: int = 0  # the free memory when an engine started; 0: unknown
 
 
 class EngineInfo(MessagePart, frozen=True):
@@ -845,6 +846,8 @@ class EnginesMeasured(Message, frozen=True):
     """Supervisor to controller: the CPU and memory use of its engines."""
 
     usage: dict[SessionId, Usage]
+    available_bytes: int | None = None  # the free memory of their host, job or container
+    task_bytes: dict[SessionId, int] = {}  # what the running task has added to each engine
 
 
 class StopEngine(Message, frozen=True):
@@ -863,6 +866,7 @@ class EngineDied(Message, frozen=True):
     started: list[TaskId] = []  # the latest of these, oldest first
     finished: list[TaskFinished] = []  # results that it may not have sent
     frame_count: int = 0  # of all these results
+    killed_bytes: int = 0  # the size of its task, if the kernel killed it for lack of memory
 
 
 class Leaving(Message, frozen=True):

@@ -37,3 +37,4 @@ class Outputs(msgspec.Struct, frozen=True, array_like=True, gc=False):
     directory: str = ""  # the engine's new working directory; "": the task has not changed it
     warning: str = ""  # for the user, whom a client tells once
     records: list[dict[str, Any]] = []  # for the program's log; see `system.log_relay`
+    killed_bytes: int = 0  # the size of a program that the kernel has killed for lack of memory

@@ -27,6 +27,11 @@ ABORTED = "aborted"
 UNFINISHED = "unfinished"
 
 RETIRED = "it has run its maxtasksperchild"
+LEAKED = "it was replaced before a leak in its tasks reached its memory_limit"
+MEMORY_REMEDY = (
+    "Set retries=1 on the view (pool.view in a Pool) to run such a task again alone, or"
+    " memory= to reserve what each task needs"
+)
 """Why the worker of a pool has ended on purpose; this needs no warning."""
 
 STATES = {

@@ -8,7 +8,9 @@ import os
 import re
 import sys
 from collections.abc import Iterator, Mapping
-from pathlib import Path, PurePosixPath
+from pathlib import Path
+
+from parallelz.system.cgroups import MEMBERSHIP, ROOT, enclosing, text_in
 
 THREAD_VARIABLES = (
     "OMP_NUM_THREADS",
@@ -38,7 +40,6 @@ _THREAD_FUNCTIONS = (
     ),
 )
 
-_CGROUPS, _MEMBERSHIP = Path("/sys/fs/cgroup"), Path("/proc/self/cgroup")
 CORES_VARIABLE = "PARALLELZ_CORES"
 JOB_VARIABLES = ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID", "PE_HOSTFILE", "_CONDOR_MACHINE_AD")
 
@@ -52,7 +53,7 @@ def cores() -> int:
     return _number(os.environ.get(CORES_VARIABLE, "")) or usable_core_count()
 
 
-def usable_core_count(cgroup: Path = _CGROUPS, membership: Path = _MEMBERSHIP) -> int:
+def usable_core_count(cgroup: Path = ROOT, membership: Path = MEMBERSHIP) -> int:
     """Return how many cores this process may use.
 
     That is the smallest of its affinity, the quotas of its cgroups, and the cores that its
@@ -67,38 +68,15 @@ def usable_core_count(cgroup: Path = _CGROUPS, membership: Path = _MEMBERSHIP) -
 
 def _quotas(root: Path, membership: Path) -> Iterator[int]:
     """Yield the quotas of this process's cgroup and of all above it, in cores (cgroups(7))."""
-    for directory, is_version_1 in _cgroups("cpu", root, membership):
+    for directory, is_version_1 in enclosing("cpu", root, membership):
         names = ("cpu.cfs_quota_us", "cpu.cfs_period_us") if is_version_1 else ("cpu.max",)
-        text = " ".join(_text(directory / name) for name in names)
+        text = " ".join(text_in(directory / name) for name in names)
         if found := re.fullmatch(r"(\d+)\s+(\d+)\s*", text):  # not "max" or -1
             yield math.ceil(int(found[1]) / int(found[2]))
 
 
-def _cgroups(resource: str, root: Path, membership: Path) -> Iterator[tuple[Path, bool]]:
-    """Yield the cgroups that may limit this process, and whether each is of version 1."""
-    own = {"": "/", resource: "/"}  # by controller, also its mount point; "" is version 2
-    for line in _text(membership).splitlines():
-        controllers, _, path = line.partition(":")[2].partition(":")
-        own |= {name: path for name in controllers.split(",") if name in own}
-    for controller, path in own.items():
-        # In a container, the path may be that on the host, and only the top exists.
-        group = PurePosixPath(path.lstrip("/"))
-        for level in (group, *group.parents):
-            yield root / controller / level, bool(controller)
-
-
-def usable_memory_bytes(cgroup: Path = _CGROUPS, membership: Path = _MEMBERSHIP) -> int:
-    """Return the memory of this host, or the limit of the enclosing job or container."""
-    limits = [
-        _text(directory / ("memory.limit_in_bytes" if is_version_1 else "memory.max")).strip()
-        for directory, is_version_1 in _cgroups("memory", cgroup, membership)
-    ]
-    physical = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    job_bytes = _slurm_memory_bytes(os.environ) or physical  # many sites do not enforce it
-    return min([physical, job_bytes, *(int(limit) for limit in limits if limit.isdigit())])
-
-
-def _slurm_memory_bytes(environ: Mapping[str, str]) -> int:
+def job_memory_bytes(environ: Mapping[str, str]) -> int:
+    """Return the memory that the enclosing Slurm job has on this host; 0 outside one."""
     core_count = _number(environ.get("SLURM_CPUS_ON_NODE", ""))
     by_cores = _number(environ.get("SLURM_MEM_PER_CPU", "")) * core_count
     return (_number(environ.get("SLURM_MEM_PER_NODE", "")) or by_cores) * 2**20
@@ -117,8 +95,10 @@ def job_core_count(environ: Mapping[str, str]) -> int:
     """
     # These name the hosts of the job with their cores. The first host runs the script.
     lsf_hosts = environ.get("LSB_MCPU_HOSTS", "")
-    sge_hosts = _text(Path(environ["PE_HOSTFILE"])) if "PE_HOSTFILE" in environ else ""
-    slot = _text(Path(environ["_CONDOR_MACHINE_AD"])) if "_CONDOR_MACHINE_AD" in environ else ""
+    sge_hosts = text_in(Path(environ["PE_HOSTFILE"])) if "PE_HOSTFILE" in environ else ""
+    slot = (
+        text_in(Path(environ["_CONDOR_MACHINE_AD"])) if "_CONDOR_MACHINE_AD" in environ else ""
+    )
     pbs = environ.get("NCPUS") or environ.get("PBS_NUM_PPN", "")  # the latter is Torque's
     return (
         _slurm_core_count(environ)
@@ -144,13 +124,6 @@ def _slurm_core_count(environ: Mapping[str, str]) -> int:
 def _number(text: str, after: str = "") -> int:
     found = re.match(rf"{after}(\d+)", text.strip(), re.ASCII)
     return int(found[1]) if found else 0
-
-
-def _text(path: Path) -> str:
-    try:
-        return os.fsdecode(path.read_bytes())
-    except OSError:
-        return ""
 
 
 def thread_variables(count: int, given: Mapping[str, str]) -> dict[str, str]:

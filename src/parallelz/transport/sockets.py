@@ -19,7 +19,8 @@ import zmq
 
 from parallelz.ids import PROGRAM_LENGTH, SessionId, program_of
 from parallelz.protocol.messages import PeerInfo
-from parallelz.system.cores import job_name, usable_core_count, usable_memory_bytes
+from parallelz.system.cores import job_name, usable_core_count
+from parallelz.system.memory import physical_bytes, usable_memory_bytes
 
 _contexts: dict[int, zmq.Context[zmq.Socket[bytes]]] = {}
 _secrets: dict[int, str] = {}
@@ -125,7 +126,7 @@ def peer_info() -> PeerInfo:
         user=user,
         python=version,
         core_count=usable_core_count(),
-        memory_bytes=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
+        memory_bytes=physical_bytes(),
         job=job_name(os.environ),
         usable_bytes=usable_memory_bytes(),
         mpi_program=mpi_world.program,

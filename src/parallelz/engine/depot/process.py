@@ -22,8 +22,8 @@ from parallelz.engine.options import EngineOptions, port_range
 from parallelz.options.values import size_text
 from parallelz.protocol.connection import ConnectionInfo
 from parallelz.protocol.transfers import PIECE_BYTES, WINDOW_COUNT
-from parallelz.system.cores import usable_memory_bytes
 from parallelz.system.log_tee import LOG_FORMAT
+from parallelz.system.memory import usable_memory_bytes
 from parallelz.transport.depot_sockets import Port
 from parallelz.transport.sockets import is_this_host, term_context
 from parallelz.transport.value_files import ValueFiles

@@ -1,0 +1,198 @@
+"""Runs fewer tasks of a function at once after the kernel has killed one for lack of memory.
+
+If k of them were running on that host, it then runs at most k - 1, and at least one. This
+*throttle* lasts until no task of the function is queued or running. The victim's retry runs
+alone. A task that is killed alone is too large, and says nothing about the others.
+
+A victim has not reached its full size. So the warning, which recommends a value for `memory`,
+waits a while for a task that finishes.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from parallelz.core.batch import Batch
+from parallelz.core.events import Warn
+from parallelz.core.health import name_in
+from parallelz.core.hosts import Host, HostKey, Hosts
+from parallelz.core.roster import Engine, Roster
+from parallelz.ids import SessionId
+from parallelz.lru import LRU
+from parallelz.options.values import size_text
+from parallelz.protocol.safe_strings import counted
+from parallelz.protocol.states import MEMORY_REMEDY
+
+REPORT_S = 2.0  # a task that has ended so recently may have been running at the kill
+WARNING_DELAY_S = 30.0
+MARGIN = 1.1  # of the recommended size
+BYSTANDER_S = 10.0
+BYSTANDER_SHARE = 0.02  # of the host's memory
+REMEMBERED_COUNT_MAX = 1024
+
+TOO_LARGE = "Make the task smaller, free memory in your program, or use a larger host or job"
+
+
+@dataclass(slots=True)
+class Throttle:
+    """What the kills have shown about one function."""
+
+    host: Host  # of the latest kill
+    limits: dict[HostKey, int] = field(default_factory=dict)
+    task_bytes: int = 0  # the most that a task is known to need
+    unwarned: dict[SessionId, None] = field(default_factory=dict)
+    warn_s: float = math.inf
+
+
+class Throttles:
+    """The throttles of all functions, by `Roster.key_of`."""
+
+    def __init__(self, roster: Roster, hosts: Hosts) -> None:
+        self._roster = roster
+        self._hosts = hosts
+        self.by_function: dict[str, Throttle] = {}
+        self._killed_s: LRU[HostKey, float] = LRU(REMEMBERED_COUNT_MAX)
+        self._warned: LRU[tuple[SessionId, str], None] = LRU(REMEMBERED_COUNT_MAX)
+
+    @property
+    def due_s(self) -> float:
+        """When `settle` has a warning to give."""
+        return min((each.warn_s for each in self.by_function.values()), default=math.inf)
+
+    # -- learning --------------------------------------------------------------------------
+
+    def note_kill(self, task: Batch, engine: Engine, task_bytes: int, now_s: float) -> str:
+        """Record the kill of a task that is still placed; return the explanation for users."""
+        host = self._hosts.of[engine.id]
+        was_alone = self._was_alone(task, engine, now_s)
+        self._killed_s.put(host.key, now_s)
+        if not task.is_direct and not was_alone:
+            self._lower(task, host, task_bytes, now_s)
+        sizes = f"had reached {size_text(task_bytes)}"
+        if host.memory_bytes < math.inf:
+            sizes += f", and the limit for all processes is {size_text(int(host.memory_bytes))}"
+        if was_alone:
+            return f"The task ran alone, so it is too large: it {sizes}. {TOO_LARGE}"
+        remedy = "Use fewer engines at once" if task.is_direct else MEMORY_REMEDY
+        return f"The task ran beside others. It {sizes}. {remedy}"
+
+    def _was_alone(self, task: Batch, engine: Engine, now_s: float) -> bool:
+        host = self._hosts.of[engine.id]
+        since_s = max(engine.since_s, now_s - REPORT_S)
+        return self._killed_s.get(host.key, -math.inf) <= since_s and all(
+            other.since_s <= since_s and self._leaves_alone(other, task)
+            for other in host.engines.values()
+            if other is not engine
+        )
+
+    def _lower(self, task: Batch, host: Host, task_bytes: int, now_s: float) -> None:
+        function = self._roster.key_of(task)
+        if function not in self.by_function:
+            self.by_function[function] = Throttle(host)
+            self._roster.throttled.add(function)
+            self._roster.requeue()
+        throttle = self.by_function[function]
+        limit = max(self._count(function, host.engines.values()) - 1, 1)
+        throttle.limits[host.key] = min(limit, throttle.limits.get(host.key, limit))
+        throttle.host, throttle.task_bytes = host, max(throttle.task_bytes, task_bytes)
+        if (task.session_id, function) not in self._warned:
+            self._warned.put((task.session_id, function), None)
+            throttle.unwarned[task.session_id] = None
+            throttle.warn_s = min(throttle.warn_s, now_s + WARNING_DELAY_S)
+
+    def note_success(self, task: Batch, engine: Engine, peak_bytes: int) -> list[Warn]:
+        """Return the warnings that have waited for the size of a whole task; 0: unknown."""
+        function = self._roster.key_of(task)
+        throttle = self.by_function.get(function)
+        if throttle is None or not throttle.unwarned:
+            return []
+        if (usage := self._hosts.of[engine.id].usage.get(engine.id)) is not None:
+            peak_bytes -= usage.other_bytes
+        throttle.task_bytes = max(throttle.task_bytes, peak_bytes)
+        return _warnings(function, throttle)
+
+    def settle(self, now_s: float) -> list[Warn]:
+        """End the throttles of functions without tasks; return the warnings that are due."""
+        warnings: list[Warn] = []
+        roster = self._roster
+        queued = {lane.needs.function for lane in roster.planned if lane.queue.count}
+        for function, throttle in list(self.by_function.items()):
+            is_over = not (function in queued or self._count(function, roster.engines.values()))
+            if is_over or now_s >= throttle.warn_s:
+                warnings += _warnings(function, throttle)
+            if is_over:
+                del self.by_function[function]
+                roster.throttled.remove(function)
+        return warnings
+
+    # -- deciding --------------------------------------------------------------------------
+
+    def limit(self, function: str, host: Host) -> int | None:
+        """Return how many tasks of a function a host may run; None: any number."""
+        throttle = self.by_function.get(function)
+        return None if throttle is None else throttle.limits.get(host.key)
+
+    def is_full(self, function: str, host: Host, lent: Iterable[Engine] = ()) -> bool:
+        """Return whether a host runs as many as it may, apart from tasks on `lent` engines."""
+        if (limit := self.limit(function, host)) is None:
+            return False
+        count = self._count(function, host.engines.values()) - self._count(function, lent)
+        return count >= limit
+
+    def _count(self, function: str, engines: Iterable[Engine]) -> int:
+        key_of = self._roster.key_of
+        return sum(function in map(key_of, engine.placed) for engine in engines)
+
+    def is_clear_for(self, task: Batch, host: Host) -> bool:
+        """Return whether a task would have the memory of a host to itself."""
+        return all(self._leaves_alone(engine, task) for engine in host.engines.values())
+
+    def _leaves_alone(self, engine: Engine, task: Batch) -> bool:
+        """Return whether an engine is idle, or has long run other work that needs no memory.
+
+        Such a bystander may never end: it may write what the other tasks put into a queue.
+        """
+        if (other := engine.current) is None:
+            return True
+        host = self._hosts.of[engine.id]
+        usage = host.usage.get(engine.id)
+        return (
+            usage is not None
+            and usage.task_bytes < BYSTANDER_SHARE * host.memory_bytes
+            and host.measured_s >= engine.since_s + BYSTANDER_S
+            and not other.runs_alone
+            and self._roster.key_of(other) != self._roster.key_of(task)
+        )
+
+    def why_waiting(self, task: Batch, hosts: list[Host]) -> str:
+        """Return how a kill keeps a ready task off these hosts; "" if it does not."""
+        if task.runs_alone:
+            return "it was killed for lack of memory, and waits until it can run alone"
+        function = self._roster.key_of(task)
+        for host in hosts:
+            if (limit := self.limit(function, host)) and self.is_full(function, host):
+                return _limit_text(function, host, limit)
+        return ""
+
+
+def _limit_text(function: str, host: Host, limit: int) -> str:
+    return (
+        f"memory ran out on {host.peer.host}, so it now runs at most {counted(limit, 'task')}"
+        f" of {name_in(function)} at once"
+    )
+
+
+def _warnings(function: str, throttle: Throttle) -> list[Warn]:
+    host, size = throttle.host, MARGIN * throttle.task_bytes
+    limit = throttle.limits[host.key]
+    if host.room_bytes < math.inf:  # one more than the limit did not fit
+        size = max(size, MARGIN * host.room_bytes / (limit + 1))
+        size = min(size, max(host.room_bytes / MARGIN, throttle.task_bytes))
+    text = (
+        f"{_limit_text(function, host, limit)}. To keep the kernel from killing tasks next"
+        f' time, set memory="{size_text(int(size)).replace(" ", "")}", or more for larger ones'
+    )
+    clients, throttle.unwarned, throttle.warn_s = throttle.unwarned, {}, math.inf
+    return [Warn(client, text) for client in clients]
