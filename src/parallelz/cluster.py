@@ -525,7 +525,7 @@ class Cluster:
             self._scaling = JobReplacer(self._engine_sets, place, self.connect_client_sync)
         return set_id
 
-    def connect_client_sync(self, **options: Any) -> Client:  # noqa: ANN401
+    def connect_client_sync(self, /, **options: Any) -> Client:  # noqa: ANN401
         """Return a new `Client` of this cluster, with these options. You must close it."""
         client = Client(cluster=self, **options)
         client.connection.why_no_engines = self._engine_sets.why_no_engines

@@ -60,6 +60,9 @@ HAND_OVER_S = 20.0
 LINGER_S = 1.0
 """How long an ending process waits until its messages are acknowledged."""
 
+OUT_OF_TIME_FILE = "out-of-time"
+"""A job leaves this among its logs if it ends for lack of time, and not on request."""
+
 PARENT_CHECK_PERIOD_S = 1.0
 """How often a process checks whether its parent is still running."""
 

@@ -116,3 +116,9 @@ def test_engines_of_other_hosts_share_a_file_even_if_its_name_is_taken(monkeypat
         slots.take(2, EngineOptions())
         assert subprocess.check_output([sys.executable, "-c", other, tmp_path]) == b"2\n"
     assert not (tmp_path / "elsewhere").exists()
+
+
+@pytest.mark.parametrize("others", [{}, {CUDA: "0,1"}, {CUDA: "NoDevFiles"}])
+def test_intel_devices_and_tiles_are_dealt_out(others):
+    gpus = usable_gpus({"ZE_AFFINITY_MASK": "2.0,2.1", **others})
+    assert [gpus.only([each])["ZE_AFFINITY_MASK"] for each in gpus.devices] == ["2.0", "2.1"]

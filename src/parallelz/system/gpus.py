@@ -17,10 +17,11 @@ from typing import NamedTuple
 from parallelz.errors import ClusterError
 
 CUDA, HIP, ROCR = "CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES"
+INTEL = "ZE_AFFINITY_MASK"
 LIST_TIMEOUT_S = 60.0  # an idle driver may take several seconds for each device
 AMD_NODES = Path("/sys/class/kfd/kfd/topology/nodes")
 
-_DEVICE = re.compile(r"\d+|(?:GPU|MIG)-\S+")
+_DEVICE = re.compile(r"\d+(?:\.\d+)*|(?:GPU|MIG)-\S+")  # 0.1 is a tile of an Intel GPU
 
 
 class Gpus(NamedTuple):
@@ -30,10 +31,15 @@ class Gpus(NamedTuple):
     source: str  # how they were found, for messages
     # HIP counts within the devices that ROCR leaves visible, so only one of the two may change.
     variables: tuple[str, ...] = (CUDA, HIP)
+    intel_devices: tuple[str, ...] = ()  # if a batch system has named them for Intel, too
 
     def only(self, devices: Sequence[str]) -> dict[str, str]:
         """Return the environment variables that hide all other devices."""
-        return dict.fromkeys(self.variables, ",".join(devices))
+        variables = dict.fromkeys(self.variables, ",".join(devices))
+        if self.intel_devices:
+            places = map(self.devices.index, devices)
+            variables[INTEL] = ",".join(self.intel_devices[place] for place in places)
+        return variables
 
     def shortage(self, engine_count: int, share: float, busy_count: int = 0) -> ClusterError:
         """Return the error for more engines than these devices can serve."""
@@ -48,15 +54,27 @@ class Gpus(NamedTuple):
 
 def usable_gpus(environ: Mapping[str, str] = os.environ) -> Gpus:
     """Return the GPUs that the user or a batch system has chosen, or else those of the host."""
+    intel = _listed(environ, INTEL)._replace(variables=(INTEL,))
     for name in (HIP, CUDA, ROCR):
         if name in environ:
-            # As in CUDA, the list ends at the first invalid entry, such as -1 or NoDevFiles.
-            entries = (each.strip() for each in environ[name].split(","))
-            devices = tuple(dict.fromkeys(itertools.takewhile(_DEVICE.fullmatch, entries)))
-            gpus = Gpus(devices, f"{name}={environ[name]!r}")
+            gpus = _listed(environ, name)
+            if intel.devices and not gpus.devices:
+                break
+            if len(intel.devices) == len(gpus.devices):
+                gpus = gpus._replace(intel_devices=intel.devices)
             return gpus._replace(variables=(ROCR,)) if name == ROCR else gpus
+    if intel.devices:
+        return intel
     nvidia = _nvidia_gpus()
     return nvidia if nvidia.devices else _amd_gpus() or nvidia
+
+
+def _listed(environ: Mapping[str, str], name: str) -> Gpus:
+    # As in CUDA, the list ends at the first invalid entry, such as -1 or NoDevFiles.
+    text = environ.get(name, "")
+    entries = (each.strip() for each in text.split(","))
+    devices = tuple(dict.fromkeys(itertools.takewhile(_DEVICE.fullmatch, entries)))
+    return Gpus(devices, f"{name}={text!r}")
 
 
 def _nvidia_gpus() -> Gpus:

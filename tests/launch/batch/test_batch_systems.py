@@ -41,7 +41,7 @@ def script(system: BatchSystem, gpus_per_engine: float = 0.0, **options: Any) ->
 
 COMMAND = (
     "python3 -m parallelz.engine.process --file /p/security/ipcontrollerz-c-engine.json -n 4"
-    " --log-dir /p/log/engines-1/job-2 --pass-signals --drain-s 60"
+    " --log-dir /p/log/engines-1/job-2 --pass-signals --controller-wait-s 1800 --drain-s 60"
     """ --options '{"labels":["gpu"],"file_wait_s":90.0,"core_share":1,"job_drain_s":60}'"""
 )
 
@@ -149,9 +149,9 @@ def test_nothing_is_asked_for_that_nobody_wants(system: BatchSystem) -> None:
 
 
 def test_the_script_becomes_the_supervisor() -> None:
-    text = script(Slurm(), setup="module load x")
+    text = script(Slurm())
     assert text.startswith("#!/bin/sh\n#SBATCH ")
-    assert text.endswith(f"\nmodule load x\ncd /work\nexec {COMMAND}\n")
+    assert text.endswith(f"\ncd /work || exit 1\nexec {COMMAND}\n")
 
 
 def test_engines_drain_in_time() -> None:

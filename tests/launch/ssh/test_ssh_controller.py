@@ -28,12 +28,10 @@ def test_the_guard_is_run_with_what_is_to_be_done_before() -> None:
         {"host": "a", "python": "py", "setup": "module load x", "environment": {"A": "b c"}}
     )
     script, first = python_script(options, GUARD)
-    assert shlex.split(in_any_shell(script)) == [
-        *("exec", "sh", "-c"),
-        "IFS= read -r parallelz_exports && module load x"
-        ' && eval "$parallelz_exports" && py -P -m parallelz.controller.guard',
-    ]
-    assert b"b c" in first  # and nothing of it in the command, which others can read
+    assert shlex.split(in_any_shell(script)) == ["exec", "sh", "-c", script]
+    for text in "module load x", "b c", "py -P -m parallelz.controller.guard":
+        assert text in first.decode()
+        assert text not in script  # which others can read
 
 
 def test_the_history_is_at_the_same_place_below_the_home_directory() -> None:

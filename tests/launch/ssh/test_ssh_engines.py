@@ -45,19 +45,15 @@ def test_hosts_are_filled_in_their_order() -> None:
         chosen_hosts(options, 6)
 
 
-def test_all_that_is_needed_is_in_the_command() -> None:
-    assert script() == "python3 -m parallelz.engine.process --orders -n 2"
-    assert script(directory="/my data", setup="module load x") == (
-        "module load x && cd -- '/my data' && python3 -m parallelz.engine.process --orders -n 2"
-    )
-    assert script("/tmp/x.sock").endswith("-n 2; code=$?; rm -f /tmp/x.sock; exit $code")
+def test_the_socket_of_the_tunnel_is_removed_at_the_end() -> None:
+    assert script("/tmp/x.sock").endswith("; code=$?; rm -f /tmp/x.sock; exit $code")
 
 
 def test_options_of_engines_and_of_the_host_are_told() -> None:
     options = SSHEngines.check({"hosts": HOSTS, "python": "python3"})
     host = chosen_hosts(options, 5)[1]
-    command, _ = remote_command(options, host, EngineOptions(restart=False))
-    told = shlex.split(shlex.split(command)[-1])
+    _, first = remote_command(options, host, EngineOptions(restart=False))
+    told = shlex.split(first.decode())
     assert told[-4:] == ["-n", "3", "--options", '{"labels":["gpu"],"restart":false}']
 
 

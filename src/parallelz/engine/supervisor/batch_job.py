@@ -15,12 +15,14 @@ import signal
 import subprocess
 import sys
 import time
+from pathlib import Path
 from types import FrameType
 
 import psutil
 
 from parallelz.engine.options import PASSED_ON
 from parallelz.engine.supervisor.children import cause_of
+from parallelz.settings import OUT_OF_TIME_FILE
 from parallelz.system import processes
 from parallelz.system.backoff import Backoff
 from parallelz.system.cores import job_name
@@ -102,6 +104,13 @@ def drain_delay_s(drain_after_s: float | None, drain_s: float) -> float | None:
     if left_s > 0:  # Slurm also knows the limits of partitions
         return left_s - drain_s if age_s + left_s > drain_s else None
     return None if drain_after_s is None else drain_after_s - age_s
+
+
+def note_out_of_time(log_dir: Path | None) -> None:
+    """Tell the launcher that this job needs a successor, although its exit code may be 0."""
+    if log_dir is not None:
+        with contextlib.suppress(OSError):
+            (log_dir / OUT_OF_TIME_FILE).touch()
 
 
 def _job_age_s() -> float:

@@ -34,6 +34,7 @@ from parallelz.engine.options import PASSED_ON
 from parallelz.engine.runtime.startup import EXIT_STARTUP
 from parallelz.engine.slots import Slot
 from parallelz.engine.stacks import CHECK_PERIOD_S, StackDump
+from parallelz.engine.supervisor.batch_job import note_out_of_time
 from parallelz.engine.supervisor.children import (
     PAUSE_MIN_S,
     Child,
@@ -196,6 +197,8 @@ class Supervisor:
                 options = self._plan.options
                 link.put(EnginesFailed(Offer([*options.labels], options.offered_resources)))
         finally:
+            if self._is_in_job and (self._is_draining or self._stop_reason == "SIGTERM"):
+                note_out_of_time(self._plan.log_dir)
             self._may_wait()  # engines and depot share one grace period
             self._end_children(self._waker)
             self._fork_server.close()

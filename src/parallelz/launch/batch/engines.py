@@ -78,7 +78,7 @@ class BatchJobs(Launcher):
     def check(cls, launcher_options: Mapping[str, Any]) -> Any:  # noqa: ANN401 - `Options`
         """Return these options as `Options`; raise ClusterError if they are invalid."""
         options = super().check(launcher_options)
-        for name in ("nodes", "engines_per_pod", "cores"):
+        for name in ("nodes", "engines_per_pod", "cores", "controller_wait_s"):
             if getattr(options, name, 1) < 1:
                 raise ClusterError(f"the option {name} must be 1 or more")
         if getattr(options, "resubmit_limit", 0) < 0:
@@ -383,23 +383,30 @@ class JobEngines(EngineSet, BatchJobs):
                 age_s = time.monotonic() - slot.submitted_s
                 # Other codes mean signals, for example after a preemption.
                 slot.has_failed = 0 < (job.exit_code or 0) < 128 and age_s < EARLY_S
-                slot.why_final = self._why_final(job, age_s)
+                slot.why_final = self._why_final(job_id, job, age_s)
                 slot.is_lost = True
             super().take(job_id, job)
 
-    def _why_final(self, job: Job, age_s: float) -> str:
+    def _why_final(self, job_id: str, job: Job, age_s: float) -> str:
         if not self.resubmit_limit:
             return "resubmit_limit is 0"
         if not self.options.restart:
             return "restart is False"
         if any(text in job.why for text in self.system.cancelled):
             return "somebody has cancelled it"
-        walltime_s = to_walltime_s(self._config.walltime)
-        drain_s = walltime_s - getattr(self._config, "drain_s", 0)
-        may_have_drained = drain_s > 0 and age_s >= drain_s - CLOCK_MARGIN_S
-        if job.exit_code == 0 and not may_have_drained:
+        if job.exit_code == 0 and not self._was_out_of_time(job_id, age_s):
             return "its engines were shut down"
         return ""
+
+    def _was_out_of_time(self, job_id: str, age_s: float) -> bool:
+        """Return what the job has noted. A pod, or a job on a full disk, can note nothing."""
+        directory = self._job_log(list(self._jobs).index(job_id) + 1).with_suffix("")
+        with contextlib.suppress(OSError):
+            # A listing, because NFS may remember that the file was missing.
+            if settings.OUT_OF_TIME_FILE in os.listdir(directory):
+                return True
+        drain_s = to_walltime_s(self._config.walltime) - getattr(self._config, "drain_s", 0)
+        return drain_s > 0 and age_s >= drain_s - CLOCK_MARGIN_S
 
     @property
     def resubmit_limit(self) -> int:
@@ -471,6 +478,7 @@ class JobEngines(EngineSet, BatchJobs):
         """Submit the script of a job again, and put the new job in its place."""
         log = self._job_log(index + 1)
         keep_previous(log)
+        (log.with_suffix("") / settings.OUT_OF_TIME_FILE).unlink(missing_ok=True)
         try:
             job_id = self._submit(index + 1, self._planned[index])
         except QueueError:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 from collections.abc import Sequence
@@ -16,6 +17,7 @@ from parallelz.launch.batch.environment import with_variables
 from parallelz.launch.batch.system import BatchSystem, Request, clock, to_walltime_s
 from parallelz.launch.batch.template import fill, template_text
 from parallelz.launch.launcher import Place, engines_command
+from parallelz.launch.shell_scripts import DEFAULT_PYTHON, SETUP_HELP, start_script
 from parallelz.options.option import Option
 from parallelz.options.values import to_size
 
@@ -75,6 +77,7 @@ class JobNeeds(msgspec.Struct, frozen=True):
 class JobOptions(JobNeeds, frozen=True):
     """What a job of a batch system asks for, whether it runs engines or a controller."""
 
+    setup: Annotated[str, Option(SETUP_HELP)] = ""
     queue: Annotated[str, Option("queue or partition", default_means=OF_SYSTEM)] = ""
     account: Annotated[str, Option("account or project that pays", default_means=OF_SYSTEM)] = (
         ""
@@ -90,7 +93,7 @@ class JobOptions(JobNeeds, frozen=True):
         ),
     ] = ""
     python: Annotated[
-        str, Option("Python interpreter in the job", default_means="the same path as here")
+        str, Option("Python interpreter in the job", default_means=DEFAULT_PYTHON)
     ] = ""
     directory: Annotated[
         str, Option("working directory of the job", default_means="that of this process")
@@ -103,6 +106,10 @@ class BatchOptions(JobOptions, frozen=True):
     nodes: Annotated[int, Option("how many jobs to spread the engines over")] = 1
     drain_s: DrainPeriod = 60
     resubmit_limit: ResubmitLimit = 3
+    controller_wait_s: Annotated[
+        int,
+        Option("seconds without a controller after which a job ends, and frees its allocation"),
+    ] = 1800
 
 
 class BatchControllerOptions(JobOptions, frozen=True):
@@ -151,6 +158,7 @@ def job_script(
         log_dir=log.with_suffix(""),
         leave_signals=system.passes_signals == "all",
         pass_signals=system.passes_signals != "all",
+        controller_wait_s=options.controller_wait_s,
         drain_s=options.drain_s,
         drain_after_s=drain_after_s if drain_after_s > 0 else None,
     )
@@ -198,7 +206,7 @@ def script_of(
     variables: Path | None,
     **fields: int,
 ) -> str:
-    """Return the script of a job that runs a command.
+    """Return the script of a job that runs a command, whose first word is Python.
 
     Parameters
     ----------
@@ -207,16 +215,18 @@ def script_of(
     variables
         The file with the private variables; None: there are none.
     """
-    body = "\n".join(
-        [
-            *([shlex.join([".", str(variables)])] if variables else []),
-            *([options.setup] if options.setup else []),
-            shlex.join(["cd", options.directory or str(Path.cwd())]),
-            f"exec {shlex.join(command)}",
-        ]
+    body = start_script(
+        command[1:],
+        python=options.python,
+        setup=options.setup,
+        directory=options.directory or str(Path.cwd()),
+        is_job=True,
     )
+    if variables:
+        body = f"{shlex.join(['.', str(variables)])}\n{body}"
     if not options.template:
         return system.script([*system.directives(request), *options.directives], body)
+    command = [os.path.expanduser(command[0]), *command[1:]]
     all_fields: dict[str, str | int] = {
         **fields,
         "log_dir": str(Path(request.log).parent),

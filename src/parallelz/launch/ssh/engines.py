@@ -21,9 +21,10 @@ import msgspec
 
 from parallelz.engine.options import NO_OPTIONS, PASSED_ON, EngineOptions
 from parallelz.errors import ClusterError
-from parallelz.launch.batch.environment import check_variables
+from parallelz.launch.batch.environment import check_variables, exporting
 from parallelz.launch.launcher import describe_code, to_options
 from parallelz.launch.local.engines import LocalEngines, LocalProcess
+from parallelz.launch.shell_scripts import DEFAULT_PYTHON, SETUP_HELP, start_script
 from parallelz.options.flags import add_flags
 from parallelz.options.option import Option, as_arguments, as_flags, as_variables, changed
 from parallelz.transport.tunnel import PORT_MAX, SSHServer, check_ssh, is_user
@@ -53,18 +54,16 @@ class LoginOptions(msgspec.Struct, frozen=True):
         str, Option("file with the private key to log in with", default_means=SSH_CONFIGURATION)
     ] = ""
     args: Annotated[list[str], Option('more arguments for ssh, such as ["-J", "login1"]')] = []
-    python: Annotated[
-        str, Option("Python interpreter there", default_means="the same path as here")
-    ] = ""
+    python: Annotated[str, Option("Python interpreter there", default_means=DEFAULT_PYTHON)] = (
+        ""
+    )
     environment: Annotated[
         dict[str, str], Option("environment variables for the processes there")
     ] = {}
     directory: Annotated[
         str, Option("working directory there", default_means="the home directory there")
     ] = ""
-    setup: Annotated[
-        str, Option("commands for a POSIX shell to run first, such as module load python")
-    ] = ""
+    setup: Annotated[str, Option(SETUP_HELP)] = ""
 
 
 class SSHOptions(LoginOptions, frozen=True):
@@ -180,7 +179,7 @@ def python_script(
     """Return a POSIX shell script that runs the setup commands, and then Python.
 
     Environment variables may hold secrets, and all users of a host can read command lines. So
-    the shell reads them from its standard input.
+    the shell reads them, with the real script, from its standard input.
 
     Parameters
     ----------
@@ -192,27 +191,18 @@ def python_script(
     tuple
         The script, and what must be written to its standard input first.
     """
-    exported = {**options.environment, **variables}
-    steps = ["IFS= read -r parallelz_exports"] if exported else []
-    if options.setup:
-        steps.append(options.setup)
-    if options.directory:
-        steps.append(shlex.join(["cd", "--", options.directory]))
-    if exported:
-        steps.append('eval "$parallelz_exports"')
-    steps.append(shlex.join([options.python or sys.executable, *arguments]))
-    return " && ".join(steps), exports_line(exported) if exported else b""
-
-
-def exports_line(variables: Mapping[str, str]) -> bytes:
-    """Return a line of POSIX shell that exports variables, whatever they contain."""
-    # A quoted line break would end the line. `$(...)` drops those at the end, hence the x.
-    before = "parallelz_n=$(printf '\\nx') && parallelz_n=${parallelz_n%x} && export"
-    quoted = (
-        f"{name}={shlex.quote(text)}".replace("\n", "'\"$parallelz_n\"'")
-        for name, text in variables.items()
+    script = start_script(
+        arguments,
+        python=options.python,
+        setup=options.setup,
+        directory=options.directory,
+        is_job=False,
+        exports=exporting({**options.environment, **variables}),
     )
-    return f"{before} {' '.join(quoted)}\n".encode()
+    # On one line, because the rest of the input is for Python.
+    line = script.replace("\\", "\\\\").replace("\n", "\\n")
+    run = 'IFS= read -r parallelz_line && (eval "$(printf %b "$parallelz_line")")'
+    return run, f"{line}\n".encode(errors="surrogateescape")
 
 
 def in_any_shell(script: str) -> str:

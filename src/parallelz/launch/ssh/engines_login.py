@@ -55,6 +55,7 @@ from parallelz.transport.tunnel import target_of, through
 logger = logging.getLogger(__name__)
 
 SEARCHED_BYTES = 65536  # how much output of a host is searched for the line about the login
+LAST_LINES_COUNT = 12  # a failed `module load` explains itself at length
 END_MARGIN_S = 1.0  # the logins themselves are ended this long before the grace period is over
 END_SHARE = 0.8  # share of the grace period, if the margin would leave less
 
@@ -187,7 +188,8 @@ class EnginesKeeper:
         """Plan another login after a broken connection or a kill; report any other failure."""
         name = login.host.host
         what = "the login" if code == SSH_FAILED or code < 0 else "what ran there"
-        said = last_lines(login.log, line_count=1) or "it said nothing"
+        words = last_lines(login.log, line_count=LAST_LINES_COUNT).rpartition(LOGGED_IN)[2]
+        said = " | ".join(map(str.strip, words.strip().splitlines())) or "it said nothing"
         story = f"{name}: {what} {describe_login(code)}: {said}"
         if not (self._engine_options.restart and self._should_retry(login, code)):
             self._exit_code = self._exit_code or abs(code)

@@ -1,0 +1,95 @@
+"""`setup` runs as at the prompt of a login shell, in jobs and over SSH."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from parallelz.launch.shell_scripts import start_script
+from parallelz.launch.ssh.engines import LoginOptions, python_script
+
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.skipif(not shutil.which("bash"), reason="there is no bash"),
+]
+
+PROFILE = """
+echo Welcome; read answer; cd /; export GIVEN=profile
+module() { false; [ "$2" = solver ] && export SOLVER=7 || { echo "no $2" >&2; return 3; }; }
+"""
+ARGUMENTS = ["-Sc", "import os; print(eval(input()))"]
+
+
+@pytest.fixture(params=["job", "ssh"])
+def run(request, tmp_path):
+    (tmp_path / ".bash_profile").write_text(PROFILE)
+    (tmp_path / "activate").write_text("false\nexport SOLVER=7$1\n")
+
+    def run(setup, question="os.getenv('SOLVER')", python="", directory=""):
+        options = {"setup": setup, "python": python, "directory": directory}
+        script, first = python_script(LoginOptions(**options), ARGUMENTS)
+        if request.param == "job":
+            script, first = start_script(ARGUMENTS, is_job=True, **options), b""
+        return subprocess.run(
+            ["sh", "-c", script],
+            input=f"{first.decode()}{question}\n",
+            env={"HOME": str(tmp_path), "PATH": "/usr/bin:/bin:/given", "GIVEN": "user"},
+            cwd=tmp_path,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+
+    run.kind = request.param
+    return run
+
+
+@pytest.mark.parametrize(
+    "setup",
+    [
+        "module load solver  # it's new",
+        "\N{BYTE ORDER MARK}echo noise\r\n\r\nmodule load solver\r\n",
+        "source ./activate",
+        "set -eu\n# a comment\nexport \\\n  SOLVER=7",
+        "if false; then\n  exit 9\nelse\n  module load solver\nfi",
+        "cat > file <<'END'\nit's \\n && )\nEND\ntrue &&\nmodule load solver",
+        "module load other || true; export SOLVER=7\n  [ -e nothing ] && exit 9",
+    ],
+)
+def test_lines_work_as_typed(run, setup):
+    done = run(setup)
+    assert (done.returncode, done.stdout) == (0, "7\n"), done.stderr
+
+
+@pytest.mark.parametrize("rest", ["", "; true", " && true"])
+def test_a_failed_line_is_reported_with_its_output(run, rest):
+    done = run(f"true\nmodule load other{rest}\ntrue")
+    assert (done.returncode, done.stdout) == (1, "")
+    assert done.stderr.splitlines()[-2:] == [
+        "no other",
+        f"setup failed with exit code 3 in this line: module load other{rest}",
+    ]
+
+
+def test_bad_syntax_and_a_missing_directory_start_nothing(run):
+    for done, word in (run("echo 'open"), "'open"), (run("", directory="~/typo"), "typo"):
+        assert (done.returncode, done.stdout) == (1, "")
+        assert word in done.stderr
+
+
+def test_the_profile_takes_nothing_away(run):
+    done = run("true", "os.getenv('GIVEN'), '/given' in os.getenv('PATH')")
+    assert done.stdout == f"{('user' if run.kind == 'job' else 'profile', True)}\n"
+
+
+def test_an_activated_python_is_used_if_it_has_parallelz(run, tmp_path):
+    fake, activate = tmp_path / "my env/python3", 'PATH="$HOME/my env:$PATH"'
+    fake.parent.mkdir()
+    fake.touch(0o700)
+    fake.write_text("#!/bin/sh\necho activated")
+    assert run(activate).stdout == run("", python="~/my env/python3").stdout == "activated\n"
+    fake.write_text("#!/bin/sh\nexit 1")
+    assert run(activate, "os.sys.executable").stdout == f"{sys.executable}\n"
