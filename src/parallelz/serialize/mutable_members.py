@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import enum
 import gc
+import io
 import operator
-from functools import lru_cache, partial
+import pickle
+from collections.abc import Callable, Sequence
+from functools import cache, lru_cache, partial
 from itertools import compress
 from types import BuiltinFunctionType, CodeType, MethodType, ModuleType
 
@@ -18,9 +21,6 @@ from parallelz.serialize.reducers.table import by_name
 
 Members = dict[int, object]
 """Objects by their ids, which stay valid because the dictionary keeps them alive."""
-
-Memo = dict[int, tuple[int, object]]
-"""A copy of a pickler's memo: the number of each object, and the object, by its id."""
 
 _CODE = (type, MethodType, BuiltinFunctionType, ModuleType, CodeType)
 _CONSTANT_CLASSES = {
@@ -39,28 +39,53 @@ _CONSTANT_CLASSES = {
 """By package: classes that look mutable, but whose objects are constants or singletons."""
 
 
-def members_in(memo: Memo) -> Members:
-    """Return the members of all that a pickler has read, in the order in which it met them."""
-    objects = list(map(operator.itemgetter(1), memo.values()))
-    kinds = set(map(type, objects))
-    mutable = set(filter(is_mutable, kinds))
-    entries = compress(memo.values(), map(mutable.__contains__, map(type, objects)))
-    found = [each for _, each in sorted(entries, key=operator.itemgetter(0))]
-    members = dict(zip(map(id, found), found, strict=True))
-    constant = {kind for kind in kinds - mutable if _is_constant(kind)}
-    waiting = list(compress(objects, map(constant.__contains__, map(type, objects))))
-    waiting += (vars(each) for each in waiting[:] if type(each).__dictoffset__)
+def objects_read_by(pickler: pickle.Pickler) -> list[object]:
+    """Return the objects in a pickler's memo, in any order, and a few that are no members."""
+    if _is_memo_traversed():  # 20 times as fast as `memo.copy()`, which takes two pickles' time
+        return _referents_of_memo(pickler.memo)
+    return list(map(operator.itemgetter(1), pickler.memo.copy().values()))
+
+
+def _referents_of_memo(memo: object) -> list[object]:
+    holder = pickle.Pickler(io.BytesIO())  # it has no attributes that could pass for members
+    holder.memo = memo  # type: ignore[assignment]
+    return gc.get_referents(holder)
+
+
+@cache
+def _is_memo_traversed() -> bool:
+    """Return whether the garbage collector sees into memos, which Python does not promise."""
+    sample = object()
+    return sample in _referents_of_memo({id(sample): (0, sample)})
+
+
+def by_id(objects: Sequence[object]) -> Members:
+    """Return objects by their ids."""
+    return dict(zip(map(id, objects), objects, strict=True))
+
+
+def of_classes(objects: Sequence[object], is_wanted: Callable[[type], object]) -> list[object]:
+    """Return the objects whose class is wanted, without a Python loop over them."""
+    kinds = set(filter(is_wanted, set(map(type, objects))))
+    return list(compress(objects, map(kinds.__contains__, map(type, objects)))) if kinds else []
+
+
+def members_in(objects: Sequence[object]) -> Members:
+    """Return the members among the objects that a pickler has read."""
+    objects = of_classes(objects, lambda kind: is_mutable(kind) or _is_constant(kind))
+    waiting = of_classes(objects, _is_constant)
+    members = by_id(of_classes(objects, is_mutable) if waiting else objects)
+    waiting += map(vars, of_classes(waiting, lambda kind: kind.__dictoffset__))
     while waiting:  # what constants consist of, such as the labels of all slices of a table
         inside = gc.get_referents(*waiting)
-        members_inside = (members.pop(id(each), None) for each in inside)
-        waiting = [each for each in members_inside if each is not None]
-        waiting += (each for each in inside if type(each) is tuple)
-    for kind in mutable:  # a list of the class, which pandas pickles with each table
+        waiting = list(map(members.pop, members.keys() & map(id, inside)))
+        waiting += of_classes(inside, lambda kind: kind is tuple)
+    for kind in set(map(type, objects)):  # pandas pickles a list of the class with each table
         members.pop(id(getattr(kind, "_metadata", None)), None)
     return members
 
 
-def overlap(one: Members, other: Members | Memo) -> bool:
+def overlap(one: Members, other: Members) -> bool:
     """Return whether two values have a member in common that a copy would separate."""
     return any(by_name(one[key]) is None for key in one.keys() & other.keys())
 

@@ -53,8 +53,15 @@ from parallelz.serialize.by_value.class_cache import (
     prefix_in,
     without_unused,
 )
-from parallelz.serialize.by_value.pickler import ByValuePickler, Link, Raw, Share, dump_linked
-from parallelz.serialize.mutable_members import Memo
+from parallelz.serialize.by_value.pickler import (
+    VALUE_BYTES_MAX,
+    ByValuePickler,
+    Link,
+    Raw,
+    Share,
+    dump_linked,
+)
+from parallelz.serialize.mutable_members import objects_read_by
 from parallelz.serialize.reducers.arrays import (
     are_small_and_numeric,
     array_type,
@@ -66,6 +73,7 @@ from parallelz.serialize.reducers.dill_fallback import dump_with_dill
 from parallelz.serialize.reducers.shared import is_handle
 from parallelz.serialize.reducers.table import RUN_PATH, reducers, serializers
 from parallelz.serialize.reducers.unsendable import sharing_advice
+from parallelz.system.gc_pause import collection_paused
 from parallelz.system.signal_errors import has_dumped, pass_on_signal_error
 
 T = TypeVar("T")
@@ -162,7 +170,7 @@ def dump(
     classes: Classes | None = None,
     *,
     links: Sequence[Link] = (),
-    memo: Memo | None = None,
+    memo: list[object] | None = None,
 ) -> Payload:
     """Pickle an object. Large buffers are not copied, so do not change them before sending.
 
@@ -191,6 +199,8 @@ def dump(
     found = _survey((obj,), _SEARCHED_DEPTH)
     links = [*links, *raw_links(obj)] if found & _RAW else links
     by_value = classes is not None and _classes.has_objects_in(cast("Call", obj)[1])
+    # A function may carry much data, which a failed attempt by name would read in vain.
+    by_value = by_value or (share is not None and bool(found & _OTHERS))
     try:
         if not by_value:
             if found or serializers or links or memo is not None:
@@ -308,7 +318,10 @@ def _may_have_writable(pickled: Frame, buffers: list[memoryview]) -> bool:
 def _unpickled(pickled: Frame, buffers: list[memoryview]) -> object:
     """Unpickle an item; if that fails, again without the code that only other items need."""
     try:
-        return pickle.loads(pickled, buffers=buffers)
+        if len(pickled) <= VALUE_BYTES_MAX:
+            return pickle.loads(pickled, buffers=buffers)
+        with collection_paused():
+            return pickle.loads(pickled, buffers=buffers)
     except (ImportError, AttributeError):
         if not prefix_in(bytes(pickled[:64])):  # without a copy of a large pickle
             raise
@@ -431,11 +444,11 @@ def _dump(
     file: io.BytesIO,
     obj: object,
     links: Sequence[Link],
-    memo: Memo | None,
+    memo: list[object] | None,
 ) -> bytes:
     dump_linked(pickler, file, obj, links)
     if memo is not None:
-        memo.update(pickler.memo.copy())
+        memo += objects_read_by(pickler)
     return file.getvalue()
 
 
@@ -444,7 +457,7 @@ def _dump_by_name(
     buffers: list[pickle.PickleBuffer],
     found: int,
     links: Sequence[Link],
-    memo: Memo | None,
+    memo: list[object] | None,
 ) -> bytes:
     file = io.BytesIO()
     pickler = pickle.Pickler(file, 5, buffer_callback=buffers.append)
@@ -459,7 +472,7 @@ def _dump_by_value(
     share: Share | None = None,
     classes: Classes | None = None,
     links: Sequence[Link] = (),
-    memo: Memo | None = None,
+    memo: list[object] | None = None,
 ) -> bytes:
     def refer(kind: type) -> object:
         # A function and the classes that it uses may refer to the same objects.
@@ -474,7 +487,7 @@ def _dump_by_value(
     try:
         stream = _dump(pickler, file, obj, links, memo)
         shared = classes and members_of_classes(classes)
-        if not shared or shared.isdisjoint(pickler.memo.copy()):
+        if not shared or shared.isdisjoint(map(id, objects_read_by(pickler))):
             return stream
     finally:
         # It and `refer` form a cycle, which would keep large data for a while.

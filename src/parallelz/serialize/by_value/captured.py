@@ -8,18 +8,19 @@ from __future__ import annotations
 
 from types import FunctionType
 
+from parallelz.serialize.by_value.contents import Contents
 from parallelz.serialize.by_value.pickler import DataPickler, SizeCounter
 from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.inspection import is_sent_by_value
-from parallelz.serialize.mutable_members import Members, Memo, is_mutable, members_in
+from parallelz.serialize.mutable_members import Members, is_mutable, members_in, objects_read_by
 from parallelz.serialize.reducers.arrays import array_type
 from parallelz.serialize.reducers.table import by_name
 from parallelz.system.signal_errors import has_dumped
 
 
 class Survey:
-    """Reads data to find the code and the members in it; stops after `nbytes_max` in all.
+    """Reads data to find the code and the members in it.
 
     Attributes
     ----------
@@ -27,8 +28,8 @@ class Survey:
         Whether everything could be read.
     """
 
-    def __init__(self, nbytes_max: int | None = None) -> None:
-        scale = SizeCounter(nbytes_max)
+    def __init__(self) -> None:
+        scale = SizeCounter()
         self._pickler = DataPickler(scale, scale.add_buffer)
         self.is_complete = True
 
@@ -39,14 +40,8 @@ class Survey:
         return self._pickler.outside[count:]
 
     def members(self) -> Members:
-        """Return the members of all that was read, and forget it."""
-        return members_in(self.memo())
-
-    def memo(self) -> Memo:
-        """Return all objects that were read, and forget them."""
-        memo: Memo = self._pickler.memo.copy()
-        self._pickler.clear_memo()
-        return memo
+        """Return the members of all that was read."""
+        return members_in(objects_read_by(self._pickler))
 
 
 def members_of(root: object, *, is_carried: bool = False) -> Members:
@@ -92,5 +87,8 @@ def _is_fixed(value: object) -> bool:
     if type(value) is array_type():
         return not (value.flags.writeable or value.dtype.hasobject)  # type: ignore[attr-defined]
     kind: type = type(value)
+    if kind in (tuple, frozenset):  # a long one, which `walk` does not enter
+        inside = Contents(value)
+        return not (inside.groups or may_change((*inside.code, *inside.arrays, *inside.opaque)))
     is_compiled = callable(value) and not is_mutable(kind)
     return is_compiled or by_name(value) is not None

@@ -28,11 +28,12 @@ from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 
 from parallelz.serialize.by_value import class_states
+from parallelz.serialize.by_value.contents import CODE, ContentsCache, is_plain_instance
 from parallelz.serialize.by_value.walk import functions_in, sent_with
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.inspection import is_sent_by_value
 from parallelz.serialize.modules import user_modules
-from parallelz.serialize.mutable_members import Members, Memo, members_in
+from parallelz.serialize.mutable_members import Members, members_in, objects_read_by
 from parallelz.serialize.namespace.injected import (
     MISSING,
     Globals,
@@ -47,23 +48,22 @@ from parallelz.serialize.reducers.table import MAIN_MODULES, reducers
 from parallelz.system.forks import closed_in_workers, fork_program, wait_for
 from parallelz.system.signal_errors import has_dumped, pass_on_signal_error
 
-_CODE = (FunctionType, CACHED, type)
-
 Checksums = dict[str, int]
 """By the names of an object's attributes; "" stands for everything else."""
 
 
 class Reading(NamedTuple):
-    """The state of an object, and the objects and the by-value code in it."""
+    """The state of an object, and the members and the by-value code in it."""
 
     checksum: int
-    memo: Memo
+    members: Members  # empty unless they were asked for
     code: list[object]
 
 
-def read(value: object) -> Reading:
+def read(value: object, *, with_members: bool = False) -> Reading:
     """Read any object. Code, and whatever cannot be copied, counts by its identity."""
     checksum, code, table = 0, list[object](), reducers(is_bare=True)
+    are_plain: dict[type, bool] = {}
 
     def add(data: Any) -> None:  # noqa: ANN401 - any buffer
         nonlocal checksum
@@ -73,13 +73,18 @@ def read(value: object) -> Reading:
 
     def reduce(obj: object) -> object:
         kind = type(obj)
-        if obj is id:
+        is_plain = (
+            are_plain[kind]
+            if kind in are_plain
+            else are_plain.setdefault(kind, is_plain_instance(obj))
+        )
+        if is_plain or obj is id:
             return NotImplemented
         if kind is partial:
             vars(obj)  # creates its dictionary, as any look at it would
         if kind is Descriptor:
             return (id, (obj.fd,))  # type: ignore[attr-defined]
-        if not (issubclass(kind, (*_CODE, ModuleType)) or kind is object or is_handle(obj)):
+        if not (issubclass(kind, (*CODE, ModuleType)) or kind is object or is_handle(obj)):
             try:
                 reduced = table[kind](obj) if kind in table else obj.__reduce_ex__(5)
                 if type(reduced) is tuple:
@@ -95,11 +100,11 @@ def read(value: object) -> Reading:
     pickler.reducer_override = reduce  # type: ignore[method-assign,assignment]
     if not has_dumped(pickler, value):  # such as for a RecursionError
         checksum = 0
-    return Reading(checksum, pickler.memo.copy(), code)
+    return Reading(checksum, members_in(objects_read_by(pickler)) if with_members else {}, code)
 
 
 def _is_by_value(obj: object) -> bool:
-    return issubclass(type(obj), _CODE) and hasattr(obj, "__module__") and is_sent_by_value(obj)
+    return issubclass(type(obj), CODE) and hasattr(obj, "__module__") and is_sent_by_value(obj)
 
 
 class _Pickler(pickle.Pickler):
@@ -108,7 +113,7 @@ class _Pickler(pickle.Pickler):
 
 def _parts_of(obj: Any) -> dict[str, object]:  # noqa: ANN401 - any object
     """Return the attributes of code, and under "" what cannot be assigned."""
-    if not issubclass(type(obj), _CODE):
+    if not issubclass(type(obj), CODE):
         return {"": obj}
     parts = {
         name: value
@@ -163,6 +168,7 @@ class Heritage:
             if type(each) is object:  # so that forks recognize it in arguments
                 name_of(each)
         self._before: dict[int, Checksums | None] = {}
+        self._asked: set[int] = set()
         self._lock = threading.Lock()
         self.is_fork = False
         self._line, theirs = Pipe()
@@ -175,7 +181,7 @@ class Heritage:
         """Yield the user's functions and classes and all handles, wherever they are."""
         objects: list[Any] = gc.get_objects()
         types: set[Any] = set(map(type, objects))
-        kinds = {k for k in types if issubclass(k, _CODE) or home_of_handles(k)}
+        kinds = {k for k in types if issubclass(k, CODE) or home_of_handles(k)}
         for each in itertools.compress(objects, map(kinds.__contains__, map(type, objects))):
             if is_handle(each) or self.is_own(each):
                 yield each
@@ -214,12 +220,18 @@ class Heritage:
         found = self._objects.get(id(obj))
         return found is not None and found() is obj
 
+    def ask_about(self, obj: object) -> None:
+        """Have the witness start to read an object, unless it has done so before."""
+        with self._lock, contextlib.suppress(OSError):  # the witness was killed
+            if id(obj) not in self._asked:
+                self._line.send(id(obj))
+                self._asked.add(id(obj))
+
     def changes_of(self, obj: object, now: Checksums) -> set[str]:
         """Return the parts of an object whose checksums were different at the fork."""
         key = id(obj)
+        self.ask_about(obj)
         with self._lock, contextlib.suppress(OSError, EOFError):  # the witness was killed
-            if key not in self._before:
-                self._line.send(key)
             while key not in self._before:  # an interrupt may have left another answer
                 self._before.update(self._line.recv())
         before = self._before.get(key) or {}
@@ -279,7 +291,7 @@ class Inherited:
     def __init__(self, heritage: Heritage, obj: object) -> None:
         self.heritage = heritage
         self._where = (heritage.token, id(obj), *_name_of(obj))
-        self._is_watched = issubclass(type(obj), _CODE) and not heritage.is_fork
+        self._is_watched = issubclass(type(obj), CODE) and not heritage.is_fork
         self.code: list[object] = []
         self.members: Members = {}
         self.changed: dict[str, tuple[object, ...]] = {}
@@ -301,7 +313,7 @@ class Inherited:
 
 def _name_of(obj: Any) -> tuple[str, ...]:  # noqa: ANN401 - any object
     """Return the name of code in the script, by which later runs find it in stored results."""
-    is_named = issubclass(type(obj), _CODE) and obj.__module__ in MAIN_MODULES
+    is_named = issubclass(type(obj), CODE) and obj.__module__ in MAIN_MODULES
     return (obj.__qualname__,) if is_named and "<" not in obj.__qualname__ else ()
 
 
@@ -310,6 +322,7 @@ class Comparison:
 
     def __init__(self, heritage: Heritage) -> None:
         self.heritage = heritage
+        self.contents = ContentsCache()
         self._known: dict[int, Inherited | None] = {}
 
     def reference(self, obj: object) -> Inherited | None:
@@ -322,7 +335,7 @@ class Comparison:
 
     def _compared(self, obj: object) -> Inherited | None:
         heritage, found = self.heritage, Inherited(self.heritage, obj)
-        is_code = issubclass(type(obj), _CODE)
+        is_code = issubclass(type(obj), CODE)
         if is_code and not heritage._is_heritable(obj):
             return None
         if heritage.is_fork:  # this is a result, and a cache may keep it for another run
@@ -332,7 +345,9 @@ class Comparison:
         if type(obj) is CACHED and self._reads_changes(obj):
             return None  # the results that forks have kept are stale
         parts = _parts_of(obj)
-        readings = {name: read(part) for name, part in parts.items()}
+        heritage.ask_about(obj)  # so that both read it at the same time
+        is_opaque = not is_code and bool(self.contents.of(obj).opaque)
+        readings = {name: read(part, with_members=is_opaque) for name, part in parts.items()}
         changes = heritage.changes_of(obj, {k: each.checksum for k, each in readings.items()})
         if "" in changes:
             return None
@@ -344,7 +359,7 @@ class Comparison:
         if issubclass(type(obj), type):
             code += obj.__bases__  # type: ignore[attr-defined]
         elif not is_code:
-            found.members = members_in(readings[""].memo)
+            found.members = (readings[""] if is_opaque else self.contents.of(obj)).members
         found.code = list(filter(heritage.is_own, code))
         return found
 
@@ -356,7 +371,7 @@ class Comparison:
             value = names.get(name)
             if before.get(name, id(None)) != id(value):
                 return True
-            is_imported = issubclass(type(value), _CODE) and not _is_by_value(value)
+            is_imported = issubclass(type(value), CODE) and not _is_by_value(value)
             if name in names and type(value) is not CACHED and not is_imported:
                 found = self.reference(value)
                 if found is None or found.changed:

@@ -37,6 +37,7 @@ import cloudpickle
 from parallelz.ids import Digest, digest_of
 from parallelz.serialize.by_value import inherited
 from parallelz.serialize.by_value.class_states import with_version
+from parallelz.serialize.by_value.contents import CODE
 from parallelz.serialize.by_value.copied_rng import warn_of_generators
 from parallelz.serialize.by_value.type_forms import KINDS, completed, reduce_type_form
 from parallelz.serialize.by_value.walk import own_parts, quoted_types, reads_annotations, walk
@@ -70,7 +71,7 @@ from parallelz.serialize.reducers.decorated import (
     reduce_dispatcher,
     reduce_dispatching_method,
 )
-from parallelz.serialize.reducers.shared import is_handle, reduce_handle
+from parallelz.serialize.reducers.shared import home_of_handles, is_handle, reduce_handle
 from parallelz.serialize.reducers.table import (
     MAIN_MODULES,
     RUN_PATH,
@@ -332,6 +333,7 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._share = share
         self._isolated: dict[int, tuple[object, object]] = {}  # by the id of an annotation
         self._classes: set[int] = set()  # the ids of those that this pickle has
+        self._ordinary: set[type] = set()  # classes whose objects are left to pickle
         self._reducers = reducers(is_bare=False)
         if share is not None:  # otherwise it is not a function that is sent
             self._reducers = self._reducers | dict.fromkeys(unsendable.kinds, reduce_unsendable)
@@ -339,6 +341,8 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
     def reducer_override(self, obj: object) -> object:  # noqa: C901 - one arm for each kind
         """Return, for pickle, how to create an equal object, or NotImplemented."""
         kind = type(obj)
+        if kind in self._ordinary:
+            return NotImplemented
         if is_handle(obj):
             handle = inherited.reference(obj)
             return handle.reduced() if handle else self._reducers.get(kind, reduce_handle)(obj)
@@ -363,6 +367,8 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
             return self._reduce_class(obj) or self._reduce_whole_class(obj)  # type: ignore[arg-type]
         if kind.__name__ in KINDS:
             return reduce_type_form(obj)
+        if kind not in (FunctionType, CACHED) and not home_of_handles(kind):
+            self._ordinary.add(kind)
         return super().reducer_override(obj) if kind is FunctionType else NotImplemented
 
     def _reduce_cached(self, cached: Any) -> object:  # noqa: ANN401 - of `functools.cache`
@@ -649,16 +655,23 @@ def module_with(name: str, value: object) -> str | None:
 # -- which global values stay at home -----------------------------------------------------
 
 
-class _TooLarge(Exception):
+class TooLarge(Exception):
     """Stops a measurement."""
 
 
 class SizeCounter:
-    """A file that only measures what is written to it, and computes its digest."""
+    """A file that only measures what is written to it, and computes its digest.
+
+    Attributes
+    ----------
+    written
+        The pieces and buffers, if it `keeps` them. They are not copied.
+    """
 
     def __init__(self, nbytes_max: int | None = None, *, keeps: bool = False) -> None:
         self._left = math.inf if nbytes_max is None else nbytes_max
-        self._written: list[bytes | memoryview] | None = [] if keeps else None
+        self.written: list[memoryview] = []
+        self._keeps = keeps
 
     def write(self, data: bytes) -> int:
         """Count bytes; raise an error if there are too many."""
@@ -671,14 +684,14 @@ class SizeCounter:
 
     def digest(self) -> Digest:
         """Return the digest of everything, if it was kept."""
-        return digest_of(self._written or ())
+        return digest_of(self.written)
 
     def _add(self, data: memoryview) -> None:
         self._left -= data.nbytes
         if self._left < 0:
-            raise _TooLarge
-        if self._written is not None:
-            self._written.append(data)
+            raise TooLarge
+        if self._keeps:
+            self.written.append(data)
 
 
 class DataPickler(ByValuePickler):
@@ -710,7 +723,9 @@ class DataPickler(ByValuePickler):
 
     def reducer_override(self, obj: object) -> object:
         """Return, for pickle, how to create an equal object, or NotImplemented."""
-        if issubclass(type(obj), (FunctionType, CACHED, type)) and is_sent_by_value(obj):
+        if type(obj) in self._ordinary:
+            return NotImplemented
+        if issubclass(type(obj), CODE) and is_sent_by_value(obj):
             return self.put_outside(obj)
         return super().reducer_override(obj)
 
@@ -749,11 +764,16 @@ def dump_linked(
         raise
 
 
+def continue_pickle(file: io.BytesIO) -> None:
+    """Make the pickle in a file the start of the next one, which can refer to its objects."""
+    file.seek(-len(pickle.STOP), io.SEEK_CUR)
+    file.write(pickle.POP)
+
+
 def _dump_stand_ins(pickler: pickle.Pickler, file: io.BytesIO, links: Sequence[Link]) -> None:
     first = {id(each): (each, stand_in) for each, stand_in in reversed(links)}
     pickler.dump([stand_in for _, stand_in in reversed(first.values())])
-    file.seek(-len(pickle.STOP), io.SEEK_CUR)
-    file.write(pickle.POP)
+    continue_pickle(file)
     memo = pickler.memo.copy()
     for key, (each, stand_in) in first.items():
         number, _ = memo.pop(id(stand_in))

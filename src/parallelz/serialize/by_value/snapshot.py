@@ -2,32 +2,42 @@
 
 The sender must know that before it reuses a pickle. Pickling again is a hundred times slower.
 
-Immutable objects are compared by identity; lists, dicts and plain instances, item by item.
-Other mutable objects, such as a DataFrame, are pickled, which takes microseconds, and the
-pickles are compared. Array data is compared in place, because a copy takes ten times as long.
+Immutable objects are compared by identity; lists, dicts and plain instances, item by item
+(`contents`). Other mutable objects, such as a DataFrame, are pickled, and the pickles are
+compared. Array data is compared in place, because a copy takes ten times as long.
 """
 
 from __future__ import annotations
 
 import abc
-import copyreg
 import enum
 import functools
 import gc
-import inspect
-import io
 import operator
 import pickle
 import sys
 from collections.abc import Callable, Iterable
-from types import FunctionType, GetSetDescriptorType, ModuleType
-from typing import Any
+from itertools import compress
+from types import FunctionType, ModuleType
+from typing import Any, NamedTuple
 
 from parallelz.serialize.by_value.captured import Survey
-from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX, DataPickler
+from parallelz.serialize.by_value.contents import (
+    CODE,
+    Contents,
+    Group,
+    are_same,
+    atoms,
+    hooks_of,
+)
+from parallelz.serialize.by_value.pickler import (
+    VALUE_BYTES_MAX,
+    DataPickler,
+    SizeCounter,
+    TooLarge,
+)
 from parallelz.serialize.by_value.type_forms import state_of_members
 from parallelz.serialize.by_value.walk import (
-    ATOMS,
     PARTS_OF,
     own_parts,
     quoted_types,
@@ -36,10 +46,21 @@ from parallelz.serialize.by_value.walk import (
 )
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.inspection import goes_by_value, is_sent_by_value
-from parallelz.serialize.mutable_members import Members
+from parallelz.serialize.mutable_members import (
+    Members,
+    by_id,
+    members_in,
+    objects_read_by,
+    of_classes,
+)
 from parallelz.serialize.namespace.injected import MISSING
 from parallelz.serialize.reducers.annotations import annotations_of, evaluated
-from parallelz.serialize.reducers.arrays import array_type, is_constant
+from parallelz.serialize.reducers.arrays import (
+    array_type,
+    is_constant,
+    is_private,
+    reduce_bare_array,
+)
 from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.reducers.table import MAIN_MODULES, by_name, reducers
 from parallelz.system.signal_errors import pass_on_signal_error
@@ -50,9 +71,15 @@ _layout_of = operator.attrgetter(
     "dtype", "dtype.metadata", "shape", "strides", "flags.writeable"
 )
 _UNUSED = 2  # references to an object that nothing else needs
-_PLAIN_COUNT_MAX = 16  # with more objects, one pickle is faster than looking at each
-_HOOKS = ("__reduce__", "__reduce_ex__", "__getnewargs__", "__getnewargs_ex__", "__getstate__")
-_NOT_PLAIN = frozenset([*_HOOKS, "__slots__", "__getattribute__"])
+_ARRAY_COUNT_MAX = 16  # with more arrays, one pickle takes less memory than a snapshot of each
+
+
+class Summary(NamedTuple):
+    """What a pickler would find in a value."""
+
+    value: object
+    members: Members
+    code: list[object]
 
 
 class Snapshot:
@@ -63,7 +90,10 @@ class Snapshot:
     watched
         Is sent by value. Its own parts are not watched if it is a function.
     nbytes_max
-        The memory limit for comparing mutable objects.
+        The limit for the size of its data. A part of a plain object counts as one byte, which
+        is the least that it takes in a pickle.
+    contents_of
+        Reads a value; that of a `ContentsCache` saves others from reading it again.
 
     Attributes
     ----------
@@ -71,30 +101,40 @@ class Snapshot:
         Whether `is_unchanged` notices every change.
     imports
         Names of modules that the functions import when they run.
-    members
-        The members of its data.
+    large
+        The values that have many parts or bytes, by their ids.
     nbytes
         The memory that this object needs for comparing.
     """
 
-    def __init__(self, watched: object, nbytes_max: int = VALUE_BYTES_MAX) -> None:
+    def __init__(
+        self,
+        watched: object,
+        nbytes_max: int = VALUE_BYTES_MAX,
+        contents_of: Callable[[object], Contents] = Contents,
+    ) -> None:
         self.is_complete = True
         self.imports: list[str] = []
-        self.members: Members = {}
+        self.large: dict[int, Summary] = {}
+        self._members: list[Members] = []
         self._globals: list[tuple[dict[str, object], str, object]] = []
         # How to read the parts of an object, the object, and the parts that it had.
         self._parts: list[tuple[Callable[[Any], Any], Any, list[object]]] = []
-        self._data: list[_Snapshot | _ArraySnapshot] = []
-        self.nbytes, self._nbytes_max = 0, nbytes_max
+        self._data: list[Group | _ArraySnapshot | _PickleSnapshot] = []
+        self.nbytes, self._bytes_left = 0, nbytes_max
         self._module_count: int | None = None  # matters for functions that use a package
         self._abc_token: object = None  # changes with each `register` of an abstract class
-        survey = Survey(nbytes_max)
         self._globals += ((names, name, names[name]) for names, name in quoted_types(watched))
         roots = (*(value for *_, value in self._globals), watched)
-        for each in walk(roots, functools.partial(self._add_data, survey), inside=_inside):
+        for each in walk(roots, functools.partial(self._add_data, contents_of), inside=_inside):
             self._add(each, is_root=each is watched)
-        if self.is_complete:
-            self._add_members(survey.members())
+
+    @functools.cached_property
+    def members(self) -> Members:
+        """The members of its data."""
+        if len(self._members) == 1:
+            return self._members[0]
+        return functools.reduce(operator.ior, self._members, {})
 
     @functools.cached_property
     def reads_data(self) -> bool:
@@ -146,46 +186,48 @@ class Snapshot:
     def _add_parts(self, read: Callable[[Any], Any], owner: object) -> None:
         self._parts.append((read, owner, [*read(owner)]))
 
-    def _add_data(self, survey: Survey, value: Any) -> Iterable[object]:  # noqa: ANN401 - any object
+    def _add_data(
+        self, contents_of: Callable[[object], Contents], value: object
+    ) -> Iterable[object]:
         """Add a mutable object; return the code in it."""
         if not self.is_complete or is_constant(value):
             return ()
-        code: Iterable[object] = ()
         try:
-            if type(value) in (list, dict) and ATOMS.issuperset(map(type, _items_of(value))):
-                self._add_items(value)
-                self.members[id(value)] = value
-            elif by_name(value) is None:
-                code = survey.code_in(value)
-                if survey.is_complete:
-                    self._add_state(value)
-            self.is_complete = survey.is_complete and self.nbytes <= self._nbytes_max
+            return () if by_name(value) else self._add_contents(contents_of(value))
         except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
             pass_on_signal_error(error)
             self.is_complete = False
+            return ()
+
+    def _add_contents(self, contents: Contents) -> list[object]:
+        before = self.nbytes
+        self._reserve(contents.part_count, _REFERENCE_BYTES)
+        self._data += contents.groups
+        for kind in contents.classes:
+            self._add_parts(hooks_of, kind)
+        members, code, rest = contents.members, contents.code, contents.opaque
+        if len(contents.arrays) <= _ARRAY_COUNT_MAX and all(map(_is_simple, contents.arrays)):
+            self._reserve(sum(each.nbytes for each in contents.arrays))
+            self._data += map(_ArraySnapshot, contents.arrays)
+        else:
+            rest = rest + contents.arrays
+        if rest:
+            pickled = _PickleSnapshot(rest, members, self._bytes_left)
+            self._reserve(pickled.nbytes)
+            self._data.append(pickled)
+            members, code = members | by_id(pickled.members), code + pickled.code
+            # No pickle shows that a member was replaced by an equal object.
+            self._add_parts(lambda each: gc.get_referents(*each), pickled.members)
+        self._members.append(members)
+        if self.nbytes - before > VALUE_BYTES_MAX:
+            self.large[id(contents.value)] = Summary(contents.value, members, code)
         return code
 
-    def _add_state(self, value: object) -> None:
-        plain = _plain_objects_in(value)
-        for each in plain or [value]:
-            if plain and type(each) is not array_type():
-                self._add_items(each)
-            else:
-                self._data.append(_ArraySnapshot(each) if plain else _Snapshot(each))
-                self.nbytes += self._data[-1].nbytes
-
-    def _add_items(self, value: object) -> None:
-        self._add_parts(_items_of, value)
-        self.nbytes += len(self._parts[-1][2]) * _REFERENCE_BYTES
-
-    def _add_members(self, members: Members) -> None:
-        """Notice if a member is replaced by an equal object, which no snapshot shows."""
-        # Only `members` and the call refer to the temporary objects of pickling.
-        lasting = [members[key] for key in members if sys.getrefcount(members[key]) > _UNUSED]
-        self.members.update(zip(map(id, lasting), lasting, strict=True))
-        holders = [m for m in lasting if not ATOMS.issuperset(map(type, gc.get_referents(m)))]
-        if holders:
-            self._add_parts(lambda each: gc.get_referents(*each), holders)
+    def _reserve(self, count: int, bytes_each: int = 1) -> None:
+        self.nbytes += count * bytes_each
+        self._bytes_left -= count
+        if self._bytes_left < 0:
+            raise TooLarge
 
 
 def _inside(code: Any) -> list[object]:  # noqa: ANN401 - a function, class or module
@@ -204,7 +246,8 @@ def _code_and_parts(function: FunctionType) -> list[object]:
 
 def _attributes_of(owner: type) -> list[object]:
     """Return the names and values of a class's own attributes, its bases and annotations."""
-    annotations, attributes = evaluated(owner).values(), vars(owner)
+    annotations, attributes = evaluated(owner).values(), vars(owner).copy()
+    attributes.pop("__slotnames__", None)  # which pickle notes there
     return [*attributes, *attributes.values(), owner.__bases__, *annotations]
 
 
@@ -212,53 +255,8 @@ def _attributes_of_members(kind: Any) -> list[object]:  # noqa: ANN401 - an enum
     return [each for member in kind.__members__.values() for each in vars(member).values()]
 
 
-def are_same(now: list[object], before: list[object]) -> bool:
-    """Return whether two lists have the same objects in the same order."""
-    return len(now) == len(before) and all(map(operator.is_, now, before))
-
-
-def _items_of(value: Any) -> list[object]:  # noqa: ANN401 - a list, dict or plain instance
-    if type(value) is list:
-        return value
-    if type(value) is dict:
-        return [*value, *value.values()]
-    kind, items = type(value), vars(value)
-    hooks = [getattr(kind, name, None) for name in _HOOKS]  # its class may get one later
-    return [*items, *items.values(), kind, *hooks, copyreg.dispatch_table.get(kind)]
-
-
-def _plain_objects_in(value: object) -> list[object]:
-    """Return the few lists, dicts, instances and arrays of a value; none if it has others."""
-    found: dict[int, object] = {}
-    waiting: list[Any] = [value]
-    while waiting:
-        kind = type(each := waiting.pop())
-        if kind in ATOMS or id(each) in found:
-            continue
-        found[id(each)] = each
-        if kind is array_type():
-            if each.dtype.kind not in "biufc" or each.dtype.metadata or not each.flags.forc:
-                return []
-        elif kind in (tuple, list, dict):
-            waiting += each if kind is tuple else _items_of(each)
-        elif _is_plain(kind):
-            waiting += _items_of(vars(each))
-        else:
-            return []
-        if len(found) > _PLAIN_COUNT_MAX or len(waiting) > _PLAIN_COUNT_MAX**2:
-            return []
-    return [each for each in found.values() if type(each) is not tuple]
-
-
-def _is_plain(kind: type) -> bool:
-    """Return whether the pickle of an instance has nothing but its class and `vars`."""
-    return (
-        kind.__dictoffset__ != 0
-        and kind.__basicsize__ == Snapshot.__basicsize__  # no base keeps state of its own
-        and kind not in copyreg.dispatch_table
-        and type(inspect.getattr_static(kind, "__dict__")) is GetSetDescriptorType
-        and all(_NOT_PLAIN.isdisjoint(vars(base)) for base in kind.__mro__[:-1])
-    )
+def _is_simple(array: Any) -> bool:  # noqa: ANN401 - numpy is optional
+    return array.dtype.kind in "biufc" and not array.dtype.metadata and array.flags.forc
 
 
 class _ArraySnapshot:
@@ -267,65 +265,96 @@ class _ArraySnapshot:
     def __init__(self, array: Any) -> None:  # noqa: ANN401 - numpy is optional
         self._array, self._layout = array, _layout_of(array)
         self._content = bytes(pickle.PickleBuffer(array).raw())
-        self.nbytes = len(self._content)
 
     def is_unchanged(self) -> bool:
         """Return whether the array is as it was."""
         is_alike = _layout_of(self._array) == self._layout
-        return is_alike and _are_equal(self._content, pickle.PickleBuffer(self._array))
+        return is_alike and _are_equal(self._content, pickle.PickleBuffer(self._array).raw())
 
 
-class _Snapshot:
-    """The state of an object that can change in place.
+class _PickleSnapshot:
+    """The state of objects that only a pickler can read.
+
+    Parameters
+    ----------
+    watched
+        Objects that are compared in another way.
+
+    Attributes
+    ----------
+    members, code
+        The members and the by-value code in the objects.
 
     Raises
     ------
     Exception
-        What the object raises if it cannot be pickled.
+        `TooLarge`, or what an object raises if it cannot be pickled.
     """
 
-    __slots__ = ("_buffers", "_code", "_pickled", "_value", "nbytes")
-
-    def __init__(self, value: object) -> None:
-        self._value = value
-        buffers: list[pickle.PickleBuffer] = []
-        self._code: list[object] | None = None  # None: pickle itself suffices, which is faster
+    def __init__(self, objects: list[object], watched: Members, nbytes_max: int) -> None:
+        self._objects, self._nbytes_max = objects, nbytes_max
+        # Such as the edges of a graph, which a view of it would otherwise pickle.
+        near = gc.get_referents(*objects)
+        near += gc.get_referents(*of_classes(near, lambda kind: kind is dict))
+        known = (watched.keys() & map(id, near)).difference(map(id, objects))
+        self._memo = {key: (number, watched[key]) for number, key in enumerate(known)}
+        self._is_by_name = True  # pickle itself suffices, which is faster
         try:
-            self._pickled = pickle.dumps(value, 5, buffer_callback=buffers.append)
+            pickler, written, self._left_out = self._dump()
         except (pickle.PicklingError, AttributeError, TypeError):  # a lambda, for example
-            buffers.clear()
-            self._pickled, self._code = _dump_without_code(value, buffers)
-        self._buffers = [bytes(buffer.raw()) for buffer in buffers]
-        self.nbytes = len(self._pickled) + sum(map(len, self._buffers))
+            self._is_by_name = False
+            pickler, written, self._left_out = self._dump()
+        self._written = list(map(bytes, written))
+        self.nbytes = sum(map(len, self._written)) + len(self._left_out) * _REFERENCE_BYTES
+        read = objects_read_by(pickler)
+        code = of_classes(read, lambda kind: issubclass(kind, CODE))
+        self.code = list(filter(is_sent_by_value, code))
+        members = members_in(read)
+        members.pop(id(objects), None)
+        del pickler, written, read, near
+        # Now only `members` and the call refer to the temporary objects of pickling.
+        are_lasting = [*map(_UNUSED.__lt__, map(sys.getrefcount, members.values()))]
+        self.members = list(compress(members.values(), are_lasting))
 
     def is_unchanged(self) -> bool:
-        """Return whether the object is as it was."""
-        now: list[pickle.PickleBuffer] = []
+        """Return whether the objects are as they were."""
         try:
-            if self._code is None:
-                pickled = pickle.dumps(self._value, 5, buffer_callback=now.append)
-            else:
-                pickled, code = _dump_without_code(self._value, now)
-                if not are_same(code, self._code):
-                    return False
-            return (
-                pickled == self._pickled
-                and len(now) == len(self._buffers)
-                and all(map(_are_equal, self._buffers, now))
-            )
+            _, written, left_out = self._dump()
         except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
             pass_on_signal_error(error)
             return False
+        return (
+            are_same(left_out, self._left_out)
+            and len(written) == len(self._written)
+            and all(map(_are_equal, self._written, written))
+        )
+
+    def _dump(self) -> tuple[pickle.Pickler, list[memoryview], list[object]]:
+        """Return a pickler, what it has written, and the objects that count by identity."""
+        scale, left_out = SizeCounter(self._nbytes_max, keeps=True), list[object]()
+        pickler: Any
+        if self._is_by_name:
+            pickler = pickle.Pickler(scale, 5, buffer_callback=scale.add_buffer)
+            of_arrays = {array_type(): functools.partial(_reduce_array, left_out)}
+            pickler.dispatch_table = {**reducers(is_bare=True), **of_arrays}
+        else:
+            pickler = DataPickler(scale, scale.add_buffer)
+            left_out = pickler.outside
+        pickler.memo = self._memo
+        pickler.dump(self._objects)
+        return pickler, scale.written, left_out
 
 
-def _dump_without_code(value: object, buffers: list[Any]) -> tuple[bytes, list[object]]:
-    file = io.BytesIO()
-    pickler = DataPickler(file, buffers.append)
-    pickler.dump(value)
-    return file.getvalue(), pickler.outside
+def _reduce_array(left_out: list[object], array: Any) -> object:  # noqa: ANN401 - numpy is optional
+    """Reduce an array for comparing; the strings of a table are left out."""
+    if array.dtype.kind == "O" and atoms().issuperset(
+        map(type, items := array.ravel().tolist())
+    ):
+        left_out += items
+        return (tuple, (array.shape,))
+    return reduce_bare_array(array) if is_private(array) else array.__reduce_ex__(5)
 
 
-def _are_equal(before: bytes, now: pickle.PickleBuffer) -> bool:
-    raw = now.raw()
+def _are_equal(before: bytes, now: memoryview) -> bool:
     # Python compares the items of a memoryview one by one, but here the memory as a whole.
-    return len(before) == len(raw) and before.startswith(raw)
+    return len(before) == len(now) and before.startswith(now)

@@ -52,12 +52,15 @@ PARTS_OF: dict[type, Callable[[Any], Iterable[object]]] = {
 }
 """Returns the contents of wrapper objects, by their type."""
 
+_ITEMS_MAX = 1000  # a longer tuple counts as data, like a list
+
 _OF_PYTHON = frozenset(
     [
         *IN_CLASSES,
         "__dataclass_fields__",
         "__dataclass_params__",
         "__classdictcell__",
+        "__slotnames__",
         "_abc_impl",
     ]
 )
@@ -105,7 +108,8 @@ def walk(
     Parameters
     ----------
     code_in
-        Called with all other objects that can change; returns the code to visit in each.
+        Called with all other objects that can change, and with long tuples; returns the code to
+        visit in each.
     is_carried
         Whether to leave out global values, classes and the functions of `functools.cache`.
     inside
@@ -119,7 +123,8 @@ def walk(
         if kind in ATOMS or id(each) in seen:
             continue
         seen.add(id(each))
-        if kind in PARTS_OF:
+        is_long = kind in (tuple, frozenset) and len(each) > _ITEMS_MAX and each is not root
+        if kind in PARTS_OF and not is_long:
             if not (is_carried and kind is CACHED):
                 waiting += PARTS_OF[kind](each)
         elif not issubclass(kind, FunctionType | type | ModuleType):

@@ -2,7 +2,7 @@
 
 The definition of a by-value function is cached with a `Snapshot` of its code, defaults, closure
 and globals, including those of its helper functions and classes. If any of these has changed,
-or if the definition is large, the function is pickled again for the next call. Equal bytes have
+or is too large to be watched, the function is pickled again for the next call. Equal bytes have
 the same digest, and are not sent again.
 """
 
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import sys
 from collections import OrderedDict
-from collections.abc import Callable, Set
+from collections.abc import Callable, Sequence, Set
 from dataclasses import dataclass
 from functools import partial
 from inspect import CO_COROUTINE
@@ -26,13 +26,15 @@ from parallelz.protocol.buffers import view_of
 from parallelz.protocol.known_definitions import DEFINITIONS_MAX
 from parallelz.protocol.safe_strings import printable
 from parallelz.serialize import payload
+from parallelz.serialize.by_value import inherited
 from parallelz.serialize.by_value.captured import data_carried_by, members_of
+from parallelz.serialize.by_value.contents import are_same
 from parallelz.serialize.by_value.copied_rng import (
     held_by,
     warn_of_generators,
     warn_of_seeded_rng,
 )
-from parallelz.serialize.by_value.snapshot import Snapshot, are_same
+from parallelz.serialize.by_value.snapshot import Snapshot, Summary
 from parallelz.serialize.by_value.walk import has_own_parts, own_parts, walk
 from parallelz.serialize.functions.definitions import (
     Copyable,
@@ -63,8 +65,8 @@ from parallelz.serialize.namespace.variables import COPY, SentTogether, SentVari
 from parallelz.serialize.payload import Payload
 from parallelz.serialize.reducers.annotations import evaluated
 from parallelz.serialize.references import Reference
+from parallelz.system.gc_pause import collection_paused
 
-_CACHED_BYTES_MAX = 1024 * 1024  # the client does not keep larger definitions
 _SNAPSHOT_BYTES_MAX = 32 * 1024 * 1024  # of what a function reads; more is pickled each time
 _KEPT_BYTES_MAX = 128 * 1024 * 1024  # for such data, and for comparing it
 _MODULES_BYTES_MAX = 512 * 1024  # larger ones are a part, which the history does not keep
@@ -144,7 +146,7 @@ class DefinitionCache:
         if (known := self.known(function)) is not None:
             return known
         if isinstance(function, Reference):
-            return self._pickled(function)[0]
+            return self._pickled(function, Splitter(self.variables))[0]
         if not isinstance(function, FunctionType):
             return self._of_object(function)
         if function.__code__.co_flags & CO_COROUTINE:
@@ -163,16 +165,11 @@ class DefinitionCache:
             )
             self._keep(id(function), _Kept(definition, _by_name(function), constants))
             return definition
-        # First, because another thread may change something now.
-        snapshot = Snapshot(function, _SNAPSHOT_BYTES_MAX)
         self._forget(id(function.__code__))
-        definition, variables = self._pickled(function)
-        if user_modules.want(snapshot.imports):
-            definition, variables = self._pickled(function)  # now including them
-        if snapshot.is_complete and definition.payload.nbytes <= _CACHED_BYTES_MAX:
-            kept = _Kept(definition, _by_value(function), constants, snapshot, variables)
+        kept = self._watched(function, _by_value(function), constants)
+        if kept.is_reusable:
             self._keep(id(function.__code__), kept)
-        return definition
+        return kept.definition
 
     def _checked(
         self, function: Callable[..., object], values: list[ModuleValue]
@@ -187,31 +184,61 @@ class DefinitionCache:
 
     def _of_object(self, function: Callable[..., object]) -> Definition:
         """Return the definition of anything else that can be called, such as a method."""
-        snapshot = Snapshot(function)  # first, because another thread may change something now
         self._objects.pop(_key_of(function), None)
         values = list(values_read_by(function)) if self._user_modules.sources else []
         constants = self._checked(function, values)
-        wrapped = copyable(function) if snapshot.is_complete else None
-        definition, variables = self._pickled(function, wrapped)
-        if snapshot.is_complete and definition.payload.nbytes <= _CACHED_BYTES_MAX:
-            # This keeps the object alive, so that its id is not reused.
-            kept = _Kept(definition, partial(is_, function), constants, snapshot, variables)
+        # This keeps the object alive, so that its id is not reused.
+        kept = self._watched(function, partial(is_, function), constants)
+        if kept.is_reusable:
             self._objects.put(_key_of(function), kept)
-        return definition
+            while len(self._objects) > 1 and (
+                sum(each.nbytes for each in self._objects.values()) > _KEPT_BYTES_MAX
+            ):
+                self._objects.popitem(last=False)
+        return kept.definition
+
+    def _watched(
+        self,
+        function: Callable[..., object],
+        is_for: Callable[[FunctionType], bool],
+        constants: list[ModuleConstant],
+    ) -> _Kept:
+        """Return a new definition, with what shows later whether it is still valid."""
+        splitter, wrapped = Splitter(self.variables), None
+        with collection_paused():
+            # First, because another thread may change something now.
+            snapshot = Snapshot(function, _SNAPSHOT_BYTES_MAX, splitter.contents.of)
+            large = _large_carried_by(function, snapshot)
+            if type(function) is FunctionType:
+                user_modules.want(snapshot.imports)
+            elif snapshot.is_complete and not large:
+                wrapped = copyable(function)
+            definition, variables = self._pickled(function, splitter, wrapped, large)
+        kept = _Kept(definition, is_for, constants, snapshot, variables)
+        self._latest_ids = (
+            (None, set())
+            if kept.is_reusable
+            else (_key_of(function), set[int]().union(*splitter.members))
+        )
+        return kept
 
     def _pickled(
-        self, function: Callable[..., object] | Reference, wrapped: Copyable | None = None
+        self,
+        function: Callable[..., object] | Reference,
+        splitter: Splitter,
+        wrapped: Copyable | None = None,
+        large: Sequence[Summary] = (),
     ) -> tuple[Definition, SentTogether]:
         """Return a new definition, and the variables that are in it."""
         name = printable(name_of(function))
         if type(function) is not FunctionType:
             warn_of_generators(name, held_by(function), function)
         try:
-            splitter = Splitter(self.variables)
             carried = data_carried_by(function)
-            pickled, graphs = splitter.dump(wrapped or function, carried, self._place)
+            pickled, graphs = splitter.dump(
+                wrapped or function, carried, self._place, known=large
+            )
             definition = self.with_modules(define(name, pickled, parts_of(graphs)))
-            self._latest_ids = (_key_of(function), set[int]().union(*splitter.members))
             versioned = (
                 each for each in graphs if each.version not in ("", COPY) and not each.part
             )
@@ -275,6 +302,16 @@ class DefinitionCache:
             self._kept_bytes -= self._kept.popitem(last=False)[1].nbytes
 
 
+def _large_carried_by(function: object, snapshot: Snapshot) -> list[Summary]:
+    """Return the large values that are pickled with a function; forks may have its closure."""
+    if not snapshot.large:
+        return []
+    functions = (k for k in walk(function, is_carried=True) if type(k) is FunctionType)
+    unsent = set(map(id, data_carried_by(tuple(filter(inherited.reference, functions)))))
+    carried = map(id, data_carried_by(function))
+    return [snapshot.large[k] for k in carried if k in snapshot.large and k not in unsent]
+
+
 def _key_of(function: object) -> tuple[int, ...]:
     """Return a key that identifies an object, or one method of an object."""
     if type(function) is MethodType:
@@ -307,19 +344,27 @@ class _Kept:
     constants: list[ModuleConstant]
     snapshot: Snapshot | None = None
     variables: SentTogether | None = None
+    is_valid: bool = True
 
     @property
     def nbytes(self) -> int:
-        parts = sum(part.payload.nbytes for part in self.definition.parts)
-        return 0 if self.snapshot is None else self.snapshot.nbytes + parts
+        sent = sum(each.payload.nbytes for each in (self.definition, *self.definition.parts))
+        return 0 if self.snapshot is None else self.snapshot.nbytes + sent
+
+    @property
+    def is_reusable(self) -> bool:
+        is_watched = self.snapshot is None or self.snapshot.is_complete
+        return is_watched and self.definition.payload.nbytes <= _KEPT_BYTES_MAX
 
     def is_unchanged(self) -> bool:
         """Return whether it is still valid; a new one warns of changed constants."""
-        return (
-            (self.snapshot is None or self.snapshot.is_unchanged())
+        self.is_valid = is_valid = (
+            self.is_valid  # a call asks several times, and comparing may take long
+            and (self.snapshot is None or self.snapshot.is_unchanged())
             and (self.variables is None or self.variables.are_latest())
             and (not self.constants or all(each.is_unchanged() for each in self.constants))
         )
+        return is_valid
 
 
 def _by_name(kept: FunctionType) -> Callable[[FunctionType], bool]:

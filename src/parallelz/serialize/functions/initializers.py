@@ -23,8 +23,8 @@ from parallelz.errors import InitializerFailed, UnmetDependency
 from parallelz.protocol.buffers import view_of
 from parallelz.protocol.safe_strings import text_of
 from parallelz.serialize import payload
+from parallelz.serialize.by_value.contents import are_same
 from parallelz.serialize.by_value.inherited import read
-from parallelz.serialize.by_value.snapshot import are_same
 from parallelz.serialize.by_value.writers import assigned_by_function
 from parallelz.serialize.functions.definitions import DefinedFunction, Part
 from parallelz.serialize.modules.bundles import NO_MODULES

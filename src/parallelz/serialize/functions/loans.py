@@ -53,10 +53,10 @@ class Offer:
         """Return a joint call, or None unless it is small, has no code, and fits this offer."""
         survey = Survey()
         survey.code_in(call)
-        memo = survey.memo()
-        common = sorted(memo.keys() & self._numbers.keys(), key=self._numbers.__getitem__)
+        members = survey.members()
+        common = sorted(members.keys() & self._numbers.keys(), key=self._numbers.__getitem__)
         is_small = survey.is_complete and 0 < len(common) * RATIO_MIN <= len(self._members)
-        if not is_small or overlap(self._others, memo):
+        if not is_small or overlap(self._others, members):
             return None
         numbers = [self._numbers[key] for key in common]
         link = partial(made_by, operator.getitem, made_by(_borrow, *self._key, numbers))

@@ -16,32 +16,43 @@ import io
 import itertools
 import math
 import pickle
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cached_property, partial
 from types import FunctionType
 from typing import Protocol
 
+from parallelz.errors import SerializationError
 from parallelz.ids import Digest, digest_of
 from parallelz.protocol.buffers import size_of, view_of
 from parallelz.serialize import payload
 from parallelz.serialize.by_value import class_states, inherited
 from parallelz.serialize.by_value.captured import members_of
+from parallelz.serialize.by_value.contents import Contents, ContentsCache
 from parallelz.serialize.by_value.pickler import (
     VALUE_BYTES_MAX,
     DataPickler,
     Link,
+    continue_pickle,
     digest_of_state,
     dump_linked,
     loaded_with,
     outsides,
 )
+from parallelz.serialize.by_value.snapshot import Summary
 from parallelz.serialize.by_value.writers import (
     certain_writers,
     without_unused_methods,
     writers_among,
 )
 from parallelz.serialize.bytecode import facts_of
-from parallelz.serialize.mutable_members import Members, Memo, members_in, overlap
+from parallelz.serialize.mutable_members import (
+    Members,
+    by_id,
+    members_in,
+    objects_read_by,
+    overlap,
+)
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.namespace.variables import (
     COPY,
@@ -51,7 +62,7 @@ from parallelz.serialize.namespace.variables import (
     can_change,
 )
 from parallelz.serialize.payload import Payload
-from parallelz.serialize.reducers.arrays import with_fixed_arrays
+from parallelz.serialize.reducers.arrays import array_type, with_fixed_arrays
 from parallelz.serialize.reducers.table import StandIn, made_by
 
 
@@ -68,13 +79,73 @@ Place = Callable[["Graph"], Placed | None]
 """Returns the part for a graph, or None if it is not worth one."""
 
 
-class Graph(Variable):
-    """A value that is pickled separately; it arrives as a `Variable`.
+_MEMO_REFERENCE = re.compile(
+    b"%b.{8}|(%b.|%b.{4})" % (pickle.FRAME, pickle.BINGET, pickle.LONG_BINGET), re.DOTALL
+)
+
+
+class _Pickle:
+    """One pass over a value, which all of its graphs with the same bases share; see `Graph`.
 
     Parameters
     ----------
     bases, links
         Graphs that it overlaps, and links to the members that it has in common with them.
+    """
+
+    def __init__(
+        self,
+        contents: Contents,
+        bases: Sequence[Graph],
+        links: Sequence[Link],
+        *,
+        is_bare: bool,
+    ) -> None:
+        self.value, self.bases, self.is_bare = contents.value, bases, is_bare
+        self.buffers: list[pickle.PickleBuffer] = []
+        file = io.BytesIO()
+        pickler = DataPickler(file, self.buffers.append, is_bare=is_bare)
+        self.outside = pickler.outside
+        self.outside += bases
+        stand_ins = [(each, StandIn(partial(pickler.put_outside, to))) for each, to in links]
+        try:
+            dump_linked(pickler, file, self.value, [*stand_ins, *payload.raw_links(self.value)])
+            continue_pickle(file)
+            self.own = contents.members
+            if contents.opaque or links:
+                found = members_in(objects_read_by(pickler))
+                for each, _ in links:
+                    found.pop(id(each), None)
+                plain = [*map(found.pop, filter(found.__contains__, contents.members))]
+                self.own = by_id(plain + _in_stable_order([*found.values()], pickler, file))
+            self.code = [each for each in self.outside if type(each) not in (Graph, StandIn)]
+            state = self.code and digest_of_state(self.code)
+            pickler.dump(made_by(_arrived, self.value, ([*self.own.values()], repr(state))))
+        finally:
+            pickler.clear_memo()  # which refers to the pickler, and would keep large data
+        self.stream = file.getvalue()
+
+
+def _in_stable_order(
+    objects: list[object], pickler: pickle.Pickler, file: io.BytesIO
+) -> list[object]:
+    """Sort objects by how a pickler refers to them, which is the same for equal values."""
+    end = file.tell()
+    pickler.fast = True  # so that this adds nothing to its memo
+    pickler.dump(tuple(objects))
+    pickler.fast = False
+    file.seek(end)
+    references = filter(None, _MEMO_REFERENCE.findall(file.read()))
+    file.truncate(file.seek(end))
+    by_reference = dict(zip(references, objects, strict=True))
+    return [*map(by_reference.__getitem__, sorted(by_reference))]
+
+
+class Graph(Variable):
+    """A value that is pickled separately; it arrives as a `Variable`.
+
+    Parameters
+    ----------
     is_copy
         Whether each task gets its own copy.
     is_shared
@@ -92,43 +163,15 @@ class Graph(Variable):
         The part that has its pickle. None: the surrounding pickle has it.
     """
 
-    def __init__(
-        self,
-        value: object,
-        bases: Sequence[Graph] = (),
-        links: Sequence[Link] = (),
-        *,
-        is_copy: bool = False,
-        is_shared: bool = False,
-        reset: int = 0,
-    ) -> None:
-        super().__init__(COPY if is_copy else "", value)
-        self.is_shared = is_shared
-        self.is_bare = not is_shared and payload.is_bare(value)
+    def __init__(self, made: _Pickle, *, is_copy: bool, is_shared: bool, reset: int) -> None:
+        super().__init__(COPY if is_copy else "", made.value)
+        self.is_shared, self.is_bare = is_shared, made.is_bare
+        self.own, self.outside, self.code = made.own, made.outside, made.code
         self.part: Placed | None = None
-        file = io.BytesIO()
-        buffers: list[pickle.PickleBuffer] = []
-        pickler = DataPickler(file, buffers.append, is_bare=self.is_bare)
-        self.outside = pickler.outside
-        self.outside += bases
-        stand_ins = [(each, StandIn(partial(pickler.put_outside, to))) for each, to in links]
-
-        def tail() -> object:  # pickle calls it when it has read the value
-            self.own = members_in(pickler.memo.copy())
-            for each, _ in links:
-                self.own.pop(id(each), None)
-            self.code = [each for each in self.outside if type(each) not in (Graph, StandIn)]
-            versions = [self.version, *(base.version for base in bases)]
-            versions += [str(reset)] if reset else []
-            version = repr((versions, self.code and digest_of_state(self.code)))
-            return (tuple, ((list(self.own.values()), version),))
-
-        whole = made_by(_arrived, value, StandIn(tail))
-        try:
-            dump_linked(pickler, file, whole, [*stand_ins, *payload.raw_links(value)])
-        finally:
-            pickler.clear_memo()  # which refers to the pickler, and would keep large data
-        self.pickled = payload.lay_out(file.getvalue(), buffers)
+        # These only change the digest, because pickle ignores what follows its end.
+        versions = [self.version, *(base.version for base in made.bases), str(reset or "")]
+        mark = " ".join(versions).rstrip().encode()
+        self.pickled = payload.lay_out(made.stream + mark, made.buffers)
 
     @cached_property
     def _numbers(self) -> dict[int, int]:
@@ -161,11 +204,11 @@ class Graph(Variable):
             # As bytes, because `serialize.modules.user_modules` searches the pickle for names
             # of modules.
             load = partial(payload.load, data or bytes(views.pop(0)), views)
+        has_arrays = array_type() in map(type, self.own.values())
+        has_links = len(self.outside) > len(self.code)
+        is_fixed = self.is_shared or self.is_bare or not (has_arrays or has_links)
         # A new list each time, because its code may read this value, and needs it complete.
-        return (
-            _variable,
-            (self.version, load, [*self.outside], self.is_shared or self.is_bare),
-        )
+        return (_variable, (self.version, load, [*self.outside], is_fixed))
 
 
 class Splitter:
@@ -182,9 +225,14 @@ class Splitter:
     ----------
     members
         The members of the latest object and of its global values.
+    contents
+        What the values consist of.
     """
 
     def __init__(self, variables: SentVariables) -> None:
+        comparison = inherited.current.get()
+        self.contents = ContentsCache() if comparison is None else comparison.contents
+        self._pickles: dict[tuple[int, ...], _Pickle] = {}
         self.members: list[Members] = []
         self._variables = variables
         self._made: dict[tuple[object, ...], Graph] = {}
@@ -196,7 +244,12 @@ class Splitter:
         self._final: dict[int, Graph] | None = None  # None: still collecting the values
 
     def dump(
-        self, obj: object, carried: Sequence[object], place: Place, apart: Iterable[object] = ()
+        self,
+        obj: object,
+        carried: Sequence[object],
+        place: Place,
+        apart: Iterable[object] = (),
+        known: Sequence[Summary] = (),
     ) -> tuple[Payload, list[Graph]]:
         """Pickle an object; return the pickle and the graphs in it.
 
@@ -206,16 +259,18 @@ class Splitter:
             The objects that are copied for each task.
         apart
             Large values in `carried` that are worth a graph.
+        known
+            Large values in `carried` that need not be read to find their members and code.
         """
         roots = {id(each): self.graph_of(each, is_copy=True) for each in apart}
         self._values, self._final, self._inherited = dict(roots), None, {}
-        memo: Memo = {}
         # The first pass finds the global values, and which members the rest has.
         stubs = [(each.value, [*each.code]) for each in roots.values()]
-        pickled = payload.dump(obj, self, links=stubs, memo=memo)
+        pickled, outer = self._survey(obj, stubs, known)
         if self._reset_classes():
-            pickled = payload.dump(obj, self, links=stubs, memo=(memo := {}))
-        outer = {key: each for key, each in members_in(memo).items() if key not in roots}
+            pickled, outer = self._survey(obj, stubs, known)
+        for key in roots:
+            outer.pop(key, None)
         sent = [each.own for each in self._values.values()]
         self.members = [outer, *sent, *self._inherited.values()]
         # A copy of a part of an inherited value would no longer belong to it.
@@ -225,8 +280,10 @@ class Splitter:
             if any(overlap(members, each) for each in (outer, *sent))
         }:
             self._copied |= split
-            return self.dump(obj, carried, place, [each.value for each in roots.values()])
-        if not self._values:
+            return self.dump(
+                obj, carried, place, [each.value for each in roots.values()], known
+            )
+        if pickled is not None and not self._values:
             return pickled, []
         common = {key: outer[key] for own in sent for key in outer.keys() & own.keys()}
         if common:
@@ -237,6 +294,21 @@ class Splitter:
         for graph in sorted(final.values(), key=lambda each: each.version != COPY):
             links += graph.links_for(common)
         return payload.dump(obj, self, links=links), list(final.values())
+
+    def _survey(
+        self, obj: object, stubs: list[Link], known: Sequence[Summary]
+    ) -> tuple[Payload | None, Members]:
+        """Return an object's pickle, unless known values were left out, and its members."""
+        memo: list[object] = []
+        if known:
+            with contextlib.suppress(SerializationError):  # that of the whole object says more
+                links = [*stubs, *((each.value, []) for each in known)]
+                payload.dump((obj, [k.code for k in known]), self, links=links, memo=memo)
+                members = members_in(memo)
+                for each in known:
+                    members |= each.members
+                return None, members
+        return payload.dump(obj, self, links=stubs, memo=memo), members_in(memo)
 
     def _reset_classes(self) -> bool:
         """Reset the classes whose variables a redefined function changed; return whether."""
@@ -286,11 +358,18 @@ class Splitter:
         is_shared = is_shared and payload.may_have_bare_arrays(value)
         key = (id(value), is_copy, is_shared, reset, *map(id, bases))
         if key not in self._made:
-            links = [to for base in bases for to in base.links_for(self._values[id(value)].own)]
-            self._made[key] = Graph(
-                value, bases, links, is_copy=is_copy, is_shared=is_shared, reset=reset
+            made = self._pickle_of(
+                value, bases, is_bare=not is_shared and payload.is_bare(value)
             )
+            self._made[key] = Graph(made, is_copy=is_copy, is_shared=is_shared, reset=reset)
         return self._made[key]
+
+    def _pickle_of(self, value: object, bases: Sequence[Graph], *, is_bare: bool) -> _Pickle:
+        key = (id(value), is_bare, *map(id, bases))
+        if key not in self._pickles:
+            links = [to for base in bases for to in base.links_for(self._values[id(value)].own)]
+            self._pickles[key] = _Pickle(self.contents.of(value), bases, links, is_bare=is_bare)
+        return self._pickles[key]
 
     def _drop_cyclic(self, common: Members) -> None:
         """Leave values to the surrounding pickle if their own code holds members of them.
@@ -300,9 +379,9 @@ class Splitter:
         cyclic = []
         for graph in list(self._values.values()):
             if graph.code and overlap(graph.own, common):
-                held: Memo = {}
+                held: list[object] = []
                 payload.dump(graph.code, self, memo=held)
-                cyclic += [graph.own] if overlap(graph.own, held) else []
+                cyclic += [graph.own] if overlap(graph.own, by_id(held)) else []
         for key in self._connected(cyclic):
             del self._values[key]
 

@@ -19,6 +19,7 @@ import operator
 import pickle
 import sys
 from collections.abc import Callable, Sequence
+from itertools import compress
 from typing import Any, Literal
 
 from parallelz.protocol.buffers import INLINE_BYTES_MAX, Frame
@@ -246,11 +247,10 @@ def has_bare_array(level: Sequence[object], *, is_writable: bool) -> bool:
             return True
         if kinds.isdisjoint(_CONTAINERS):
             return False
-        new = {
-            id(each): each
-            for each in level
-            if type(each) in _CONTAINERS and id(each) not in seen
-        }
+        containers = [*compress(level, map(_CONTAINERS.__contains__, map(type, level)))]
+        new = dict(zip(map(id, containers), containers, strict=True))
+        for key in seen.intersection(new):
+            del new[key]
         seen.update(new)
         level = gc.get_referents(*new.values())
 

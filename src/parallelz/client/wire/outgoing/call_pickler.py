@@ -52,7 +52,7 @@ from parallelz.serialize.functions.definitions import (
 from parallelz.serialize.functions.large_values import REMEMBERED_COUNT_MAX
 from parallelz.serialize.functions.loans import RATIO_MIN, Offer
 from parallelz.serialize.functions.object_graph import Graph, Splitter
-from parallelz.serialize.mutable_members import Members, Memo, overlap
+from parallelz.serialize.mutable_members import Members, overlap
 from parallelz.serialize.namespace.variables import COPY
 from parallelz.serialize.payload import JOINT, Call, Payload, arguments_in, members_of_classes
 from parallelz.serialize.writable_arrays import WRITABLE
@@ -203,11 +203,11 @@ class CallPickler:
             pickled, graphs = self._splitter.dump(call, [call], self._place, apart)
             may_share = not all(self.ids.isdisjoint(k.keys()) for k in self._splitter.members)
         else:
-            memo: Memo | None = {} if self.ids else None
+            memo: list[object] | None = [] if self.ids else None
             pickled, graphs = payload.dump(call, classes=self.classes, memo=memo), []
             may_share = memo is not None and not (
-                memo.keys().isdisjoint(self.ids)
-                and self.ids.isdisjoint(members_of_classes(memo))
+                self.ids.isdisjoint(map(id, memo))
+                and self.ids.isdisjoint(members_of_classes(map(id, memo)))
             )
             if pickled.buffers and self._repeated is None and pickled.nbytes > VALUE_BYTES_MAX:
                 self._repeated = self._find_repeated(pickled.nbytes)
