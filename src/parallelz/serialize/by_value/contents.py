@@ -176,7 +176,7 @@ def _are_arrays_without_objects(kind: type, objects: list[Any]) -> bool:
 
 
 def _items(dicts: Sequence[Any], kind: Any = dict) -> Iterable[object]:  # noqa: ANN401 - a class of dicts
-    return chain(_flat(dicts), _flat(map(kind.values, dicts)))
+    return chain(_flat(filter(None, dicts)), _flat(map(kind.values, filter(None, dicts))))
 
 
 def _attribute(name: str, objects: Sequence[object]) -> Iterable[object]:

@@ -16,8 +16,9 @@ import gc
 import operator
 import pickle
 import sys
+from collections import deque
 from collections.abc import Callable, Iterable
-from itertools import compress
+from itertools import compress, repeat
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
@@ -70,6 +71,7 @@ _REFERENCE_BYTES = 8
 _layout_of = operator.attrgetter(
     "dtype", "dtype.metadata", "shape", "strides", "flags.writeable"
 )
+_has_dict = operator.attrgetter("__dictoffset__")
 _UNUSED = 2  # references to an object that nothing else needs
 _ARRAY_COUNT_MAX = 16  # with more arrays, one pickle takes less memory than a snapshot of each
 
@@ -216,6 +218,16 @@ class Snapshot:
             self._reserve(pickled.nbytes)
             self._data.append(pickled)
             members, code = members | by_id(pickled.members), code + pickled.code
+            # The first look at an object's `__dict__` creates it, and changes its referents.
+            deque(
+                map(
+                    getattr,
+                    of_classes(pickled.members, _has_dict),
+                    repeat("__dict__"),
+                    repeat(None),
+                ),
+                0,
+            )
             # No pickle shows that a member was replaced by an equal object.
             self._add_parts(lambda each: gc.get_referents(*each), pickled.members)
         self._members.append(members)
@@ -310,7 +322,8 @@ class _PickleSnapshot:
         code = of_classes(read, lambda kind: issubclass(kind, CODE))
         self.code = list(filter(is_sent_by_value, code))
         members = members_in(read)
-        members.pop(id(objects), None)
+        for key in (id(objects), *known):
+            members.pop(key, None)
         del pickler, written, read, near
         # Now only `members` and the call refer to the temporary objects of pickling.
         are_lasting = [*map(_UNUSED.__lt__, map(sys.getrefcount, members.values()))]

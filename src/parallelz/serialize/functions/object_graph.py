@@ -15,6 +15,7 @@ import contextlib
 import io
 import itertools
 import math
+import operator
 import pickle
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -113,11 +114,11 @@ class _Pickle:
             continue_pickle(file)
             self.own = contents.members
             if contents.opaque or links:
-                found = members_in(objects_read_by(pickler))
+                self.own = dict(contents.members)
+                if contents.opaque:
+                    self.own |= by_id(_other_members(self.own, pickler, file))
                 for each, _ in links:
-                    found.pop(id(each), None)
-                plain = [*map(found.pop, filter(found.__contains__, contents.members))]
-                self.own = by_id(plain + _in_stable_order([*found.values()], pickler, file))
+                    self.own.pop(id(each), None)
             self.code = [each for each in self.outside if type(each) not in (Graph, StandIn)]
             state = self.code and digest_of_state(self.code)
             pickler.dump(made_by(_arrived, self.value, ([*self.own.values()], repr(state))))
@@ -126,10 +127,14 @@ class _Pickle:
         self.stream = file.getvalue()
 
 
-def _in_stable_order(
-    objects: list[object], pickler: pickle.Pickler, file: io.BytesIO
-) -> list[object]:
-    """Sort objects by how a pickler refers to them, which is the same for equal values."""
+def _other_members(known: Members, pickler: pickle.Pickler, file: io.BytesIO) -> list[object]:
+    """Return the further members that a pickler has read, in the same order for equal values.
+
+    Its memo is ordered by addresses, so they are sorted by how the pickler refers to them.
+    """
+    read = objects_read_by(pickler)
+    are_new = map(operator.not_, map(known.__contains__, map(id, read)))
+    objects = members_in([*itertools.compress(read, are_new)]).values()
     end = file.tell()
     pickler.fast = True  # so that this adds nothing to its memo
     pickler.dump(tuple(objects))
