@@ -356,6 +356,8 @@ class MoveRules:
                 continue
             if other_id in self._placed_s or self._watch.is_paused(engine_id, move.now_s):
                 continue  # it may be waiting for another engine
+            if other_id in self._watch.throttled:
+                continue  # it waits for memory, like a task that reserves some
             fits = is_idle and self._meets(engine_id, other_needs)
             if fits or other_needs == needs:
                 yield (

@@ -103,6 +103,7 @@ class Snapshot:
         self.stopped_early: dict[TaskId, None] = {}
         self.stopped_waiting: dict[TaskId, float] = {}
         self.paused: set[tuple[EngineId, float]] = set()
+        self.throttled: set[TaskId] = set()  # they have waited after a kill for memory
         self.breaches: list[str] = []  # see `reservations`
         self._orders: dict[SessionId, list[tuple[int, list[EngineId] | None]]] = {}
         self._named: dict[TaskId, list[list[EngineId] | None]] = {}
@@ -242,6 +243,9 @@ class WatchedScheduler(Scheduler):
         def watched_place(engine, batch):
             if engine.is_held:  # only planned tasks may fill a gap in a reservation
                 watch.paused.add((engine.id, self.board.now_s))
+            for lane in self.roster.planned:
+                for waiting in lane.queue.batches() if lane.needs.is_throttled else ():
+                    watch.throttled.update(waiting.task_ids())
             place(engine, batch)
 
         self.roster.place = watched_place
