@@ -85,6 +85,9 @@ class StateReader:
         """Return whether an object has the same state as before."""
         if type(before) is not type(now):
             return False
+        if type(now) is dict:  # the same as below, without building lists
+            has_keys = len(before) == len(now) and all(map(operator.is_, before, now))
+            return has_keys and all(map(operator.is_, before.values(), now.values()))
         old, new = parts_of(before), parts_of(now)
         if not (old or new):
             return _have_same_data(before, now)
