@@ -297,7 +297,10 @@ class Requests:
             state = self._why(rerun_id, now_s) or "it is being submitted"
             sentence += f". Its result was lost, so it runs again: {state}"
         is_stopped = task_id in self._debugged.get(session_of(task_id), ())
-        return f"{sentence}, and has stopped at a breakpoint" if is_stopped else sentence
+        if is_stopped:
+            return f"{sentence}, and has stopped at a breakpoint"
+        silence = sentence and self._recording.silence(now_s)
+        return f"{sentence}. But {silence}" if silence else sentence
 
     def _client_of(self, session_id: SessionId) -> str:
         """Return the displayed name of a client; "" if it is gone."""

@@ -748,6 +748,7 @@ class Notice(Message, frozen=True):
     """Controller to client: a message to show its user once."""
 
     text: str
+    is_about_loss: bool = False  # of results or records; otherwise it explains a wait
 
 
 class Goodbye(Message, frozen=True):

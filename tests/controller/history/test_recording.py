@@ -136,6 +136,23 @@ def test_a_recorder_may_be_behind_for_longer_than_it_may_fail(
     assert f"for {given_up_s:g} s nothing could be recorded" in recording.notices[-1]
 
 
+def test_a_silent_recorder_is_named_once_and_long_before_it_is_given_up() -> None:
+    now_s = 0.0
+    recording = Recording(Running, clock=lambda: now_s)
+    assert not recording.silence(1000.0)  # nothing waits
+    client = Session(SessionId("c"), "client", UNKNOWN_PEER, "")
+    recording.function_defined(Digest(b"f"), "f", b"", ())
+    assert client.bulk.receiver.accept(1)
+    recording.when_safe(client.bulk, 1)
+    assert not recording.silence(1.0)
+    assert "recorder has stored nothing for 5 s" in recording.silence(5.0)
+    for now_s, count in ((5.0, 0), (16.0, 1), (50.0, 1)):
+        recording.check_timers(now_s)
+        assert len(recording.notices) == count
+    assert "recorder has stored nothing for 16 s" in recording.notices[0]
+    assert client.bulk.receiver.settled == 0
+
+
 def test_after_a_failure_all_is_held_again_as_soon_as_anything_is_recorded() -> None:
     now_s = 0.0
     recording = Recording(Running, clock=lambda: now_s)

@@ -46,7 +46,7 @@ from parallelz.protocol.messages import (
 from parallelz.protocol.roles import FromClient, ToClient
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.system import log_relay
-from parallelz.warning_categories import ClusterWarning, CorrectnessWarning
+from parallelz.warning_categories import ClusterWarning, CorrectnessWarning, DataLossWarning
 
 _decode = msgspec.msgpack.Decoder(list[FromClient]).decode
 
@@ -103,7 +103,8 @@ class Inbox:
             case TasksConfirmed():
                 self.receipts.confirm(message.number_end, is_leaving=message.is_leaving)
             case Notice():
-                self.pump.notices.append(ClusterWarning(message.text))
+                category = DataLossWarning if message.is_about_loss else ClusterWarning
+                self.pump.notices.append(category(message.text))
             case Goodbye():
                 reason = f"the controller has ended: {message.reason or 'it was stopped'}"
                 self._lose(self.pump.expected_end or reason, is_last=not is_control)

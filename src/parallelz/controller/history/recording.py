@@ -74,6 +74,8 @@ PROCESS_CHECK_PERIOD_S = 0.5
 FINISH_TIMEOUT_S = 4.0
 ENVELOPE_BYTES_MAX = 1024 * 1024  # while a recorder starts; it acknowledges them one by one
 STUCK_S = 60.0  # longer than the recorder may take for one transaction or answer
+SILENT_S = 2.0  # without storing anything, until `Client.why` names the recorder
+SILENT_NOTICE_S = 15.0  # the same until all users are warned
 ASKERS_COUNT_MAX = 10_000
 DEFINED_COUNT_MAX = 10_000
 CALLS_COUNT_MAX = 10_000
@@ -179,6 +181,7 @@ class Recording:
         self._calls: LRU[SessionId, tuple[float, int]] = LRU(CALLS_COUNT_MAX)
         self.trouble = ""
         self._progress_s = 0.0  # last time when something was stored, or nothing waited
+        self._noticed_progress_s = -math.inf  # its value at the last warning about silence
         self._failing_since_s = math.inf  # since the recorder died or reported trouble
         self._is_holding_back = True
         # The envelope that completes what was acknowledged too early; -1: none.
@@ -665,6 +668,10 @@ class Recording:
             self._flush()
         if self.pending_acks.awaits_records and now_s >= self._given_up_s:
             self._ack_unrecorded()
+        is_new = self._noticed_progress_s != self._progress_s
+        if is_new and (silence := self.silence(now_s, SILENT_NOTICE_S)):
+            self._noticed_progress_s = self._progress_s
+            self.notify(silence)
         if self._is_finishing or now_s < self._check_s:
             return
         self._check_s = now_s + PROCESS_CHECK_PERIOD_S
@@ -676,6 +683,17 @@ class Recording:
             logger.error("! the recorder ended with code %d; starting it again", code)
             self._note_failing()
             self._launch()
+
+    def silence(self, now_s: float, least_s: float = SILENT_S) -> str:
+        """Return a message if records have waited in vain for `least_s`; otherwise ""."""
+        silent_s = now_s - self._progress_s
+        if silent_s < least_s or not self.pending_acks.awaits_records:
+            return ""
+        return (
+            f"the recorder has stored nothing for {silent_s:.0f} s, and engines may pause for"
+            f" up to {max(self._given_up_s - now_s, 1):.0f} s more; check the disk or the"
+            " database of the history"
+        )
 
     def is_ours(self, pid: int) -> bool:
         """Whether this process is the recorder that was started last."""

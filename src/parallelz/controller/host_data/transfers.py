@@ -357,7 +357,7 @@ class Transfers:
         logger.warning("! %s", text)
         owners = {owner_of(value.key) for value in lost}
         for client in filter(None, map(self._sessions.by_id.get, sorted(owners))):
-            client.control.put(Notice(text))
+            client.control.put(Notice(text, is_about_loss=True))
 
     def _forgive(self, now_s: float) -> None:
         """Forget after a while which depots were unreachable or full."""
