@@ -42,6 +42,7 @@ from parallelz.client.magics.activation import is_interactive
 from parallelz.client.results.html_table import html_table
 from parallelz.client.showing import earlier_clusters_text
 from parallelz.client.suggestions import OF_CLUSTERS, explaining
+from parallelz.client.wire.closing import exit_handler
 from parallelz.client.wire.connection import Connection
 from parallelz.compat.keywords import ipyparallel_keywords
 from parallelz.core.demand import Demand
@@ -94,7 +95,10 @@ def awaited(
         # Imported here because it is slow; a caller that awaits has it already.
         import asyncio
 
-        return await asyncio.to_thread(method, self, *args, **kwargs)
+        try:
+            return await asyncio.to_thread(method, self, *args, **kwargs)
+        finally:
+            exit_handler.remove_unused()  # that thread may have closed the last client
 
     twin.__name__ = method.__name__.removesuffix("_sync")
     twin.__qualname__ = method.__qualname__.removesuffix("_sync")

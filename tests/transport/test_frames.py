@@ -14,7 +14,7 @@ from parallelz.transport.frames import (
     receive_frames,
     send_frames,
 )
-from parallelz.transport.sockets import context, term_context
+from parallelz.transport.sockets import context, new_socket, term_context, term_unused_context
 
 Pair = tuple[zmq.Socket[bytes], zmq.Socket[bytes]]
 
@@ -117,3 +117,13 @@ def test_a_frame_whose_rest_is_missing_ends_with_its_message(pair: Pair) -> None
     assert contents(frames) == [b"first", b"x" * PIECE_BYTES_MAX]
     send_frames(right, [*frames, b"y"])  # and does not swallow what is sent after it
     assert contents(receive(left)) == [b"first", b"x" * PIECE_BYTES_MAX, b"y"]
+
+
+def test_the_context_ends_only_when_no_socket_is_open(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("parallelz.transport.sockets._contexts", {})
+    with new_socket(zmq.DEALER):
+        used = context()
+        term_unused_context()
+        assert not used.closed
+    term_unused_context()
+    assert used.closed

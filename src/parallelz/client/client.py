@@ -21,6 +21,7 @@ from parallelz import settings
 from parallelz.client import debugger, engines, history, resubmission, state, tasks
 from parallelz.client.dashboard import Dashboard, open_dashboard
 from parallelz.client.engines import SomeTargets, Targets
+from parallelz.client.error_hooks import give_hints
 from parallelz.client.initializers import add_initializer
 from parallelz.client.magics import activation
 from parallelz.client.performance.past_run import Chosen, read_run
@@ -32,7 +33,7 @@ from parallelz.client.results.task_group import CANCEL_GRACE_S, limit_of
 from parallelz.client.showing import client_html, client_text, show_link
 from parallelz.client.sidecars.dask_cluster import DaskCluster
 from parallelz.client.sidecars.ray_cluster import RayCluster
-from parallelz.client.suggestions import OF_CLIENTS, explaining, give_hints
+from parallelz.client.suggestions import OF_CLIENTS, explaining
 from parallelz.client.tasks import Awaited, Jobs
 from parallelz.client.views import saving
 from parallelz.client.views.balanced import LoadBalancedView

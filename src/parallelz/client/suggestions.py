@@ -1,20 +1,15 @@
 """Advice for errors in the user's own program.
 
 Users of other libraries try some names first; the error gives the call that does what they
-mean. Arrays that came from an engine are read-only; numpy's error cannot say why.
+mean.
 """
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Mapping
-from functools import partial
-from typing import Any, NamedTuple, NoReturn, TypeVar
+from typing import NamedTuple, NoReturn, TypeVar
 
 from parallelz.former_names import advice_on
-from parallelz.ipython_shell import running_shell
-from parallelz.serialize.exceptions import READ_ONLY_HINT, add_read_only_hint
-from parallelz.serialize.modules import user_modules
 
 T = TypeVar("T")
 
@@ -107,29 +102,3 @@ def _real_names(self: object) -> list[str]:
     """Return the attributes without the missing ones, so that Tab does not offer those."""
     declared = {k: v for base in type(self).__mro__[::-1] for k, v in vars(base).items()}
     return [name for name in object.__dir__(self) if type(declared.get(name)) is not _Missing]
-
-
-# -- hints for uncaught errors ---------------------------------------------------------
-
-
-def give_hints() -> None:
-    """Add hints to uncaught errors from now on. Further calls do nothing."""
-    if getattr(sys.excepthook, "func", None) is not _hint_first:
-        sys.excepthook = partial(_hint_first, sys.excepthook)
-    if (shell := running_shell()) is not None:  # it registers a function only once
-        shell.events.register("post_run_cell", _end_cell)
-
-
-def _hint_first(
-    then: Callable[..., object], kind: type, error: BaseException, trace: object
-) -> None:
-    """Add the hint, then call the previous hook."""
-    add_read_only_hint(error)
-    then(kind, error, trace)
-
-
-def _end_cell(result: Any) -> None:  # noqa: ANN401 - of IPython
-    user_modules.end_cell()
-    error = result.error_in_exec
-    if error is not None and add_read_only_hint(error):
-        sys.stderr.write(READ_ONLY_HINT + "\n")  # the traceback has been printed

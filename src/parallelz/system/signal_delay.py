@@ -3,20 +3,23 @@
 Python runs a handler between any two instructions of the main thread, and the handler may
 raise: Ctrl-C does, and so does a timeout set with `signal.alarm`. In the middle of a message,
 that would lose a result, or leave tasks that are awaited but never sent.
+
+Only Python's own table of handlers changes meanwhile, so handlers in C keep working. Blocking
+the signals would not do: another thread would receive them, and Python would run the handler
+here all the same.
 """
 
 from __future__ import annotations
 
+import sys
 import threading
-from _signal import getsignal, raise_signal  # type: ignore[import-not-found]
-from _signal import signal as set_handler
+from _signal import getsignal  # type: ignore[import-not-found]
 from collections.abc import Callable
 from types import FrameType
 
 from parallelz.system.forks import disowned_by_forks
+from parallelz.system.signal_actions import Handler, exchange_handler
 from parallelz.system.signal_errors import NUMBERS
-
-Handler = Callable[[int, FrameType | None], object]
 
 
 class SignalDelay:
@@ -56,7 +59,7 @@ class SignalDelay:
         if handlers != self._seen:
             self._wrap_handlers(handlers)
         for number in self._delayed:
-            set_handler(number, self._note)
+            exchange_handler(number, self._note)
         # Only now, because until its turn comes, a handler can still raise an exception here.
         self._wake = wake
         self._is_on = True
@@ -69,9 +72,19 @@ class SignalDelay:
         self._wake = lambda: None
         for number, handler in self._delayed.items():
             if getsignal(number) is self._note:
-                set_handler(number, handler)
-        while self._arrived:
-            raise_signal(self._arrived.pop(0))
+                exchange_handler(number, handler)
+        if self._arrived:
+            self._run_handlers()
+
+    def _run_handlers(self) -> None:
+        # Raising the signal again would also reach asyncio and handlers in C a second time.
+        number = self._arrived.pop(0)
+        try:
+            if callable(handler := getsignal(number)):
+                handler(number, sys._getframe())
+        finally:
+            if self._arrived:
+                self._run_handlers()
 
     def call_whole(self, function: Callable[[], object]) -> None:
         """Call a quick function without interruption."""

@@ -24,7 +24,7 @@ from parallelz.protocol.transfers import Piece, ReadPiece
 from parallelz.transport.addresses import Listening, listening, needs_ipv6
 from parallelz.transport.frames import MESSAGE_BYTES_MAX
 from parallelz.transport.security import ClusterSecrets
-from parallelz.transport.sockets import NO_WAIT, context, has_arrivals
+from parallelz.transport.sockets import NO_WAIT, has_arrivals, new_socket
 from parallelz.transport.zmq_client import ZmqClient
 from parallelz.transport.zmq_server import Router
 
@@ -102,7 +102,7 @@ class Source:
     """
 
     def __init__(self, info: ConnectionInfo, url: str) -> None:
-        self._socket = dealer = context().socket(zmq.DEALER)
+        self._socket = dealer = new_socket(zmq.DEALER)
         dealer.linger = 0
         dealer.sndhwm = dealer.rcvhwm = 0  # the windows of downloads bound the queues
         dealer.maxmsgsize = MESSAGE_BYTES_MAX

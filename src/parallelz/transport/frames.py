@@ -18,7 +18,7 @@ import zmq
 
 from parallelz.protocol.buffers import Frame, Pieces, WireFrame, size_of
 from parallelz.protocol.connection import Heartbeat
-from parallelz.transport.sockets import NO_WAIT, context
+from parallelz.transport.sockets import NO_WAIT, new_socket
 
 PIECE_BYTES_MAX = 256 * 1024
 ENCRYPTION_BYTES_MAX = 1024  # CURVE adds much less than this to a piece
@@ -30,7 +30,7 @@ _MORE = int(zmq.SNDMORE)
 
 def link_socket(kind: int, heartbeat: Heartbeat) -> zmq.Socket[bytes]:
     """Return a socket for either end of links."""
-    socket = context().socket(kind)
+    socket = new_socket(kind)
     socket.linger = 0
     socket.sndhwm = socket.rcvhwm = 0  # credit and `LinkEnd.has_room` bound the queues
     socket.maxmsgsize = MESSAGE_BYTES_MAX

@@ -11,6 +11,7 @@ import secrets
 import socket
 import struct
 import sys
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -23,6 +24,7 @@ from parallelz.system.cores import job_name, usable_core_count
 from parallelz.system.memory import physical_bytes, usable_memory_bytes
 
 _contexts: dict[int, zmq.Context[zmq.Socket[bytes]]] = {}
+_context_locks: dict[int, threading.RLock] = {}  # by pid, too: a fork may copy a held lock
 _secrets: dict[int, str] = {}
 _program_clients = [SessionId(secrets.token_hex(8))]  # one of the program
 
@@ -36,6 +38,20 @@ def context() -> zmq.Context[zmq.Socket[bytes]]:
     if pid not in _contexts:
         _contexts[pid] = zmq.Context()
     return _contexts[pid]
+
+
+def new_socket(kind: int) -> zmq.Socket[bytes]:
+    """Return a new socket in the context of this process."""
+    with _context_locks.setdefault(os.getpid(), threading.RLock()):
+        return context().socket(kind)
+
+
+def term_unused_context() -> None:
+    """End the threads of libzmq if this process has no open socket."""
+    with _context_locks.setdefault(pid := os.getpid(), threading.RLock()):
+        sockets = getattr(_contexts.get(pid), "_sockets", None)  # pyzmq has no public list
+        if sockets is not None and not sockets:
+            term_context()
 
 
 def term_context() -> None:

@@ -20,8 +20,8 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc"
 
 @pytest.fixture(scope="module", autouse=True)
 def server():
-    """Start the thread that lasts as long as the process, so that no test leaves it behind."""
-    shared._server(os.getpid())
+    """Start the thread that hands out descriptors, so that no test leaves it behind."""
+    shared._servers.setdefault(os.getpid(), shared._Server()).start()
 
 
 def send(value):

@@ -48,6 +48,12 @@ def show_users_lines(shell: Any) -> None:  # noqa: ANN401 - the shell of IPython
         shell.set_custom_exc(KINDS, _show)
 
 
+def show_all_lines(shell: Any) -> None:  # noqa: ANN401 - the shell of IPython
+    """Undo `show_users_lines`."""
+    if shell.custom_exceptions is KINDS:
+        shell.set_custom_exc((), None)
+
+
 def _show(
     shell: Any,  # noqa: ANN401
     kind: type[BaseException],

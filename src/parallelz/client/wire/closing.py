@@ -3,6 +3,8 @@
 Python runs no code when a signal ends a program, so unsent tasks would be lost. The handlers
 here only replace the default action of the signals. They end the program as soon as the
 controllers have all tasks, or immediately when the signal arrives a second time.
+
+The last client takes these handlers with it, and all hooks and threads that clients share.
 """
 
 from __future__ import annotations
@@ -14,14 +16,18 @@ import threading
 import time
 import weakref
 from _thread import start_new_thread
+from collections.abc import Callable
 from types import FrameType
 
 from parallelz.client.wire import pump as pump_module
 from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.pump import Pump
+from parallelz.serialize.reducers.shared import keep_serving, pause_serving, resume_serving
 from parallelz.system.forks import disowned_by_forks
+from parallelz.system.signal_actions import FallbackHandler
 from parallelz.system.signal_delay import signal_delay
 from parallelz.transport.pool import Pool
+from parallelz.transport.sockets import term_unused_context
 from parallelz.transport.tunnel import Tunnel
 
 SIGNALS = tuple(
@@ -35,6 +41,7 @@ def close_all(
 ) -> None:
     """Deliver what was submitted, then release everything."""
     with contextlib.ExitStack() as rest:  # even if Ctrl-C ends the wait below
+        rest.callback(exit_handler.forget, pump)
         if tunnel is not None:
             rest.callback(tunnel.close)
         rest.callback(sharing.close)
@@ -43,29 +50,61 @@ def close_all(
 
 
 class _ExitHandler:
-    """Handles these signals for all clients of the process."""
+    """Handles these signals for all clients of the process, and cleans up after the last.
+
+    Attributes
+    ----------
+    after_last_client
+        Called whenever the last client has been closed, in the thread that closed it.
+    """
 
     def __init__(self) -> None:
         self.has_begun = False
+        self.after_last_client: set[Callable[[], object]] = set()
+        self._lock = threading.RLock()  # one client may open while another closes
         self._pumps: weakref.WeakSet[Pump] = weakref.WeakSet()
+        self._handlers = [FallbackHandler(number, self._take_signal) for number in SIGNALS]
         disowned_by_forks(self)
         signal_delay.harmless.append(self._take_signal)
 
+    @property
+    def has_clients(self) -> bool:
+        """Whether any client of this process is open."""
+        return bool(self._pumps)
+
     def wait_for(self, pump: Pump) -> None:
         """Deliver the messages of `pump` before a signal ends this process."""
-        self._pumps.add(pump)
-        if threading.current_thread() is not threading.main_thread():
-            return  # only the main thread may set handlers
-        for number in SIGNALS:
-            if signal.getsignal(number) is signal.SIG_DFL:
-                signal.signal(number, self._take_signal)
+        with self._lock:
+            self._pumps.add(pump)
+            for handler in self._handlers:
+                handler.install()
+            resume_serving()
+
+    def forget(self, pump: Pump) -> None:
+        """Note that a client is closed."""
+        with self._lock:
+            self._pumps.discard(pump)
+            if pump.awaited and not pump.is_abandoned:
+                keep_serving()
+            if self._pumps:
+                return
+            self.remove_unused()
+            for call in list(self.after_last_client):
+                call()
+            pause_serving()
+        term_unused_context()
+
+    def remove_unused(self) -> None:
+        """Remove the handlers if no client is open; only the main thread leaves no trace."""
+        with self._lock:
+            for handler in () if self._pumps else self._handlers:
+                handler.remove()
 
     def disown(self) -> None:
         """Restore the default actions, because a forked process has no client."""
+        self._lock = threading.RLock()
         self._pumps.clear()
-        for number in SIGNALS:
-            if signal.getsignal(number) == self._take_signal:
-                signal.signal(number, signal.SIG_DFL)
+        self.remove_unused()
 
     def _take_signal(self, number: int, frame: FrameType | None) -> None:
         signal.signal(number, signal.SIG_DFL)

@@ -15,11 +15,11 @@ from collections.abc import Callable, Container, Iterator
 from functools import partial
 from types import FrameType
 
+from parallelz.system.signal_actions import Handler, exchange_handler
 from parallelz.system.signal_errors import NUMBERS
 
 logger = logging.getLogger(__name__)
 
-Handler = Callable[[int, FrameType | None], object]
 
 # Without the enums of the module `signal`, which make `getsignal` ten times slower.
 SIGALRM = int(getattr(signal, "SIGALRM", 0))  # Windows imports this module, too
@@ -49,7 +49,7 @@ class SignalHandlers:
         for number, handler in zip(NUMBERS, handlers, strict=True):
             is_left = callable(handler) and handler not in self._own
             if is_left and getattr(handler, "func", None) != self._guarded:
-                signal.signal(number, partial(self._guarded, handler))
+                exchange_handler(number, partial(self._guarded, handler))
         self._seen = tuple(map(getsignal, NUMBERS))
 
     def _guarded(self, handler: Handler, number: int, frame: FrameType | None) -> None:

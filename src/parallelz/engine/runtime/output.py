@@ -621,8 +621,9 @@ def track_figures() -> None:
     figure_class = sys.modules["matplotlib.figure"].Figure
     get_state = figure_class.__getstate__
 
-    def noting(figure: object) -> Any:  # noqa: ANN401 - matplotlib's state
-        if _is_pickled_by_engine(sys._getframe(1)):
+    def noting(figure: Any) -> Any:  # noqa: ANN401 - matplotlib's state
+        is_of_pyplot = figure.canvas.manager is not None
+        if is_of_pyplot and _is_pickled_by_engine(sys._getframe(1)):
             _returned.append(figure)
         return get_state(figure)
 

@@ -14,6 +14,7 @@ import mmap
 import os
 import re
 import secrets
+import socket
 import sys
 import threading
 import weakref
@@ -39,6 +40,7 @@ _HANDLES = {
     "sqlite3": {"Connection"},
     "tempfile": {"_TemporaryFileWrapper"},  # a copy would delete the file
 }
+_STOP_TIMEOUT_S = 1.0  # a receiver may hang in the middle of its request
 _USERS_PATH = re.compile(r"/dev/(shm/(?!.*parallelz)|zero)")
 
 heirs: ContextVar[Any] = ContextVar("comparison", default=None)
@@ -198,7 +200,8 @@ class Descriptor:
     is_optional: bool = False  # then it is None if it is out of reach
 
     def __reduce__(self) -> tuple[object, ...]:
-        server = _server(os.getpid())
+        server = _servers.get(pid := os.getpid()) or _servers.setdefault(pid, _Server())
+        server.start()
         return (_fetch, (server.address, server.key, server.offer(self), self.is_optional))
 
 
@@ -206,40 +209,93 @@ class _Server:
     """Hands out the file descriptors of this process."""
 
     def __init__(self) -> None:
-        from multiprocessing.connection import Listener
-
         self.key = secrets.token_bytes(16)
-        address = f"\0parallelz-{secrets.token_hex(8)}" if sys.platform == "linux" else None
-        self._listener = Listener(address, "AF_UNIX", backlog=1024, authkey=self.key)
-        self.address = self._listener.address
+        self.address: Any = None
+        self.has_offered = False  # since its last start
+        self.is_kept = False  # see `keep_serving`
+        self._lock = threading.RLock()  # guards the start and the end of the thread
+        self._thread: threading.Thread | None = None
         self._offers: dict[tuple[int, int], weakref.ref[Any]] = {}
         # The program may drop its end of a pipe as soon as it has submitted a task.
         self._unfetched: dict[tuple[int, int], object] = {}
         self._fetched: deque[object] = deque(maxlen=64)
-        threading.Thread(target=self._serve, name="parallelz-handles", daemon=True).start()
+
+    def start(self) -> None:
+        """Start to serve, unless it does already."""
+        with self._lock:
+            if self._thread is None:
+                listener = self._listen()
+                self.address = listener.address
+                self._thread = threading.Thread(
+                    target=self._serve, args=[listener], name="parallelz-handles", daemon=True
+                )
+                self._thread.start()
+
+    def _listen(self) -> Any:  # noqa: ANN401 - a Listener, whose module is slow to import
+        from multiprocessing.connection import Listener
+
+        listen = functools.partial(Listener, family="AF_UNIX", backlog=1024, authkey=self.key)
+        if self.address:  # cached pickles may have it
+            with contextlib.suppress(OSError):  # a fork still has the old socket
+                return listen(self.address)
+        return listen(
+            f"\0parallelz-{secrets.token_hex(8)}" if sys.platform == "linux" else None
+        )
+
+    def stop(self) -> None:
+        """End the thread, and close its socket."""
+        with self._lock:
+            thread, self._thread = self._thread, None
+            self.has_offered = False
+            if thread is None or thread is threading.current_thread():
+                return
+            with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as waker:
+                waker.connect(self.address)
+            thread.join(_STOP_TIMEOUT_S)
+            self._unfetched.clear()
+            self._fetched.clear()
 
     def offer(self, offered: Descriptor) -> tuple[int, int]:
+        self.has_offered = True
         name = (id(offered.owner), offered.fd)
         self._offers[name] = weakref.ref(offered.owner, lambda _: self._offers.pop(name, None))
         if not offered.is_optional:  # other hosts would never fetch it
             self._unfetched[name] = offered.owner
         return name
 
-    def _serve(self) -> None:
+    def _serve(self, listener: Any) -> None:  # noqa: ANN401 - see `_listen`
         from multiprocessing.reduction import send_handle
 
-        while True:
+        while self._thread is threading.current_thread():
             # The receiver reports the failure.
-            with contextlib.suppress(Exception), self._listener.accept() as line:
+            with contextlib.suppress(Exception), listener.accept() as line:
                 name = line.recv()
                 if not getattr(self._offers[name](), "closed", False):
                     send_handle(line, name[1], 0)
                 self._fetched.append(self._unfetched.pop(name, None))
+        with contextlib.suppress(OSError):  # its folder is gone, because the program exits
+            listener.close()
 
 
-@functools.cache
-def _server(_pid: int) -> _Server:
-    return _Server()
+_servers: dict[int, _Server] = {}  # by pid, because a fork lacks the thread
+
+
+def pause_serving() -> None:
+    """Stop handing out descriptors. An engine goes on, because its results may have some."""
+    if not lenders and (server := _servers.get(os.getpid())) and not server.is_kept:
+        server.stop()
+
+
+def keep_serving() -> None:
+    """Never pause if anything is on offer, because tasks of a closed client may ask for it."""
+    if server := _servers.get(os.getpid()):
+        server.is_kept |= server.has_offered
+
+
+def resume_serving() -> None:
+    """Undo `pause_serving`."""
+    if server := _servers.get(os.getpid()):
+        server.start()
 
 
 def _fetch(address: str, key: bytes, name: tuple[int, int], is_optional: bool) -> int | None:  # noqa: FBT001

@@ -1,0 +1,67 @@
+"""Adds hints to uncaught errors while a client is open.
+
+Arrays that came from an engine are read-only; numpy's error cannot say why.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from parallelz.client.wire.closing import exit_handler
+from parallelz.ipython_shell import running_shell
+from parallelz.serialize.exceptions import READ_ONLY_HINT, add_read_only_hint
+from parallelz.serialize.modules import user_modules
+
+
+def give_hints() -> None:
+    """Install the hooks until the last client is closed. Further calls do nothing."""
+    exit_handler.after_last_client.add(_remove_hooks)
+    if getattr(sys.excepthook, "func", None) is not _hint_first:
+        sys.excepthook = partial(_hint_first, sys.excepthook)
+    shell = running_shell()
+    if shell is not None and _end_cell not in shell.events.callbacks["post_run_cell"]:
+        from parallelz.client.magics.error_display import show_users_lines
+
+        show_users_lines(shell)
+        shell.events.register("post_run_cell", _end_cell)
+        user_modules.end_cell()  # for the cells that ran without the hook
+
+
+def _remove_hooks() -> None:
+    hook = sys.excepthook
+    if isinstance(hook, partial) and hook.func is _hint_first:
+        sys.excepthook = hook.args[0]
+    if (error := sys.exception()) is None:
+        _leave_shell()
+    else:  # it ends a ``with`` block; a shell keeps its hooks until it has shown the error
+        add_read_only_hint(error)
+
+
+def _leave_shell() -> None:
+    if (shell := running_shell()) is not None:
+        from parallelz.client.magics.error_display import show_all_lines
+
+        show_all_lines(shell)
+        with contextlib.suppress(ValueError):  # the shell is younger than the client
+            shell.events.unregister("post_run_cell", _end_cell)
+
+
+def _hint_first(
+    then: Callable[..., object], kind: type, error: BaseException, trace: object
+) -> None:
+    """Add the hint, then call the previous hook."""
+    add_read_only_hint(error)
+    then(kind, error, trace)
+
+
+def _end_cell(result: Any) -> None:  # noqa: ANN401 - of IPython
+    user_modules.end_cell()
+    error = result.error_in_exec
+    if error is not None and add_read_only_hint(error):
+        sys.stderr.write(READ_ONLY_HINT + "\n")  # the traceback has been printed
+    if not exit_handler.has_clients:
+        _leave_shell()
