@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import signal
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -80,6 +81,21 @@ class LauncherSuite:
             wait_until(rc, lambda: rc.ids == first)
             assert list(cluster.engine_sets) == ["1"]
             assert rc.load_balanced_view().map_sync(abs, range(-9, 0)) == [*range(9, 0, -1)]
+
+    def test_engines_and_replacements_inherit_preloaded_modules(self, tmp_path: Path) -> None:
+        def is_inherited() -> bool:
+            # This module notes its process when it is imported.
+            return (
+                sys.modules["multiprocessing.heap"].BufferWrapper._heap._lastpid != os.getpid()
+            )
+
+        options = {"store": "none", "preload": ["multiprocessing.heap"], **self.options}
+        with Cluster(n=N, profile_dir=tmp_path / "profile", **options) as rc:
+            has_supervisor = not self.dies_together
+            if has_supervisor:
+                rc.shutdown([0], restart=True, block=True)
+                wait_until(rc, lambda: N in rc.ids)
+            assert rc[:].apply_sync(is_inherited) == [has_supervisor] * N
 
     def test_engines_are_what_they_were_told_to_be(self, tmp_path: Path) -> None:
         told = "text = 'with \"quotes\" and $HOME'\nnumber = 7  # s3cret"
