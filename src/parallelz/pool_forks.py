@@ -113,7 +113,6 @@ class Forks:
         from parallelz.engine import process  # the program itself needs none of it
         from parallelz.engine.isolation import inheriting
 
-        importlib.import_module("parallelz.engine.tasks.builtin_tasks")  # once for all workers
         os.environ.update(variables)
         engine_count = int(argv[argv.index("-n") + 1])
         inheriting.begin_supervisor(self.heritage, self._thread_count, engine_count)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import ctypes
 import gc
 import logging
 import os
@@ -34,13 +33,13 @@ from parallelz.store.memory import MemoryStore
 from parallelz.store.recorder import Recorder
 from parallelz.store.sqlite.store import SqliteStore
 from parallelz.system.log_tee import LOG_FORMAT, copy_log
+from parallelz.system.parenthood import die_with_parent
 from parallelz.transport.peer import PeerLink, PeerPoller
 from parallelz.transport.shared_memory import Leases, directory_for
 from parallelz.transport.sockets import term_context
 
 logger = logging.getLogger(__name__)
 
-PR_SET_PDEATHSIG = 1  # as in <linux/prctl.h>
 GC_COUNT = 100_000  # new objects between two collections; records and rows have no cycles
 NICENESS = 5  # a third of the usual CPU weight; a lower one would slow down queries
 ENVELOPES_MAX = 16  # per step: about as much as one transaction writes
@@ -99,8 +98,8 @@ def _end_with_parent() -> None:
     Unacknowledged records are sent again to the next recorder. On systems without this feature,
     `record` checks whether the controller is still there.
     """
-    if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    with contextlib.suppress(OSError):
+        die_with_parent()
 
 
 def _yield_to_tasks() -> None:

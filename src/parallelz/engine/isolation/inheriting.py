@@ -14,9 +14,6 @@ import sys
 import threading
 from typing import NamedTuple
 
-import msgspec
-
-from parallelz.protocol.roles import ToEngine
 from parallelz.serialize.by_value import inherited
 from parallelz.serialize.modules.importer import importable
 from parallelz.system.cores import limit_loaded_libraries, usable_core_count
@@ -50,7 +47,6 @@ def begin_supervisor(
     program = Program(heritage.names, open_descriptors(), _has_own_streams())
     heritage.take_over()
     multiprocessing.set_start_method("fork", force=True)  # libraries ask what workers have
-    msgspec.msgpack.Decoder(ToEngine)  # once, so that no engine has to inspect the messages
     importable.inherit(heritage.modules.sources, heritage.modules.all_settings)
     limit_loaded_libraries(thread_count, max(usable_core_count() // engine_count, 1))
 

@@ -46,6 +46,7 @@ from parallelz.engine.supervisor.children import (
 )
 from parallelz.engine.supervisor.fork_server import ForkServer
 from parallelz.engine.supervisor.pausing import Pauser
+from parallelz.engine.supervisor.warm_up import warm_up
 from parallelz.errors import ClusterError, SerializationError
 from parallelz.ids import SessionId
 from parallelz.options.values import signal_number, size_text
@@ -177,6 +178,7 @@ class Supervisor:
         if self._is_in_job:
             for number in PASSED_ON:
                 signal.signal(number, self._on_passed)
+        warm_up()
         self._fork_server.start(self._plan, self._is_wanted)
         self._answered_s = time.monotonic()  # the imports do not count as waiting
         self._depot = depot = DepotProcess.claim(self._plan.info, self._plan.options)

@@ -1,0 +1,22 @@
+"""Work that each engine would repeat at its start, done once before they are forked."""
+
+from __future__ import annotations
+
+import gc
+import importlib
+
+import msgspec
+
+from parallelz.protocol.envelope import Envelope
+from parallelz.protocol.roles import ToEngine
+from parallelz.system.calls import find_malloc_trim
+from parallelz.transport.sockets import peer_info
+
+
+def warm_up() -> None:
+    """Fill the caches that every engine needs."""
+    importlib.import_module("parallelz.engine.tasks.builtin_tasks")
+    msgspec.msgpack.Decoder(Envelope[ToEngine])  # inspects the annotations of all messages
+    find_malloc_trim()  # imports ctypes
+    peer_info()  # compiles patterns
+    gc.freeze()  # otherwise each engine's collector would copy these pages
