@@ -21,7 +21,7 @@ from helpers_core import (
 )
 from simulation.invariants import validate
 
-from parallelz.core.credit import PLACED_COUNT_MAX, surplus_s
+from parallelz.core.credit import PLACED_COUNT_MAX
 from parallelz.core.ended import EndedTasks
 from parallelz.core.events import (
     Action,
@@ -697,10 +697,6 @@ def test_max_runtime_does_not_count_the_wait_for_data() -> None:
     assert play(Tick()) == []
     play.now_s = 6.3
     assert [type(action) for action in play(Tick())].count(StopTask) == 1
-
-
-def test_recalls_at_the_end_of_a_map_must_save_more_the_longer_it_has_run() -> None:
-    assert [surplus_s(s, 0) for s in (0.1, 2.0, 3600.0)] == pytest.approx([0.02, 0.06, 0.1])
 
 
 def test_each_task_of_a_long_batch_is_remembered_also_if_one_ends_again() -> None:

@@ -17,12 +17,14 @@ from helpers_processes import survivors
 from parallelz.engine.engine import EXIT_BROKEN
 from parallelz.ids import SessionId, TaskId
 from parallelz.protocol.messages import (
+    BatchFinished,
     ClearNamespace,
     DropTasks,
     EngineDied,
     Goodbye,
     Input,
     InterruptTask,
+    Message,
     NamespaceCleared,
     RunBatch,
     RunTask,
@@ -94,6 +96,27 @@ def test_nor_does_the_result_of_a_task_in_the_same_batch(
     assert controller.value("map-1") == "done"
     gate.let_go()
     assert controller.value("map-2") == " "
+
+
+def patient_batch(gate: Gate, path: Path) -> list[Message]:
+    """Return a short task, the gate's, and many more, whose results may wait for an hour."""
+    path.write_text("done")
+    define, short = call("map-1", "pathlib:Path.read_text", path)
+    _, long = gate.task("map-2")
+    assert isinstance(short, RunTask)
+    assert isinstance(long, RunTask)
+    items = [short.data, long.data, *[short.data] * 1000]
+    return [define, RunBatch(SessionId("map"), 1, 1, short.digest, items, period_s=3600)]
+
+
+def test_held_results_leave_before_the_answer_to_their_recall(
+    controller: FakeController, gate: Gate, tmp_path: Path
+) -> None:
+    controller.tell("bulk", *patient_batch(gate, tmp_path / "short"))
+    gate.wait_until_it_runs(controller)
+    controller.tell("control", DropTasks([TaskId("map-1")], [1]))
+    assert controller.heard(TasksDropped).kept == ["map-1"]
+    assert any(isinstance(said, BatchFinished | TaskFinished) for _, said, _ in controller.said)
 
 
 def test_what_waits_is_given_back_and_what_runs_is_kept(

@@ -1,157 +1,33 @@
 """Long maps in simulated time: the real core and rule for reports, and models of engines."""
 
-import heapq
-import itertools
 import random
-from collections import deque
 
 import pytest
-from helpers_core import ME, NOBODY, arrive, engine_session
+from benchmarks import traffic
+from benchmarks.traffic import CLIENT as ME
+from benchmarks.traffic import FREE, MEASURED, Engine, durations
+from helpers_variants import extended
 
-from parallelz.core.events import EndBatch, PlaceBatch, RecallTasks, Tick
-from parallelz.core.scheduler import Scheduler
-from parallelz.engine.engine import RESCUE_PERIOD_S
-from parallelz.engine.tasks.flush_interval import is_worth_a_report, period_s
-from parallelz.ids import SessionId, task_id_of
-from parallelz.protocol.messages import (
-    BatchFinished,
-    SubmitDirect,
-    SubmitMap,
-    SubmitTask,
-    TaskOptions,
-    TasksDropped,
-)
-from parallelz.protocol.slices import SLICE_COUNT_MAX
+from parallelz.ids import SessionId
+from parallelz.protocol.messages import SubmitDirect, SubmitTask, TaskOptions
 from simulation.invariants import validate
 
-LATENCY_S = 0.0002
 OTHER = SessionId("other")
 
 
-class Engine:
-    def __init__(self, world, number):
-        self.world, self.session = world, engine_session(number)
-        self.waiting, self.done = deque(), []
-        self.is_running, self.task_s = False, 0.0
-        self.was_idle, self.lasts = True, set()  # the last task of each batch
-
-    def take(self, placed, is_last):
-        self.was_idle &= not is_last
-        numbers = range(placed.number, placed.number + placed.count)
-        self.waiting += [(placed.session_id, number, placed.run) for number in numbers]
-        self.lasts.add(self.waiting[-1])
-        if not self.is_running:
-            self.start()
-
-    def give_back(self, task_ids):
-        ids = {task: task_id_of(*task[:2]) for task in self.waiting}
-        asked = set(task_ids)
-        self.waiting = deque(task for task in ids if ids[task] not in asked)
-        dropped = [task_id for task_id in ids.values() if task_id in asked]
-        self.world.send(self, [TasksDropped(dropped, [])])
-
-    def start(self):
-        task, world = self.waiting.popleft(), self.world
-        self.is_running = True
-        world.after(world.duration_s(*task[:2]), self.finish, task, world.now_s)
-
-    def finish(self, task, started_s):
-        world = self.world
-        self.is_running, self.task_s = False, world.now_s - started_s
-        self.done.append((*task, started_s, world.now_s))
-        held_s = world.now_s - self.done[0][3]
-        work_s = held_s + len(self.waiting) * self.task_s
-        left_s = period_s(work_s, 0, was_idle=self.was_idle) - held_s
-        is_worth = task in self.lasts and is_worth_a_report(held_s, work_s)
-        if not self.waiting or left_s <= 0 or is_worth:
-            self.was_idle = not self.waiting
-            self.report()
-        else:  # the I/O thread, if the next task takes long
-            world.after(left_s + RESCUE_PERIOD_S, self.rescue, self.done[-1])
-        if self.waiting:
-            self.start()
-
-    def rescue(self, last):
-        if self.done and self.done[-1] is last:
-            self.report()
-
-    def report(self):
-        messages = []
-        for (client, run), same in itertools.groupby(self.done, lambda each: each[0:3:2]):
-            _, numbers, _, starts, ends = map(list, zip(*same, strict=True))
-            data = [b"x"] * len(numbers)
-            messages.append(BatchFinished(client, numbers[0], run, starts, ends, data, numbers))
-            self.world.delay_s = max(self.world.delay_s, self.world.now_s - ends[0])
-        self.done = []
-        self.world.send(self, messages)
-
-
-class World:
-    """Runs a map whose tasks take these times; others take a millisecond."""
-
-    def __init__(self, engine_count, durations_s, pickling_s=0.0):
-        self.scheduler, self.durations_s = Scheduler(), durations_s
-        self.engines = [Engine(self, number) for number in range(engine_count)]
-        self.now_s = self.delay_s = 0.0
-        self.report_count, self.turns_s, self.paused_until_s = 0, set(), 0.0
-        self.ended_s, self._events, self._order = {}, [], itertools.count()
-        for number in range(engine_count):
-            self.handle([arrive(number)], NOBODY)
-        length = 256 if pickling_s else SLICE_COUNT_MAX
-        for first in range(0, len(durations_s), length):
-            items = [b"x"] * min(length, len(durations_s) - first)
-            following_count = len(durations_s) - first - len(items) if pickling_s else 0
-            message = SubmitMap(first, b"f", 0.0, items, following_count=following_count)
-            self.after(first * pickling_s, self.handle, [message], ME)
-
-    def duration_s(self, client, number):
-        is_item = client == ME and number < len(self.durations_s)
-        return self.durations_s[number] if is_item else 0.001
-
-    def after(self, delay_s, call, *args):
-        heapq.heappush(self._events, (self.now_s + delay_s, next(self._order), call, args))
-
-    def send(self, engine, messages):
-        self.report_count += 1
-        self.after(LATENCY_S, self.handle, messages, engine.session)
-
-    def handle(self, events, source):
-        if self.now_s not in self.turns_s and self.now_s < self.paused_until_s:
-            later = (self.paused_until_s, next(self._order), self.handle, (events, source))
-            heapq.heappush(self._events, later)
-            return
-        self.turns_s.add(self.now_s)
-        handle = self.scheduler.handle
-        actions = [a for e in events for a in handle(e, source, self.now_s, places=False)]
-        for action in [*actions, *self.scheduler.place(self.now_s)]:
-            if isinstance(action, PlaceBatch):
-                is_last = len(self.scheduler.tasks) == self.scheduler.roster.load_count
-                self.after(LATENCY_S, self.engines[action.engine_id].take, action, is_last)
-            elif isinstance(action, RecallTasks):
-                self.after(LATENCY_S, self.engines[action.engine_id].give_back, action.task_ids)
-            elif isinstance(action, EndBatch):
-                self.ended_s |= dict.fromkeys(action.task_ids(), self.now_s)
-        self.paused_until_s = self.now_s + self.scheduler.roster.pause_s()
+class World(traffic.World):
+    def __init__(self, *args, costs=FREE, **options):
+        super().__init__(*args, costs=costs, **options)
 
     def run(self):
-        while self._events and (
-            len(self.scheduler.tasks) or len(self.ended_s) < len(self.durations_s)
-        ):
-            due_s = self.scheduler.next_deadline_s()
-            due_s = due_s and max(due_s, self.paused_until_s)
-            if due_s is not None and due_s < self._events[0][0]:
-                self.now_s = max(self.now_s, due_s)
-                self.handle([Tick()], NOBODY)
-            else:
-                self.now_s, _, call, args = heapq.heappop(self._events)
-                call(*args)
-        validate(self.scheduler)
-        assert not len(self.scheduler.tasks)
+        validate(super().run().scheduler)
         return self
 
-    @property
-    def ideal_s(self):
-        return sum(self.durations_s) / len(self.engines)
+
+def charged(engine_count, task_s, map_s, *, is_even=True):
+    """Return a cluster whose controller pays for each message."""
+    count = round(engine_count * map_s / task_s)
+    return World(engine_count, durations(task_s, is_even=is_even), count, costs=MEASURED)
 
 
 @pytest.mark.slow
@@ -160,7 +36,6 @@ class World:
     [
         (2, 0.001, 4000, 0.02),
         (32, 0.001, 16_000, 0.03),
-        pytest.param(1000, 0.005, 50_000, 0.12, marks=pytest.mark.extended),
     ],
 )
 def test_a_map_needs_few_messages(engine_count, task_s, count, reports_per_item):
@@ -174,7 +49,7 @@ def test_a_map_needs_few_messages(engine_count, task_s, count, reports_per_item)
 def test_reports_of_many_engines_gather_and_none_runs_dry_meanwhile():
     draw = random.Random(1)
     world = World(32, [draw.uniform(0.001, 0.009) for _ in range(12_800)]).run()
-    assert len(world.turns_s) < world.report_count / 2
+    assert world.wake_count < world.report_count / 2
     assert world.now_s < 1.05 * world.ideal_s
 
 
@@ -182,8 +57,9 @@ def test_tiny_tasks_stay_on_engines_that_wait_for_a_core(monkeypatch):
     """Recalling them would take ten times as long as running them."""
     recalled, take, give_back = [], Engine.take, Engine.give_back
 
-    def late(engine, *args):
-        engine.world.after(0.003 * engine.world.engines.index(engine), take, engine, *args)
+    def late(engine, parts, is_last):
+        time_s = engine.world.now_s + 0.003 * engine.world.engines.index(engine)
+        engine.world.at(time_s, lambda: take(engine, parts, is_last=is_last))
 
     monkeypatch.setattr(Engine, "take", late)
     monkeypatch.setattr(Engine, "give_back", lambda *a: recalled.extend(a[1]) or give_back(*a))
@@ -233,19 +109,71 @@ def test_uneven_durations_are_evened_out(kind, engine_count):
     assert world.now_s < 1.05 * world.ideal_s + 2 * max(durations_s) + 0.02
 
 
-@pytest.mark.parametrize(
+coming_first = pytest.mark.parametrize(
     ("client", "message"),
     [
         (OTHER, SubmitTask("other-0", b"g", 0.0)),
         (OTHER, SubmitTask("other-0", b"f", 0.0)),
-        (ME, SubmitTask("me-9000", b"g", 0.0, options=TaskOptions(priority=1))),
-        (ME, SubmitDirect(9000, [1], b"g", 0.0)),
+        (ME, SubmitTask("me-90000", b"g", 0.0, options=TaskOptions(priority=1))),
+        (ME, SubmitDirect(90000, [1], b"g", 0.0)),
     ],
     ids=["another client", "with the same function", "a higher priority", "direct"],
 )
+
+
+@coming_first
 @pytest.mark.parametrize("at_s", [0.31, 0.35])
 def test_what_comes_first_waits_only_for_the_running_task(client, message, at_s):
     world = World(2, [0.001] * 2000)
-    world.after(at_s, world.handle, [message], client)
-    task_id = "me-9000" if client == ME else "other-0"
+    world.at(at_s, world.receive, [message], client)
+    task_id = "me-90000" if client == ME else "other-0"
     assert world.run().ended_s[task_id] - at_s < 0.025  # with the report of its result
+
+
+@coming_first
+@pytest.mark.parametrize("task_s", [0.02, 0.1])
+def test_it_also_overtakes_the_large_stocks_of_hundreds(client, message, task_s):
+    world = charged(200, task_s, 4)
+    world.at(1.7, world.receive, [message], client)
+    (ended_s,) = world.run().ended_s.values()
+    assert ended_s - 1.7 < 1.2 * task_s + 0.07  # a pause of the controller for each message
+
+
+def test_calls_of_another_client_leave_most_engines_their_stocks():
+    world = charged(256, 0.03, 8)
+    for number in range(20):
+        world.at(1 + number / 4, world.receive, [SubmitTask(f"other-{number}", b"g", 0)], OTHER)
+    ended_s = world.run().ended_s
+    assert max(ended_s[f"other-{n}"] - (1 + n / 4) for n in range(20)) < 0.11
+    assert world.message_count < 0.12 * world.count
+    assert world.busy_share > 0.9
+
+
+@pytest.mark.parametrize("is_even", [True, False], ids=["even", "uneven"])
+def test_results_of_hundreds_of_engines_show_within_a_second(is_even):
+    assert 0.5 < charged(400, 0.1, 3, is_even=is_even).run().delay_s < 0.9
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("engine_count", "task_s", "map_s", "is_even", "messages_per_task"),
+    [
+        (2, 0.001, 5, True, 0.02),
+        (2, 10, 2000, False, 2),
+        (48, 0.003, 2, False, 0.04),
+        (256, 0.03, 5, True, 0.12),
+        (256, 0.1, 20, False, 0.25),
+        (1024, 0.2, 15, True, 0.45),
+        *extended(
+            (256, 0.001, 20, False, 0.01),
+            (1024, 10, 200, True, 2),
+            (4096, 0.5, 60, True, 0.3),
+            (4096, 0.5, 120, False, 0.3),
+            (10_000, 1, 120, True, 0.3),
+        ),
+    ],
+)
+def test_engines_stay_busy(engine_count, task_s, map_s, is_even, messages_per_task):
+    world = charged(engine_count, task_s, map_s, is_even=is_even).run()
+    assert world.message_count <= messages_per_task * world.count
+    assert world.busy_share >= 0.9

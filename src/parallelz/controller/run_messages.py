@@ -16,8 +16,8 @@ from parallelz.protocol.slices import Items, for_message, payload_of
 class Runs:
     """Collects tasks of one client with the same function and number of runs."""
 
-    def __init__(self, sender: Sender | Stage, *, is_last: bool = False) -> None:
-        self._is_last = is_last  # as in `RunBatch`
+    def __init__(self, sender: Sender | Stage, period_s: float, *, is_last: bool) -> None:
+        self._period_s, self._is_last = period_s, is_last  # as in `RunBatch`
         self._sender = sender
         self._first: PlaceBatch | None = None
         self._digest = Digest(b"")
@@ -65,9 +65,8 @@ class Runs:
             self._sender.put(task, buffers)
             return
         where = (first.session_id, first.number, first.run, self._digest)
-        self._sender.put(
-            RunBatch(*where, items, self._numbers, len(frames), self._is_last), frames
-        )
+        pacing = self._is_last, self._period_s
+        self._sender.put(RunBatch(*where, items, self._numbers, len(frames), *pacing), frames)
 
     def put_task(self, placed: PlaceBatch, work: Work, values: Sequence[KeptResult]) -> None:
         """Put a task that has buffers, inputs or cores on the link, after the waiting ones."""

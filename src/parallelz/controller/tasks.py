@@ -497,9 +497,9 @@ class Tasks:
         session.bulk.mark_dirty()
         if self._is_staged(session):
             sender = self.data.staging.stage_of(session)
-        runs = Runs(
-            sender, is_last=len(self._scheduler.tasks) == self._scheduler.roster.load_count
-        )
+        roster = self._scheduler.roster
+        is_last = len(self._scheduler.tasks) == roster.load_count
+        runs = Runs(sender, roster.engines[engine_id].period_s, is_last=is_last)
         for action in placed:
             client, number, count = action.session_id, action.number, action.count
             work = self._work[client, action.origin]

@@ -1,108 +1,86 @@
-"""How much work an engine gets ahead.
+"""How much work an engine gets ahead, how long it collects results, and when it is late.
 
-Expected durations come from earlier tasks with the same function. An engine gets one task, and
-more as long as everything placed there is expected to take less than its *credit*. That is at
-least `PREFETCH_S`, which covers the round trip to the controller. So no task is placed behind a
-long one, or one of unknown duration.
+A message costs the controller about the same, however few tasks it has. So the number of busy
+engines sets a *pace*: how often the controller can afford to hear from each and to refill it.
+An engine collects results for one *period*, which is the pace, but at least `PERIOD_MIN_S`. If
+two or more tasks fit into a period, it gets a *stock* of them. Its *credit* is then most of its
+share of the waiting tasks: `STOCK_PERIODS` at most, and down to twice the pace towards the end,
+so that all engines finish together. It is refilled when half of that is used, and is late after
+two periods of silence.
 
-While many short tasks wait, the credit is a part of the engine's share of them: large at first,
-and smaller towards the end, so that all engines finish at about the same time. An engine is
-only refilled when it has used much of its credit, because each refill costs every process a
-message, however few tasks it has. With `hwm`, the user sets a fixed number of tasks instead.
+For all other tasks, the credit is `PREFETCH_S`. So nothing is placed behind a long task, or one
+of unknown duration. Expected durations come from earlier tasks with the same function. With
+`hwm`, the user sets a fixed number of tasks instead.
 """
 
 from __future__ import annotations
 
 import math
 
-PREFETCH_S = 0.005
-CREDIT_MAX_S = 0.4
-SILENCE_MAX_S = 0.2  # an engine with short tasks that is silent for longer counts as stuck
-LATE_FACTOR = 1.5  # or longer than so many times its load; one that is just late is not
-CONTESTED_CREDIT_S = 0.025  # while tasks arrive that should not wait for those placed
-CONTESTED_S = 1.0  # for how long after the last of them
-SHORT_S = SILENCE_MAX_S / 4  # longer tasks gain nothing from more credit
-CREDIT_PER_ENGINE_S = 0.004  # so that the controller has time for the refills of all engines
-LOW_WATER = 0.5  # of the credit; engines report when half of their work is done
-BACKLOG_ROUNDS = 1.5  # the credit is so small a part of an engine's share of the waiting tasks
+# What things cost; `benchmarks.scale` measures the first.
+MESSAGE_S = 0.0002  # of the controller's time, for a report or a refill
+RECALL_S = 5e-6  # for each task that is taken back
+PREFETCH_S = 0.005  # covers a round trip to the controller
+
+# What the controller may spend on reports and refills, as shares of its time.
+BUDGET = 0.1
+BUDGET_MAX = 0.4  # so that results show within `PERIOD_MAX_S`; beyond it, they take longer
+
+# What users may wait for.
+MOMENT_S = 0.02  # not worth a message
+PERIOD_MIN_S = 0.1
+PERIOD_MAX_S = 0.8
+
+STOCK_PERIODS = 4
+MARGIN = 1.5  # tasks may take so many times as long as expected
 PLACED_COUNT_MAX = 65_536
-PARTS_MAX = 2  # in which an engine gets its credit
-REST_FACTOR = 1.5  # a batch is not cut unless it is so many times as large as the part
-PART_MIN_S = PREFETCH_S / 16  # less work is not worth waking a second engine
-# What a part costs, for each engine there is: the more take turns, the colder their caches are.
-MESSAGE_PER_ENGINE_S = 0.0001
-MESSAGE_MAX_S = 0.0012
-RECALL_S = 5e-6  # what taking back a task costs the controller and its engine
-RECALL_PER_ENGINE_S = 0.002  # and the messages for that
-FOLLOWING_S = 0.1  # for how long a client is believed that has announced more of a map
-SURPLUS_S = 0.02  # an engine with more work than this shares it with an idle one
-SURPLUS_SHARE = 0.03  # of the time for which engines have been busy; less is not worth recalls
-PAUSE_MAX_S = 0.02
-PAUSE_SHARE = 1 / 8  # of an engine's work
-PAUSE_ENGINE_COUNT_MIN = 8  # fewer send hardly more than one report in a pause
 
 
-def credit_s(
-    task_s: float,
-    waiting_count: int,
-    placed_count: int,
-    engine_count: int,
-    *,
-    is_contested: bool,
-) -> float:
-    """Return the credit of an engine for short tasks, given how many wait for how many."""
-    share_s = waiting_count * task_s / (BACKLOG_ROUNDS * engine_count)
-    whole_share_s = (waiting_count + placed_count) * task_s / engine_count
-    least_s = min(engine_count * CREDIT_PER_ENGINE_S, whole_share_s)
-    wanted_s = max(min(share_s, CREDIT_MAX_S), least_s)
-    if is_contested:
-        wanted_s = min(wanted_s, CONTESTED_CREDIT_S)
-    return max(min(wanted_s, PLACED_COUNT_MAX * task_s), PREFETCH_S)
+def pace_s(engine_count: int) -> float:
+    """Return how often each of so many busy engines may report and be refilled."""
+    round_s = engine_count * 2 * MESSAGE_S
+    return max(min(round_s / BUDGET, PERIOD_MAX_S), round_s / BUDGET_MAX)
+
+
+def period_s(pace_s: float) -> float:
+    """Return for how long an engine with a stock may collect results."""
+    return max(pace_s, PERIOD_MIN_S)
+
+
+def credit_s(pace_s: float, waiting_s: float, placed_s: float) -> float:
+    """Return the credit for a stock, given an engine's share of the waiting and placed work."""
+    ample_s = min(waiting_s / MARGIN, STOCK_PERIODS * period_s(pace_s))
+    return max(ample_s, min(2 * pace_s, waiting_s + placed_s))
+
+
+def part_s(work_s: float) -> float:
+    """Return the smallest useful part of this work; more parts would take too long to send."""
+    return math.sqrt(work_s * MESSAGE_S)
 
 
 def pause_s(placed_s: float, engine_count: int) -> float:
     """Return for how long reports may gather while the engines have so much work together.
 
-    Handling ten at a time costs the controller half as much as waking up for each.
+    Handling several at a time costs the controller half as much as waking up for each.
     """
-    if engine_count < PAUSE_ENGINE_COUNT_MIN or placed_s <= engine_count * CONTESTED_CREDIT_S:
-        return 0.0
-    return min(placed_s / engine_count * PAUSE_SHARE, PAUSE_MAX_S)
+    are_several = engine_count * MOMENT_S > PERIOD_MIN_S
+    return MOMENT_S if are_several and placed_s > engine_count * PERIOD_MIN_S else 0.0
 
 
 def recall_cost_s(placed_count: int, engine_count: int) -> float:
-    """Return how long it takes to recall the tasks of so many engines and place them again."""
-    return placed_count * RECALL_S + (engine_count - 1) * RECALL_PER_ENGINE_S
+    """Return how much time it must save to recall the tasks of so many engines."""
+    return placed_count * RECALL_S + pace_s(engine_count - 1) / 2
 
 
-def silence_s(load_s: float, cost_s: float) -> float:
-    """Return after how long without a report an engine with this load counts as stuck.
+def silence_s(load_s: float, cost_s: float, period_s: float) -> float:
+    """Return after how long without a report an engine with this load is late.
 
     On a busy host, all engines are late at once, and recalls would make them later still. So it
-    is cheaper to wait as long as the recall of all tasks would take, `cost_s`.
+    is cheaper to wait for `cost_s`, the cost of recalling all tasks.
     """
-    return min((load_s + cost_s) * LATE_FACTOR, SILENCE_MAX_S)
+    return min((load_s + cost_s) * MARGIN, 2 * period_s)
 
 
-def surplus_s(busy_s: float, cost_s: float) -> float:
-    """Return how much work an engine may keep while others idle, `busy_s` into a map."""
-    return min(max(busy_s * SURPLUS_SHARE, SURPLUS_S + cost_s), SILENCE_MAX_S / 2)
-
-
-def idle_part_s(following_s: float, engine_count: int) -> float:
-    """Return the least work for an idle engine, given how much of a map is still to arrive.
-
-    Spreading each slice over all engines would cost a message for every few tasks.
-    """
-    least_s = min(engine_count * CREDIT_PER_ENGINE_S, following_s / engine_count / PARTS_MAX)
-    return max(least_s, PART_MIN_S)
-
-
-def part_count(
-    task_s: float, waiting_count: int, engine_count: int, taker_count: int, least_s: float
-) -> int:
-    """Return an engine's share of the waiting tasks, which takes about `least_s` or more."""
-    # Fewer parts take longer to run, and more take longer to send.
-    message_s = min(engine_count * MESSAGE_PER_ENGINE_S, MESSAGE_MAX_S)
-    least_s = max(least_s, math.sqrt(waiting_count * task_s * message_s))
-    return max(math.ceil(waiting_count / taker_count), round(least_s / task_s), 1)
+def surplus_s(cost_s: float, period_s: float) -> float:
+    """Return how much work an engine may keep while others are idle."""
+    return min(MOMENT_S + cost_s, period_s)

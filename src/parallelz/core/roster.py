@@ -14,13 +14,12 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from itertools import islice
 
 from parallelz.core import credit
 from parallelz.core.batch import Batch, Chain
-from parallelz.core.credit import PLACED_COUNT_MAX, PREFETCH_S
+from parallelz.core.credit import MOMENT_S, PERIOD_MIN_S, PLACED_COUNT_MAX, PREFETCH_S
 from parallelz.core.events import Warn
 from parallelz.core.fairness import FairQueue, Shares
 from parallelz.core.health import key_of
@@ -56,6 +55,8 @@ class Engine:
         self.rank = -1  # see `placement`
         self.load_s = 0.0  # sum of `expected_s` of all placed tasks
         self.credit_s = PREFETCH_S  # it has room while its load is lower
+        self.period_s = PERIOD_MIN_S  # for how long it may collect results
+        self.contested_until_s = -math.inf  # it gets no stock; see `Roster.overtaken_by`
         self.placed_number = 0  # number of the last placement here, counted over all engines
         self.recall_count = 0  # unanswered requests to return tasks
         # Its connections are broken: it gets nothing new until they are back.
@@ -188,9 +189,8 @@ class Roster:
         self.idle_count = 0  # of the engines that have nothing to do and may get tasks
         self.load_count = 0  # of the tasks on all engines
         self._stocked_by: tuple[SessionId, int] | None = None  # the client and priority
-        self._contested_until_s = -math.inf
+        self._contested_until_s = -math.inf  # the latest of any engine
         self._stocked_task_s = 0.0  # of the tasks that were granted last, if they were a stock
-        self._busy_since_s = 0.0  # when all engines were idle last
         self._following = (0, 0.0)  # tasks that a client has announced, and until when
         self._durations: LRU[Digest, float] = LRU(DURATIONS_COUNT_MAX)
         self._gone: LRU[EngineId, str] = LRU(GONE_COUNT_MAX)
@@ -371,7 +371,7 @@ class Roster:
 
     def expect(self, count: int, now_s: float) -> None:
         """Record that so many more tasks of a map are about to arrive."""
-        self._following = (count, now_s + credit.FOLLOWING_S)
+        self._following = (count, now_s + PERIOD_MIN_S)
 
     def _following_count(self, now_s: float) -> int:
         count, until_s = self._following
@@ -385,8 +385,6 @@ class Roster:
         `is_piped`: other tasks need their results, and should not wait behind a stock of them.
         """
         self._stocked_task_s = 0.0
-        if not self.load_count:
-            self._busy_since_s = now_s
         task_s = self._durations.get(batch.digest)
         if self.hwm is not None or task_s is None:
             engine.credit_s = PREFETCH_S
@@ -395,18 +393,20 @@ class Roster:
             engine.credit_s = engine.load_s
             return 0
         waiting_count, engine_count = lane.queue.count, len(lane.engines)
-        credit_s, following_count = PREFETCH_S, self._following_count(now_s)
-        is_short = task_s <= credit.SHORT_S and not is_piped
+        following_count = self._following_count(now_s)
+        taker_count = min(self.idle_count, engine_count)
+        busy_count = len(self.engines) - self.idle_count
+        pace_s = credit.pace_s(busy_count + min(taker_count, waiting_count + following_count))
+        credit_s, period_s = PREFETCH_S, credit.period_s(pace_s)
+        is_short = 2 * task_s <= period_s and not is_piped
         if is_short and (batch.count > 1 or engine.credit_s > PREFETCH_S):
-            is_contested = now_s < self._contested_until_s
-            credit_s = credit.credit_s(
-                task_s,
-                waiting_count + following_count,
-                self.load_count,
-                engine_count,
-                is_contested=is_contested,
-            )
-            if credit_s > credit.CONTESTED_CREDIT_S:
+            each_s = task_s / engine_count
+            waiting_s = (waiting_count + following_count) * each_s
+            credit_s = credit.credit_s(pace_s, waiting_s, self.load_count * each_s)
+            if self._is_contested(engine, batch, now_s):
+                credit_s = min(credit_s, MOMENT_S)
+            credit_s = max(min(credit_s, PLACED_COUNT_MAX * task_s), PREFETCH_S)
+            if credit_s > MOMENT_S:
                 self._stocked_task_s = task_s
                 self._stocked_by = (batch.session_id, batch.priority)
         room_count = min(
@@ -415,17 +415,34 @@ class Roster:
         )
         count = max(min(batch.count, room_count), 0)
         if count > 1:
-            takers = min(self.idle_count, engine_count)
-            least_s = credit.idle_part_s(following_count * task_s, engine_count)
+            # Spreading each slice over all engines would cost a message for every few tasks.
+            least_s = min(pace_s, following_count * task_s / engine_count / 2)
             if engine.placed:
-                takers, least_s = engine_count, credit_s / credit.PARTS_MAX
-            part_count = credit.part_count(task_s, waiting_count, engine_count, takers, least_s)
-            count = min(count, part_count)
-            if batch.count < credit.REST_FACTOR * count:
+                taker_count, least_s = engine_count, credit_s / 2
+            least_s = max(least_s, credit.part_s((waiting_count + self.load_count) * task_s))
+            share_count = math.ceil(waiting_count / taker_count)
+            count = min(count, max(share_count, round(least_s / task_s)))
+            if batch.count < credit.MARGIN * count:  # the rest is not worth a message
                 count = min(batch.count, PLACED_COUNT_MAX - engine.placed.count)
+        if count:
+            engine.period_s = period_s if credit_s > MOMENT_S else PERIOD_MIN_S
         is_stock = batch.count > 1 or credit_s > PREFETCH_S
-        engine.credit_s = credit_s * credit.LOW_WATER if is_stock else credit_s
+        engine.credit_s = credit_s / 2 if is_stock else credit_s
         return count
+
+    def _is_contested(self, engine: Engine, batch: Batch, now_s: float) -> bool:
+        """Whether the engine has just given up its stock, or another has for such a batch."""
+        return now_s < self._contested_until_s and (
+            now_s < engine.contested_until_s or self._comes_first(batch)
+        )
+
+    def _comes_first(self, batch: Batch) -> bool:
+        """Whether a batch should not wait for the tasks that engines have in stock."""
+        if self._stocked_by is None:
+            return False
+        session_id, priority = self._stocked_by
+        is_equal = batch.priority == priority and batch.session_id != session_id
+        return batch.is_direct or batch.priority > priority or is_equal
 
     def pause_s(self) -> float:
         """Return for how long no engine will need new tasks, although it may report."""
@@ -437,26 +454,30 @@ class Roster:
         """Return engines that should give back their stock of tasks for a new batch.
 
         It should not wait for tasks of another client, or of a lower priority, nor if it is
-        direct. For a while, engines then get less credit, so that the next one needs no recall.
+        direct. For a while, these engines get no stock, so that the next one needs no recall.
         """
-        if self._stocked_by is None:
-            return []
-        session_id, priority = self._stocked_by
-        is_equal = batch.priority == priority and batch.session_id != session_id
-        if not (batch.is_direct or batch.priority > priority or is_equal):
+        if not self._comes_first(batch):
             return []
         needs = needs_of(batch)
-        stocked = (
-            engine
-            for engine in self.prefetching.values()
-            if engine.load_s > 2 * credit.CONTESTED_CREDIT_S
-            and not engine.recall_count
-            and engine.meets(needs)
-        )
-        found = [*islice(stocked, batch.count)]
-        if found or now_s < self._contested_until_s:
-            self._contested_until_s = now_s + credit.CONTESTED_S
-        return found
+        engines: Iterable[Engine] = self.prefetching.values()
+        if needs.engine_ids is not None:
+            engines = filter(None, map(self.prefetching.get, needs.engine_ids))
+        stocked: list[Engine] = []
+        contested: list[Engine] = []
+        for engine in engines:
+            if engine.recall_count or not engine.meets(needs):
+                continue
+            if engine.load_s > 2 * MOMENT_S:
+                stocked.append(engine)
+            elif now_s < engine.contested_until_s:
+                contested.append(engine)
+            if len(stocked) == batch.count:
+                contested.clear()
+                break
+        for engine in (*stocked, *contested):
+            engine.contested_until_s = now_s + max(engine.period_s, credit.PERIOD_MAX_S)
+            self._contested_until_s = max(self._contested_until_s, engine.contested_until_s)
+        return stocked
 
     def has_room_for(self, engine: Engine, task: Batch) -> bool:
         """Whether this engine has room for this direct task now."""
@@ -491,7 +512,7 @@ class Roster:
         load_s = engine.load_s - batch.expected_s * batch.count
         engine.load_s = load_s if placed.count else 0.0
         if not placed.count:
-            engine.credit_s = PREFETCH_S
+            engine.credit_s, engine.period_s = PREFETCH_S, PERIOD_MIN_S
         if placed.count < 2:
             self.prefetching.pop(engine.id, None)
 
@@ -550,6 +571,11 @@ class Roster:
 
     # -- what is stuck ---------------------------------------------------------------------
 
+    def check_period_s(self) -> float:
+        """Return how often to call `stuck` and `surpluses`, which look at all engines."""
+        period_s = 2 * PREFETCH_S if self.idle_count else PERIOD_MIN_S
+        return max(period_s, len(self.prefetching) * credit.MESSAGE_S)
+
     def stuck(self, now_s: float) -> list[Engine]:
         """Return engines with more than one task that have ended none since the last call.
 
@@ -559,7 +585,8 @@ class Roster:
         found: list[Engine] = []
         cost_s = credit.recall_cost_s(self.load_count, len(self.prefetching))
         for engine in self.prefetching.values():
-            is_due = now_s - engine.since_s >= credit.silence_s(engine.load_s, cost_s)
+            silence_s = credit.silence_s(engine.load_s, cost_s, engine.period_s)
+            is_due = now_s - engine.since_s >= silence_s
             if is_due and not engine.recall_count and engine.ended_count == engine.seen_count:
                 found.append(engine)
             engine.seen_count = engine.ended_count
@@ -569,13 +596,12 @@ class Roster:
         """Return the busiest engines, and how many of their last tasks idle ones should get."""
         found: list[tuple[float, Engine]] = []
         cost_s = credit.recall_cost_s(self.load_count, len(self.prefetching))
-        surplus_s = credit.surplus_s(now_s - self._busy_since_s, cost_s)
         is_wanted = self.idle_count and not self._following_count(now_s)
         for engine in self.prefetching.values() if is_wanted else ():
             left_s = engine.placed.count * engine.task_s - (now_s - engine.since_s)
             last = engine.placed.last
             if (
-                left_s > max(surplus_s, 2 * engine.task_s)
+                left_s > max(credit.surplus_s(cost_s, engine.period_s), 2 * engine.task_s)
                 and engine.task_s > credit.RECALL_S
                 and not (last is None or last.is_direct or engine.recall_count)
                 and self.lane_of(last).room.choose(0) is not None

@@ -19,7 +19,6 @@ from parallelz.core import stopping
 from parallelz.core.alarms import Alarm
 from parallelz.core.batch import Batch
 from parallelz.core.board import Board
-from parallelz.core.credit import PREFETCH_S
 from parallelz.core.dispatch import Dispatcher
 from parallelz.core.events import (
     Action,
@@ -73,8 +72,6 @@ from parallelz.protocol.messages import (
 )
 from parallelz.protocol.safe_strings import clip
 
-STUCK_PERIOD_S = 2 * PREFETCH_S
-BUSY_PERIOD_S = 0.1  # the same while no engine could take over any task
 REASON_LENGTH_MAX = 300  # of the reason that a task gives for refusing an engine
 DELAY_MAX_S = 3600.0
 FAILED = ErrorInfo("Exception", "")  # if an engine does not say why
@@ -207,8 +204,7 @@ class Scheduler:
             alarm_s = due_s if alarm_s is None else min(due_s, alarm_s)
         if not self.roster.prefetching:
             return alarm_s
-        period_s = STUCK_PERIOD_S if self.roster.idle_count else BUSY_PERIOD_S
-        stuck_s = self._stuck_check_s + period_s
+        stuck_s = self._stuck_check_s + self.roster.check_period_s()
         return stuck_s if alarm_s is None else min(stuck_s, alarm_s)
 
     # -- a lone task, whose messages leave before `handle` is called -----------------------
@@ -569,7 +565,7 @@ class Scheduler:
             task = self.tasks.find(due[0])
             assert task is not None
             self._handle_alarm(task, due[1])
-        if board.now_s < self._stuck_check_s + STUCK_PERIOD_S:
+        if board.now_s < self._stuck_check_s + self.roster.check_period_s():
             return
         self._stuck_check_s = board.now_s
         for engine in self.roster.stuck(board.now_s):

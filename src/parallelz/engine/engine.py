@@ -101,10 +101,6 @@ from parallelz.transport.value_files import ValueFiles
 logger = logging.getLogger(__name__)
 
 TIMERS_PERIOD_S = 0.02  # the main thread does not check its timers after each task
-# How long the main thread may hold results that are due before the I/O thread sends them.
-RESCUE_PERIOD_S = 0.025
-# How long the I/O thread keeps polling for such results after the latest ones.
-WATCH_S = 0.1
 EARLY_S = 0.05  # if the I/O thread is awake anyway, it looks after tasks so much earlier
 ORPHANED = "its supervisor is gone"
 ORPHAN_GRACE_S = 0.3  # to finish what clients sent before they knew
@@ -189,7 +185,7 @@ class Engine:
             self._runner, started, self._results, self._sharing.room_for, self._kept
         )
         self._bulk_controller_id = ""
-        self._is_armed = False
+        self._rescue_s = math.inf  # when the I/O thread looks for overdue results
         self._live = LiveSender(self._control, self._io_waker)
         self._monitor_s = 0.0
         self._interrupts = Interrupts(self._runner, self._io_waker)
@@ -364,8 +360,9 @@ class Engine:
                 task = queue.start_next()
                 if task is not None:
                     self._run_task(task)
+                    self._batch_runner.holds_single = True
             else:
-                period_s = self._batch_runner.period_s(queue)
+                period_s = self._batch_runner.period_s(batch, queue)
                 self._arm()  # a short task may be followed by a long one
                 self._runner.monitor.begin(batch.function)
                 last = self._batch_runner.run(batch, period_s)
@@ -422,8 +419,8 @@ class Engine:
 
     def _arm(self) -> None:
         """Make the I/O thread send results that this thread holds for too long."""
-        if not self._is_armed:
-            self._is_armed = True
+        if (rescue_s := self._results.rescue_s) < self._rescue_s:
+            self._rescue_s = rescue_s
             self._io_waker.wake()
 
     def call_in_main_thread(self, call: MainThreadCall[Any]) -> None:
@@ -555,10 +552,8 @@ class Engine:
         poller = PeerPoller(self._control, self._io_waker, *watched)
         while self._must_serve():
             timeout_s = self._control.tick(time.monotonic()) - time.monotonic()
-            if self._is_armed and self._control.has_room:
-                timeout_s = min(timeout_s, RESCUE_PERIOD_S - min(self._results.held_s, 0.0))
             due_s = min(self._live.due_s, self._interrupts.due_s, self._monitor_s)
-            due_s = min(due_s, self._orphaned_s + ORPHAN_GRACE_S)
+            due_s = min(due_s, self._rescue_s, self._orphaned_s + ORPHAN_GRACE_S)
             timeout_s = min(timeout_s, due_s - time.monotonic())
             ready = poller.poll(max(timeout_s, 0.0))
             if self._io_waker in ready:
@@ -614,9 +609,7 @@ class Engine:
     ) -> None:
         match message:
             case DropTasks():
-                self._control.put(
-                    TasksDropped(*self._queue.revoke(message.task_ids, message.runs))
-                )
+                self._give_back(message)
             case InterruptTask(""):
                 signal.pthread_kill(self._main_thread_id, signal.SIGINT)
             case InterruptTask():
@@ -650,15 +643,22 @@ class Engine:
             case _:
                 pass  # these messages use `bulk`
 
+    def _give_back(self, message: DropTasks) -> None:
+        dropped, kept = self._queue.revoke(message.task_ids, message.runs)
+        if kept and self._control.has_room:
+            # Or the controller might kill this engine to stop a task that has finished.
+            self._results.put_on(self._control)
+        self._control.put(TasksDropped(dropped, kept))
+
     def _rescue_results(self) -> None:
         """Send results that the main thread holds while it runs a long task."""
-        if not (self._is_armed and self._control.has_room):
-            return
-        held_s = self._results.held_s
-        if self._results and held_s >= RESCUE_PERIOD_S:
+        self._rescue_s = math.inf  # first, so that `_arm` misses no change from here on
+        now_s, rescue_s = time.monotonic(), self._results.rescue_s
+        if now_s < rescue_s:
+            self._rescue_s = min(self._rescue_s, rescue_s)
+        elif self._results and self._control.has_room:  # or after the next acknowledgement
+            self._results.since_s = now_s  # or the next result would be overdue at once
             self._results.put_on(self._control)
-        # Keep polling for a while: a wake-up costs more than a few empty polls.
-        self._is_armed = held_s < WATCH_S
 
     def _say(self, message: DebuggerSaid) -> None:
         """Send the output of a task's debugger, after the task's own output."""

@@ -307,6 +307,7 @@ class RunBatch(Message, frozen=True):
     numbers: list[int] = []  # of the tasks; []: they are consecutive from `first_number` on
     frame_count: int = 0
     is_last: bool = False  # no other task waits, so an early report would bring no more
+    period_s: float = 0.0  # for how long the engine may collect results
 
     @property
     def each_number(self) -> Sequence[int]:

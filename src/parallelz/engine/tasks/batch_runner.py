@@ -101,6 +101,9 @@ class BatchRunner:
     ----------
     was_idle
         See `flush_interval.period_s`. The engine sets it.
+    holds_single
+        Whether the result of a single call may be in hand, which does not wait for those of a
+        map. The engine sets it.
     is_prepared
         Whether the function of the last turn is still ready to be called. The engine resets it.
     """
@@ -120,6 +123,7 @@ class BatchRunner:
         self._results = results
         self._room_for = room_for
         self.was_idle = True
+        self.holds_single = False
         self._pickler = ItemPickler(has_head=True)
         self._reset_s = 0.0  # when the pickler was reset
         self._ended: tuple[object, ...] = ()  # the last turn: client, function, last start
@@ -135,16 +139,17 @@ class BatchRunner:
         is_slice = len(batch.numbers) > 1 or isinstance(batch.items, Pickles)
         return is_slice and not self._runner.tracing.expected
 
-    def period_s(self, queue: WorkQueue) -> float:
-        """Return for how long the next tasks may run before their results are sent."""
+    def period_s(self, batch: QueuedBatch, queue: WorkQueue) -> float:
+        """Return for how long the first batch may run before results are sent."""
         results = self._results
         if not results:
             results.since_s = time.monotonic()  # before the I/O thread checks
-        period_s = flush_interval.period_s(
-            self._times_s(queue)[1], results.unacknowledged_count, was_idle=self.was_idle
-        )
-        results.extra_s = period_s - PERIOD_S
-        return PERIOD_S - results.held_s
+            self.holds_single = False
+        held_s, work_s = self._times_s(queue)
+        allowed_s = 0.0 if self.holds_single else batch.period_s
+        period_s = flush_interval.period_s(work_s, allowed_s, was_idle=self.was_idle)
+        results.extra_s = period_s
+        return period_s - held_s
 
     def is_due(self, queue: WorkQueue) -> bool:
         """Return whether the results in hand should be sent before more tasks run."""
@@ -153,7 +158,7 @@ class BatchRunner:
             first is None
             or not self.accepts(first)
             or self._results.shared_bytes >= flush_interval.SHARED_BYTES_MAX
-            or self.period_s(queue) < PERIOD_S
+            or self.period_s(first, queue) < PERIOD_S
             or (
                 first.left_count == len(first.numbers)
                 and flush_interval.is_worth_a_report(*self._times_s(queue))

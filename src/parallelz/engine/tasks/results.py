@@ -21,6 +21,7 @@ import msgspec
 
 from parallelz import settings
 from parallelz.engine.crash_log.log import CrashLog, Series
+from parallelz.engine.tasks.flush_interval import RESCUE_S
 from parallelz.engine.tasks.workqueue import QueuedTask, WorkQueue
 from parallelz.ids import SessionId, number_of, session_of
 from parallelz.protocol.buffers import Buffer, size_of
@@ -194,14 +195,9 @@ class Results:
         self._latest = None
 
     @property
-    def held_s(self) -> float:
-        """How long results have been waiting to be sent, beyond `extra_s`."""
-        return time.monotonic() - self.since_s - self.extra_s
-
-    @property
-    def unacknowledged_count(self) -> int:
-        """How many envelopes with results the main thread has sent that are still kept."""
-        return len(self._put["bulk"])
+    def rescue_s(self) -> float:
+        """When the I/O thread should send the results, if the main thread has not."""
+        return self.since_s + self.extra_s + RESCUE_S
 
     def __bool__(self) -> bool:
         """Return whether any result is in hand."""

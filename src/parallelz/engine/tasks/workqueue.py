@@ -82,6 +82,7 @@ class QueuedBatch(msgspec.Struct, gc=False):
     inputs: Sequence[PickledInput] = ()
     first_start: int = 0  # `QueuedTask.start` of the first task, when that may start
     core_count: int = 0
+    period_s: float = 0.0  # as in `RunBatch`
     calls: Iterator[Loaded] | None = None  # what one turn of `BatchRunner` leaves to the next
     calls_place: int = 0  # of the first of them
 
@@ -111,7 +112,9 @@ class QueuedBatch(msgspec.Struct, gc=False):
         """Return a batch with all tasks of a message."""
         numbers, items = message.each_number, with_frames(message.items, frames)
         places = iter(range(len(numbers)))
-        return cls(message.session_id, numbers, message.run, function, items, places)
+        batch = cls(message.session_id, numbers, message.run, function, items, places)
+        batch.period_s = message.period_s
+        return batch
 
     @property
     def left_count(self) -> int:
