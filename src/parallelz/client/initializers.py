@@ -9,12 +9,13 @@ from typing import Any
 
 import msgspec
 
+from parallelz.client.engines import listed
 from parallelz.client.results.async_result import AsyncResult
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import dump_waiting
 from parallelz.client.wire.outgoing.call_pickler import CallPickler
-from parallelz.client.wire.outgoing.definitions import Fixed, UserFunction
-from parallelz.client.wire.outgoing.initializers import Origin
+from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
+from parallelz.client.wire.outgoing.initializers import Initializers, Origin
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.ids import Digest, EngineId, digest_of
 from parallelz.protocol.buffers import view_of
@@ -27,7 +28,11 @@ from parallelz.serialize.by_value.inherited import (
     reference,
     script_globals,
 )
-from parallelz.serialize.functions.definitions import Definition, define, named_definition
+from parallelz.serialize.functions.definitions import (
+    Definition,
+    define,
+    named_definition,
+)
 from parallelz.serialize.functions.initializers import LINKS, given_to
 from parallelz.serialize.modules import user_modules
 from parallelz.serialize.mutable_members import is_mutable
@@ -37,11 +42,15 @@ from parallelz.warning_categories import CorrectnessWarning
 
 
 def add_initializer(
-    connection: Connection, function: UserFunction, call: Call, *, needs_all: bool = False
-) -> int:
+    connection: Connection,
+    function: UserFunction,
+    call: Call,
+    pool: Initializers | None = None,
+    targets: int | str | Sequence[int] | None = None,
+) -> None:
     """Call a function on all present and later engines; see `Client.add_initializer`.
 
-    Return the number of its step. With `needs_all`, it is not added if it fails on any engine.
+    With `pool`, it is added to those steps, and only if it succeeds on all `targets`.
     """
     given: list[Any] = given_to(function, call[1])
     kinds: list[Any] = [*map(type, given)]
@@ -65,14 +74,15 @@ def add_initializer(
             )
     if links:
         call = (call[0], call[1], {**call[2], LINKS: links})
-    number, trial = add_step(connection, function, call, list(connection.ledger.engines))
+    engine_ids = [k for k in listed(connection, targets) if k in connection.ledger.engines]
+    number, trial = add_step(connection, function, call, engine_ids, steps=pool)
     if trial is not None:
         try:
             AsyncResult(connection, trial, is_single=False).get_or_cancel()
         except BaseException as error:
             ok_ids = [each.engine_id for each in trial.answers if each and each.status == "ok"]
-            if needs_all:
-                connection.initializers.remove(number)
+            if pool is not None:
+                pool.remove(number)
             elif ok_ids:
                 error.add_note(
                     f"The initializer succeeded on the engines {ok_ids}. An engine on which it"
@@ -83,7 +93,18 @@ def add_initializer(
                 error.add_note("The initializer was not added, because it succeeded nowhere.")
             raise
     connection.engine_names.note_call(function, call, is_persistent=True)
-    return number
+
+
+def for_pool(connection: Connection, pool: Initializers, function: Function) -> Fixed:
+    """Return a function as it is now, with the steps of its client and then those of a pool."""
+    definitions = connection.definitions
+    if not isinstance(function, Fixed):
+        function = Fixed(
+            definitions.plain(function), function, definitions.ids_reached_by(function)
+        )
+    return function._replace(
+        definition=connection.initializers.wrap(pool.wrap(function.definition))
+    )
 
 
 def _own_variables() -> list[tuple[str, dict[str, object]]]:
@@ -123,11 +144,12 @@ def add_step(
     *,
     names: Collection[str] | None = None,
     skipped: Collection[int] = (),
+    steps: Initializers | None = None,
 ) -> tuple[int, Submission | None]:
     """Make a call on these engines now, and on others before their first task.
 
     Return the number of the step and its tasks, which are None if there are no engines. See
-    `Initializers.add` for `names` and `skipped`.
+    `Initializers.add` for `names` and `skipped`. `steps` defaults to those of the client.
     """
     connection.check_open()
     heritage = connection.definitions.heritage
@@ -139,7 +161,8 @@ def add_step(
     with comparing(connection.definitions.comparison()):
         pickled = dump_waiting(call)
     connection.generators.check(definition.name, [call], len(engine_ids), function)
-    steps = connection.initializers
+    steps = steps or connection.initializers
+    task, args = named_definition("types", "NoneType"), ()
     origin = None
     if not isinstance(function, Definition):  # otherwise it is a built-in task, such as push
         state = state_of_step(definition, pickled)
@@ -153,12 +176,13 @@ def add_step(
     )
     if not engine_ids:
         return number, None
-    # The task itself does nothing: the step runs when its function is unpickled.
-    nothing = named_definition("types", "NoneType")
     try:
-        named = msgspec.structs.replace(nothing, name=definition.name)
-        trial = Fixed(steps.wrap(named, is_trial=True))
-        submission = connection.submit_direct(trial, (PLAIN, (), {}), engine_ids, options)
+        trial = steps.wrap(msgspec.structs.replace(task, name=definition.name), is_trial=True)
+        if steps is not connection.initializers:
+            trial = connection.initializers.wrap(trial)
+        submission = connection.submit_direct(
+            Fixed(trial), (PLAIN, args, {}), engine_ids, options
+        )
     except BaseException:
         steps.remove(number)
         raise

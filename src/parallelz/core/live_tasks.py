@@ -80,6 +80,10 @@ class LiveTasks:
     def __contains__(self, task_id: TaskId) -> bool:
         return self.find(task_id) is not None
 
+    def clients(self) -> list[SessionId]:
+        """Return the clients that have live tasks."""
+        return [session_id for session_id, client in self._clients.items() if client.batches]
+
     def batches(self) -> list[Batch]:
         """Return all batches, by client and number."""
         return [batch for session_id in self._clients for batch in self.of(session_id)]

@@ -210,7 +210,7 @@ def test_a_callback_may_terminate_the_pool_and_the_cluster_goes_on(rc, gate):
     pool.join()
     with pytest.raises(ClusterError, match="terminated"):
         waiting.get()
-    assert not rc.connection.initializers.entries
+    assert not rc.connection.initializers.open_pools
     assert rc[:].apply_sync(int) == [0, 0]
 
 

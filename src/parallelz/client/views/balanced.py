@@ -140,6 +140,8 @@ class LoadBalancedView(View):
         options = self._options()
         if self._streams is not None and (streams := self._streams_for(function)):
             options, call = streams.recorded(options), streams.seeded_next(call)
+        if self._pool_steps is not None:
+            function = self._set_up(function)
         submission = self._note(self._connection.submit_task(function, call, options))
         return AsyncResult(self._connection, submission, name, is_single=True)
 
@@ -231,7 +233,7 @@ class LoadBalancedView(View):
             if streams is not None:
                 call = streams.seeded(call, indices[node])
             try:
-                prepared.append(self._connection.prepare(function, call))
+                prepared.append(self._connection.prepare(self._set_up(function), call))
             except SerializationError as error:
                 raise SerializationError(f"the job of node {node!r}: {error}") from error
         return prepared
@@ -265,7 +267,7 @@ class LoadBalancedView(View):
         kind, sequences, options = self._seeded(kind, sequences)
         if how["return_exceptions"] and options is not None and options.keep:
             options = replace(options, is_read_in_order=True)
-        submissions = self._connection.submit_items(f, kind, sequences, options)
+        submissions = self._connection.submit_items(self._set_up(f), kind, sequences, options)
         for submission in submissions:
             self._note(submission)
         if len(submissions) > 1:  # another thread has submitted tasks in between
@@ -286,7 +288,9 @@ class LoadBalancedView(View):
         refuse_cache(self._cache, "a map with save_as")
         kind, sequences, options = self._seeded(kind, sequences)
         calls = calls_of(kind, sequences)
-        result, submissions = submit_saved(self._connection, name, f, calls, options, how)
+        result, submissions = submit_saved(
+            self._connection, name, self._set_up(f), calls, options, how
+        )
         for submission in submissions:
             self._note(submission)
         return result
@@ -295,6 +299,7 @@ class LoadBalancedView(View):
         options = self._options_with(self._streams)
 
         def submit(function: Function, *calls: Call) -> Submission:
+            function = self._set_up(function)
             if len(calls) == 1:
                 return self._note(self._connection.submit_task(function, calls[0], options))
             return self._note(self._connection.submit_map(function, calls, options))

@@ -36,6 +36,7 @@ from parallelz.client.views.seeds import Streams
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.arguments import dump_waiting, pickling
 from parallelz.client.wire.outgoing.definitions import Fixed, UserFunction
+from parallelz.client.wire.outgoing.initializers import Origins
 from parallelz.client.wire.outgoing.name_conflicts import NameConflicts
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CannotCache
@@ -53,6 +54,7 @@ from parallelz.serialize.fingerprints.functions import Fingerprint
 from parallelz.serialize.functions.definitions import observed
 from parallelz.serialize.payload import BOUND, PLAIN, Call
 from parallelz.serialize.references import Reference
+from parallelz.serialize.setups.slots import ENVIRONMENT_WORDS
 from parallelz.store.result_cache import Cache, Stored, name_of
 from parallelz.system.gc_pause import collection_paused
 
@@ -109,6 +111,7 @@ class CachedCalls:
         self._cache: Cache = view._cache
         self._streams: Streams | None = view._streams
         self._function, self._submit = function, view._submitter()
+        self._steps = [*filter(None, (view._connection.initializers, view._pool_steps))]
         self._group_max = GROUP_MAX if view._is_balanced else 1
         self._name = name_of(function)
         self._fixed: Fixed | None = None
@@ -123,13 +126,14 @@ class CachedCalls:
         """Compute the function's digest. None of the user's code may run until it is fixed."""
         connection, name = self._connection, self._name
         with _refusal_for(name):
-            more = _parts_of_initializers(connection)
+            origins = [origin for each in self._steps for origin in each.origins()]
+            more = _parts_of_initializers(connection, origins)
             if self._streams is not None:
                 more["the seed"] = digest_of([repr(self._streams.seed).encode()])
             check = functools.partial(_check_engines, connection.engine_names)
             make = functools.partial(CallKeys, self._function, check, more)
             self._keys, _ = pickling(None, make)
-            if self._keys.reads_environment and _sets_environment(connection):
+            if self._keys.reads_environment and _sets_environment(origins):
                 self._keys.reads_environment = False  # the initializer is in the key
             self._entries = Entries(self._cache, name, self._keys, self._warn)
             self._shelf = self._entries.shelf
@@ -416,18 +420,17 @@ def _may_have_changed(names: NameConflicts, module: ModuleType, name: str) -> bo
     )
 
 
-def _sets_environment(connection: Connection) -> bool:
+def _sets_environment(origins: Origins) -> bool:
     """Return whether an initializer may set environment variables."""
-    origins = connection.initializers.origins()
     found = (pickling(None, Fingerprint, (function, call))[0] for function, call, _ in origins)
-    return any(each.words & {"environ", "putenv", "load_dotenv"} for each in found)
+    return any(each.words & ENVIRONMENT_WORDS for each in found)
 
 
-def _parts_of_initializers(connection: Connection) -> dict[str, bytes]:
+def _parts_of_initializers(connection: Connection, origins: Origins) -> dict[str, bytes]:
     """Return a digest for each initializer, because it may change the settings of libraries."""
     parts = {}
     names = connection.engine_names
-    for number, (function, call, sent) in enumerate(connection.initializers.origins(), 1):
+    for number, (function, call, sent) in enumerate(origins, 1):
         found, _ = pickling(None, Fingerprint, (function, call))
         own = [each for code in found.functions for each in assigned_by_function(code)]
         _check_names(names, found, allowed={*itertools.chain(*own)})

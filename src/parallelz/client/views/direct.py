@@ -100,7 +100,9 @@ class DirectView(View):
             engine_ids = self._engine_ids()
             engine_id = engine_ids[next(turns) % len(engine_ids)]
             return self._note(
-                self._connection.submit_direct(function, call, [engine_id], options)
+                self._connection.submit_direct(
+                    self._set_up(function), call, [engine_id], options
+                )
             )
 
         return submit

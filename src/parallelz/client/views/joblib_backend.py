@@ -10,8 +10,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future
+from contextlib import ExitStack
 from contextvars import copy_context
 from functools import lru_cache, partial
 from typing import Any
@@ -27,6 +28,7 @@ from joblib.parallel import BatchedCalls
 
 from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.views.executor import TaskFuture
+from parallelz.client.views.pool import check_initializer, with_initializer
 from parallelz.client.views.view import View
 from parallelz.client.wire.outgoing.definitions import distinct_name
 from parallelz.compat.paths import JOBLIB_ALIAS
@@ -46,6 +48,8 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         returns a view for each Parallel.
     close
         Called when the Parallel ends.
+    initializer, initargs
+        Each engine calls ``initializer(*initargs)`` before the batches of each Parallel.
     """
 
     supports_retrieve_callback = True
@@ -60,9 +64,13 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         *,
         find: Callable[[], Found] | None = None,
         close: Callable[[], None] | None = None,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[object] = (),
         **kwargs: object,
     ) -> None:
         super().__init__(**kwargs)
+        self._initializer, self._initargs = initializer, tuple(initargs)
+        self._is_set_up = False  # whether the view has the initializer
         self._view = view
         self._find = find
         self._close = close
@@ -72,7 +80,10 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         self._echo = OutputEcho(has_headings=True)
 
     def configure(
-        self, n_jobs: int | None = 1, parallel: object = None, **kwargs: object
+        self,
+        n_jobs: int | None = 1,
+        parallel: object = None,
+        **kwargs: Any,  # noqa: ANN401
     ) -> int:
         """Return how many batches run at the same time; see joblib.
 
@@ -81,8 +92,11 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
         FallbackToBackend
             Tells joblib to use another backend for this Parallel only.
         """
-        if self._view is None:
-            raise FallbackToBackend(self._connected())
+        # With one job, joblib runs the batches in this process, and no initializer.
+        initializer = None if n_jobs == 1 else kwargs.get("initializer", self._initializer)
+        if self._view is None or (initializer is not None and not self._is_set_up):
+            initargs = kwargs.get("initargs", self._initargs)
+            raise FallbackToBackend(self._connected(initializer, initargs))
         try:
             count: int = super().configure(n_jobs, parallel, **kwargs)
         except BaseException:
@@ -93,16 +107,33 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
             raise FallbackToBackend(SequentialBackend(nesting_level=self.nesting_level))
         return count
 
-    def _connected(self) -> ParallelzBackend:
-        assert self._find is not None
-        view, close = self._find()
-        return ParallelzBackend(
+    def _connected(
+        self, initializer: Callable[..., object] | None, initargs: Iterable[object]
+    ) -> ParallelzBackend:
+        """Return a backend for one Parallel."""
+        check_initializer(initializer)
+        given = self._view
+        find = self._find if given is None else lambda: (given, None)
+        assert find is not None
+        view, close = find()
+        if initializer is not None:
+            with ExitStack() as opened:
+                if close is not None:
+                    opened.callback(close)
+                view, release = with_initializer(view, initializer, initargs)
+                opened.callback(release)
+                close = opened.pop_all().close
+        backend = ParallelzBackend(
             view,
-            find=self._find,
+            find=find,
             close=close,
+            initializer=self._initializer,
+            initargs=self._initargs,
             nesting_level=self.nesting_level,
             inner_max_num_threads=self.inner_max_num_threads,
         )
+        backend._is_set_up = initializer is not None
+        return backend
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         """Return how many batches run at the same time, at most one per engine."""
@@ -110,10 +141,10 @@ class ParallelzBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[
             raise ValueError("n_jobs == 0 in Parallel has no meaning")
         engine_count = max(self._count_engines(), 1)
         if n_jobs is None:
-            return engine_count
-        if n_jobs < 0:
-            return max(engine_count + 1 + n_jobs, 1)
-        return min(n_jobs, engine_count)
+            n_jobs = engine_count
+        count = engine_count + 1 + n_jobs if n_jobs < 0 else min(n_jobs, engine_count)
+        # With 1, joblib would run the batches in this process, which lacks the setup.
+        return max(count, 2 if self._is_set_up else 1)
 
     def _count_engines(self) -> int:
         if self._view is not None:

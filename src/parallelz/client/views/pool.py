@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import operator
 import warnings
 import weakref
@@ -23,7 +24,9 @@ from parallelz.client.views.partition import (
     numbering_items,
 )
 from parallelz.client.views.pool_jobs import Callback, Jobs, PoolIterator, PoolResult
+from parallelz.client.views.view import View
 from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.outgoing.initializers import Initializers
 from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.errors import CompositeError, RemoteError, SerializationError, as_original
@@ -39,6 +42,7 @@ from parallelz.warning_categories import UnclosedPoolWarning
 __tracebackhide__ = is_parallelz_error
 
 T = TypeVar("T")
+V = TypeVar("V", bound=View)
 
 CHUNKS_PER_ENGINE = 64
 """A long map has about this many chunks per engine, unless the user gives a chunksize."""
@@ -79,8 +83,11 @@ class ViewPool:
         self._connection = connection = view._connection
         if connection.definitions.heritage is None:
             log_relay.users.add(self)
-        step = 0 if initializer is None else _initialize(connection, initializer, initargs)
-        self._jobs = Jobs(connection, release or partial(connection.initializers.remove, step))
+        if release is None:
+            self.view, release = with_initializer(view, initializer, initargs)
+        elif initializer is not None:  # the pool has the client to itself
+            _initialize(connection, connection.initializers, initializer, initargs)
+        self._jobs = Jobs(connection, release)
         weakref.finalize(self, _close_dropped, self._jobs).atexit = False
 
     def __repr__(self) -> str:
@@ -208,7 +215,7 @@ class ViewPool:
         return self._imap(func, iterable, chunksize, ordered=False)
 
     def _whole(self, func: Callable[..., object]) -> Any:  # noqa: ANN401 - a callable
-        return with_script(func, self._connection.definitions.heritage)
+        return self.view._set_up(with_script(func, self._connection.definitions.heritage))
 
     def _start(
         self,
@@ -238,7 +245,6 @@ class ViewPool:
         callbacks: tuple[Callback, Callback],
     ) -> PoolResult[list[Any]]:
         connection, count, options = self._connection, len(columns[0]), self.view._options()
-        func = self._whole(func)
         if not count:
             return self._start(list, list, callbacks)  # no submissions, and no values
         if chunksize is None:
@@ -248,13 +254,13 @@ class ViewPool:
 
         def submit() -> list[Submission]:
             if size == 1 and all(map(_are_simple, columns)):  # no arrays to make writable
-                return connection.submit_items(func, PLAIN, columns, options)
+                return connection.submit_items(self._whole(func), PLAIN, columns, options)
             parts = (
                 zip(*columns, strict=True) if size == 1 else chunks_of_columns(columns, size)
             )
             calls = [wanting_writable((PLAIN if size == 1 else CHUNK, k, {})) for k in parts]
             with numbering_items(size):
-                return [connection.submit_map(func, calls, options)]
+                return [connection.submit_map(self._whole(func), calls, options)]
 
         return self._start(submit, list if size == 1 else _joined, callbacks, size)
 
@@ -334,13 +340,34 @@ def check_initializer(initializer: object) -> None:
         raise TypeError("initializer must be a callable")
 
 
+def with_initializer(
+    view: V, initializer: Callable[..., object] | None, initargs: Iterable[object]
+) -> tuple[V, Callable[[], None]]:
+    """Return a view whose tasks alone see what an initializer sets, and how to release that."""
+    if initializer is None:
+        return view, lambda: None
+    view, connection = copy.copy(view), view._connection
+    view._pool_steps = steps = connection.initializers.open_pool()
+    release = partial(connection.initializers.close_pool, steps)
+    try:
+        _initialize(connection, steps, initializer, initargs, view.targets)
+    except BaseException:
+        release()
+        raise
+    return view, release
+
+
 def _initialize(
-    connection: Connection, initializer: Callable[..., object], initargs: Iterable[object]
-) -> int:
-    """Run an initializer on all present and later engines; return the number of its step."""
+    connection: Connection,
+    steps: Initializers,
+    initializer: Callable[..., object],
+    initargs: Iterable[object],
+    targets: int | str | Sequence[int] | None = None,
+) -> None:
+    """Run an initializer on these engines now, and on others before their first task."""
     call = wanting_writable((PLAIN, tuple(initargs), {}))
     try:
-        return add_initializer(connection, initializer, call, needs_all=True)
+        return add_initializer(connection, initializer, call, steps, targets)
     except RemoteError as error:
         first = error.failures[0] if isinstance(error, CompositeError) else error
     raise as_original(first)

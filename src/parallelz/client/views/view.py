@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from parallelz.client import engines, history, tasks
 from parallelz.client.engines import Targets, is_all
+from parallelz.client.initializers import for_pool
 from parallelz.client.results.async_result import AsyncResult, ResultValue
 from parallelz.client.results.joining import AsyncJoinedResult
 from parallelz.client.results.map_results import (
@@ -70,6 +71,7 @@ from parallelz.client.views.remote import (
 from parallelz.client.views.seeds import Seed, Streams, streams_of
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
+from parallelz.client.wire.outgoing.initializers import Initializers
 from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.pending.submission import Submission
 from parallelz.compat.keywords import ipyparallel_keywords
@@ -124,6 +126,7 @@ class View(ABC):
     _lasting: list[TaskOptions | None]  # prepared options; empty: they must be prepared again
     _streams: Streams | None = None
     _cache: Cache | None = None
+    _pool_steps: Initializers | None = None
     _history_start = 0  # how many tasks the program has removed from `history`
 
     def __init__(self, client: Owner, targets: int | str | Sequence[int] | None) -> None:
@@ -261,6 +264,12 @@ class View(ABC):
             prepared.append(lasting_options(self))
         return prepared[0]
 
+    def _set_up(self, function: Function) -> Function:
+        """Return a function with the initializer of the view's pool, if it has one."""
+        if self._pool_steps is None:
+            return function
+        return for_pool(self._connection, self._pool_steps, function)
+
     def _streams_for(self, function: Function) -> Streams | None:
         """Return the streams for calls of a function; built-in tasks such as push get none."""
         return None if isinstance(function, Definition | Fixed) else self._streams
@@ -333,7 +342,7 @@ class View(ABC):
             return Submission(connection.session_id, 0, time.time()).with_tasks(0)
         if streams := self._streams_for(function):
             calls = [*map(streams.seeded, calls, indices)]
-        options = self._options_with(streams)
+        function, options = self._set_up(function), self._options_with(streams)
         if engine_ids := engine_ids or self._engine_ids():
             turns = [*islice(cycle(engine_ids), len(calls))]
             return self._note(connection.submit_direct(function, [*calls], turns, options))
@@ -766,7 +775,9 @@ class View(ABC):
         options = self._options()
         if engine_ids := self._engine_ids():
             options = replace(options or TaskOptions(), engine_ids=engine_ids)
-        submission = self._connection.submit_task(function, (PLAIN, args, {}), options)
+        submission = self._connection.submit_task(
+            self._set_up(function), (PLAIN, args, {}), options
+        )
         return AsyncResult(self._connection, self._note(submission), is_single=True)
 
     def remote(

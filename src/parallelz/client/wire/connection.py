@@ -357,6 +357,8 @@ class Connection:
     def fixed(self, function: Function) -> Fixed:
         """Return a function as it is now, for several calls that count as one."""
         definition = self.keep(self.definitions.of(function))
+        if isinstance(function, Fixed):
+            return function._replace(definition=definition)
         return Fixed(definition, function, self.definitions.ids_reached_by(function))
 
     def submit_prepared(

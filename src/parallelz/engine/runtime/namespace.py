@@ -15,9 +15,9 @@ from typing import Any, NoReturn, Self
 
 from parallelz.engine.isolation import inheriting
 from parallelz.engine.isolation.spawning import MainName
-from parallelz.serialize.functions.initializers import forget_steps
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.reducers.files import close_files_in
+from parallelz.serialize.setups.stack import setups
 from parallelz.system.forks import flush_streams
 
 Names = dict[str, object]
@@ -158,8 +158,8 @@ class Main:
         """Delete all names but those that existed at the start."""
         for prepare in self.before_clear:
             prepare()
+        setups.forget()
         current_injected_globals().forget()
-        forget_steps()
         self.names.clear()
         self.names.update(self._initial)
 

@@ -11,6 +11,7 @@ from parallelz.engine.runtime.namespace import Namespace, current_shell, main_mo
 from parallelz.protocol.states import RETIRED
 from parallelz.serialize.execute_reply import ExecuteReply
 from parallelz.serialize.namespace.injected import current_injected_globals
+from parallelz.serialize.setups.stack import setups
 from parallelz.system.lending import lenders
 
 
@@ -18,11 +19,17 @@ def push(namespace: Namespace, values: dict[str, object]) -> None:
     """Assign each value to its name, which may be dotted or indexed (``a.b``, ``x[3]``)."""
     names = main_module().names
     current_injected_globals().claim(values)
+    setups.note_push(values)
     for name, value in values.items():
         if name.isidentifier():
             names[name] = value
         else:
             exec(compile(f"{name} = _pushed", "<push>", "exec"), names, {"_pushed": value})
+
+
+def retain_setups(clients: list[str], pools: list[str]) -> None:
+    """Free the setups that nobody needs any more; see `SetupStack.retain`."""
+    setups.retain(clients, pools)
 
 
 def name_worker() -> None:

@@ -44,6 +44,7 @@ from parallelz.serialize.references import (
     may_mention_reference,
     resolve_references,
 )
+from parallelz.serialize.setups.stack import setups
 from parallelz.serialize.writable_arrays import WRITABLE, writable_call
 from parallelz.transport.sockets import belong_to
 
@@ -216,7 +217,7 @@ class Runner:
         """Suspend the running task while other tasks run in the block."""
         self.is_disturbed = True
         before = self.running, self._items
-        modules = importable.modules or NO_MODULES
+        modules, restore_setups = importable.modules or NO_MODULES, setups.restorer()
         try:
             with output.suspended(), stream_suspended(), self.monitor.suspended():
                 yield
@@ -226,6 +227,7 @@ class Runner:
         if self.running is not None:
             if self.running.session_id != self._client_id:
                 self._serve(self.running.session_id)
+            restore_setups()
             if self.running.function is not None:
                 self.running.function.inject()
             with self.monitor.stopping(self.to_interrupt):
@@ -265,7 +267,7 @@ class Runner:
             observer.leave()
         if task.session_id != self._client_id:
             self._serve(task.session_id)
-        function = task.function.resolve()  # first, because modules may come with it
+        function = task.function.resolve(setups)  # first, because modules may come with it
         kind, args, kwargs = loaded or load_call(task, task.function)
         if is_joint := kind == JOINT:
             # `resolve` has replaced the global values that came with a call loaded earlier.
@@ -317,6 +319,7 @@ class Runner:
 
     def _serve(self, client_id: SessionId) -> None:
         """Prepare for the tasks of another client."""
+        setups.serve(client_id)
         before, self._client_id = self._client_id, client_id
         if program_of(client_id) != program_of(before):
             belong_to(client_id)

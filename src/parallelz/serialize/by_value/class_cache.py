@@ -24,6 +24,7 @@ from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.namespace.injected import (
     Globals,
     InjectedGlobals,
+    Scope,
     current_injected_globals,
 )
 from parallelz.serialize.reducers.table import made_by
@@ -125,6 +126,7 @@ class _Arrived(NamedTuple):
     digest: Digest
     injected_globals: InjectedGlobals
     modules: Modules | None  # of the program, to which the globals may refer
+    scope: Scope
     globals: Globals  # that came with its methods
 
 
@@ -177,9 +179,9 @@ def arrived_class(
     if kind is not None and class_states.is_of_this_process(kind):
         return kind
     injected_globals = current_injected_globals()
-    place = (digest, injected_globals, importable.modules)
+    place = (digest, injected_globals, importable.modules, injected_globals.scope)
     known = None if kind is None else _arrived.pop(class_id, None)
-    if kind is None or known is None or known[:3] != place:
+    if kind is None or known is None or known[:4] != place:
         with injected_globals.collecting() as sent:
             kind = load(brought(digest) if data is None else data)
         known = _Arrived(*place, sent)

@@ -23,7 +23,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from functools import cache, partial
 from operator import attrgetter
 from types import FunctionType
-from typing import NamedTuple, cast
+from typing import NamedTuple, Protocol, cast
 
 import msgspec
 
@@ -38,6 +38,7 @@ from parallelz.serialize.by_value.pickler import VALUE_BYTES_MAX, DataPickler, l
 from parallelz.serialize.by_value.walk import walk
 from parallelz.serialize.by_value.writers import writers_among
 from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.functions.initializers import WithSteps
 from parallelz.serialize.functions.object_graph import Graph
 from parallelz.serialize.modules.bundles import NO_MODULES, Modules
 from parallelz.serialize.modules.importer import importable
@@ -208,6 +209,15 @@ class _WithClasses(NamedTuple):
 # -- on the engine ------------------------------------------------------------------------
 
 
+class Setups(Protocol):
+    """The engine's `SetupStack`."""
+
+    carried: Sequence[WithSteps] | None
+
+    def use(self, carried: Sequence[WithSteps]) -> None:
+        """Put the setups of a task in place."""
+
+
 class DefinedFunction:
     """A definition on the engine, which is unpickled at its first use.
 
@@ -237,6 +247,7 @@ class DefinedFunction:
         self._loaded: object = None
         self._globals = self._present = Globals({}, {})  # as loaded, and for the present task
         self._modules = NO_MODULES
+        self._steps: tuple[WithSteps, ...] = ()
         self._classes: list[BroughtClass] = []  # keeps them for the arguments of calls
         self._inner: Payload | None = None  # of a function: without its modules and classes
         self._again: Payload | None = None  # to unpickle for each further task
@@ -268,16 +279,20 @@ class DefinedFunction:
         finally:
             _parts = before
 
-    def resolve(self) -> Callable[..., object]:
+    def resolve(self, setups: Setups | None = None) -> Callable[..., object]:
         """Return the function, ready to be called in the current namespace.
 
         If unpickling or importing it fails, this raises the error, and again at the next call.
+        `setups` is None for a function inside another one, which has no steps of its own.
         """
+        if setups is not None and setups.carried is not self._steps:
+            with self._loading(None):  # steps may have parts
+                setups.use(self._steps)
         if importable.modules is not self._modules:
             importable.use(self._modules)
         self._present = self._globals
         if self._pickled is not None:
-            self._load(self._pickled, is_function=True)
+            self._load(self._pickled, setups, is_function=True)
         elif self._again is not None:
             self._load_again(self._again)
         function = self._loaded
@@ -293,6 +308,10 @@ class DefinedFunction:
         if not is_settled or self.expected or isinstance(self._loaded, Reference):
             return None
         return cast("Callable[..., object]", self._loaded)
+
+    def variables(self) -> dict[str, Variable]:
+        """Return the global variables that came with it, and that tasks may change."""
+        return {k: v for k, v in self._globals.injected.items() if type(v) is Variable}
 
     def inject(self) -> None:
         """Assign the values that came with it, because another function may have others."""
@@ -328,16 +347,16 @@ class DefinedFunction:
             self.unload()
             self._globals = self._present = Globals({}, {})
 
-    def _load(self, pickled: Payload, *, is_function: bool = False) -> None:
+    def _load(
+        self, pickled: Payload, setups: Setups | None = None, *, is_function: bool = False
+    ) -> None:
         with self._loading(self._globals):
             # A definition that may be unpickled again must not modify its buffers.
             loaded = payload.load(*pickled, are_ours=not is_function and self._inner is None)
-            if type(loaded) is _WithClasses:
-                self._classes = [bring(*each) for each in loaded.classes]
-                pickled = Payload(loaded.data, loaded.buffers)
-                loaded = payload.load(*pickled)
-            if type(loaded) is _Observed:
-                self.expected, pickled = loaded.expected, Payload(loaded.data, loaded.buffers)
+            while (inner := self._unwrap(loaded)) is not None:
+                self._pickled = pickled = inner
+                if setups is not None and setups.carried is not self._steps:
+                    setups.use(self._steps)
                 loaded = payload.load(*pickled)
             if type(loaded) is _WithModules:
                 self._modules = cast("Modules", loaded.modules)
@@ -359,6 +378,19 @@ class DefinedFunction:
         self._loaded, self._pickled = loaded, None
         if is_function and _is_small(pickled):
             self._inner = pickled
+
+    def _unwrap(self, loaded: object) -> Payload | None:
+        """Keep what a wrapper has brought, and return its content; None if it is no wrapper."""
+        if type(loaded) is WithSteps:
+            self._steps += (loaded._replace(function=(b"", [])),)
+            return Payload(*loaded.function)
+        if type(loaded) is _WithClasses:
+            self._classes += [bring(*each) for each in loaded.classes]
+        elif type(loaded) is _Observed:
+            self.expected = loaded.expected
+        else:
+            return None
+        return Payload(loaded.data, loaded.buffers)
 
     def _load_again(self, pickled: Payload) -> None:
         """Unpickle the function as it was sent. Global values stay, unless it carries some."""

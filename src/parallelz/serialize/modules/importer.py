@@ -46,6 +46,8 @@ class Importable:
         The modules of the running task. None: the last change was interrupted.
     placed
         The bundles that are in `sys.modules`, by name.
+    settings
+        Those of libraries, which come with the modules.
     started_s
         Unix time when this engine started. If a file has changed since then, it is unknown
         which version the engine imported. None: this process is no engine, so it keeps its own
@@ -61,17 +63,17 @@ class Importable:
         self._brought: LRU[str, Mapping[str, Bundle]] = LRU(PROGRAMS_COUNT_MAX)  # by program
         self._latest: dict[str, Bundle] = {}  # to which the engine's variables refer
         self._kept: dict[str, list[Bundle]] = {}
-        self._settings = EngineSettings()
+        self.settings = EngineSettings()
         self._inherited: Mapping[str, Source] = {}
 
     def inherit(self, sources: Mapping[str, Source], settings: Settings) -> None:
         """Note the modules and settings of the program of which this process is a fork."""
         self._inherited = sources
-        self._settings.inherit(settings)
+        self.settings.inherit(settings)
 
     def begin_program(self) -> None:
         """Undo the settings that tasks of other programs have left in this process."""
-        self._settings.restore()
+        self.settings.restore()
 
     def use(self, modules: Modules) -> None:
         """Make these modules importable, and no others of clients.
@@ -81,7 +83,7 @@ class Importable:
         if modules is self.modules or self.started_s is None:
             return
         self.modules = None
-        self._settings.use(modules.settings)  # first, because modules may read them
+        self.settings.use(modules.settings)  # first, because modules may read them
         if _finder not in sys.meta_path:
             sys.meta_path.insert(sys.meta_path.index(PathFinder), _finder)
         bundles = self._all_of(modules)

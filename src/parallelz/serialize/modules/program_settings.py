@@ -8,9 +8,10 @@ tasks. Command-line arguments are included, because modules may read them on imp
 
 from __future__ import annotations
 
+import contextlib
 import sys
 import warnings
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial, reduce
 from operator import eq, getitem
 from typing import Any, NamedTuple
@@ -281,24 +282,37 @@ def _read(name: str) -> tuple[str, object]:
 # -- on the engine ------------------------------------------------------------------------
 
 
+class Override(NamedTuple):
+    """A setting that an initializer has made. It holds until the program changes its own."""
+
+    value: object
+    of_program: object  # None: the program had the default
+
+
+def _read_all() -> dict[str, object]:
+    names = _SETTINGS.keys() - REPORTING
+    return {name: value for name, value in map(_read, names) if value is not None}
+
+
 class EngineSettings:
     """The current settings of this engine, and its previous ones."""
 
     def __init__(self) -> None:
-        self._now: Settings = {}
+        self._of_program: Settings = {}
+        self._overrides: Mapping[str, Override] = {}
+        self._now: Settings = {}  # both together
         self._before: dict[str, object] = {}
         self._own: Mapping[str, object] | None = None  # None: no program has used the engine
 
     def inherit(self, settings: Settings) -> None:
         """Note that this process has these settings already, because it is a fork."""
-        self._now = settings
+        self._now = self._of_program = settings
         self._before = {name: _SETTINGS[name].usual for name in settings}
         _written_filters[:] = warnings.filters[: len(_read_filters(warnings))]
 
     def restore(self) -> None:
         """Undo what tasks have set themselves, before another program's first task."""
-        names = _SETTINGS.keys() - REPORTING
-        present = {name: value for name, value in map(_read, names) if value is not None}
+        present = _read_all()
         if self._own is None:
             self._own = present
             return
@@ -308,8 +322,31 @@ class EngineSettings:
             if value != expected:
                 _SETTINGS[name].write(sys.modules[name], expected)
 
+    def override(self, overrides: Mapping[str, Override]) -> None:
+        """Use the settings that initializers have made, instead of the earlier such ones."""
+        self._overrides = overrides
+        self.use(self._of_program)
+
+    @contextlib.contextmanager
+    def overriding(self, overrides: dict[str, Override]) -> Iterator[None]:
+        """Add the settings that the block changes to `overrides`."""
+        before = _read_all()
+        try:
+            yield
+        finally:
+            for name, value in _read_all().items():
+                earlier = before.get(name, self._now.get(name, _SETTINGS[name].usual))
+                if value != earlier:
+                    self._before.setdefault(name, earlier)
+                    overrides[name] = Override(value, self._of_program.get(name))
+            self.override({**self._overrides, **overrides})
+
     def use(self, settings: Settings) -> None:
         """Use the settings of a program, and the engine's own for everything else."""
+        self._of_program = settings
+        for name, override in self._overrides.items():
+            if settings.get(name) == override.of_program:
+                settings = {**settings, name: override.value}
         if settings == self._now:
             return
         names = {k for k in (*settings, *self._now) if settings.get(k) != self._now.get(k)}

@@ -24,6 +24,8 @@ from parallelz.serialize.reducers.arrays import with_fixed_arrays
 
 MISSING = object()
 _OF_SHELL = re.compile(r"_+|_i+|_i?\d+|_[iod]h|In|Out")
+_OF_ENGINE = re.compile(rf"{_OF_SHELL.pattern}|__\w+__|exit|quit|open|get_ipython")
+_NO_PROGRAM = "fallback"  # owns what a setup has left behind, so that all programs shadow it
 _HOME_OF_EXIT = "IPython.core.autocall"  # and of `quit`; users may have set these names, too
 
 
@@ -45,6 +47,35 @@ class _Owned(NamedTuple):
     value: object
 
 
+class Binding(NamedTuple):
+    """The value of a name, and where it comes from."""
+
+    value: object = MISSING
+    is_injected: bool = False
+    program: str | None = None  # that has set it; None: the present one
+
+    @property
+    def is_set(self) -> bool:
+        """Whether a user has set the name."""
+        return self.value is not MISSING and not self.is_injected
+
+    @property
+    def is_weak(self) -> bool:
+        """Whether the value may be replaced without anybody losing it."""
+        return not self.is_set or self.program == _NO_PROGRAM
+
+    def as_fallback(self) -> Binding:
+        """Return a binding that only counts for functions that bring no value of this name."""
+        return self._replace(program=_NO_PROGRAM) if self.is_set else self
+
+
+class Scope(NamedTuple):
+    """Functions share their copies of a program's variables only within one scope."""
+
+    name: str = ""
+    shared_versions: frozenset[str] = frozenset()  # it has these in common with the scope ""
+
+
 class InjectedGlobals:
     """The names in a namespace that came with functions, as opposed to those set by users."""
 
@@ -52,10 +83,12 @@ class InjectedGlobals:
         self.namespace = namespace
         self.collected: Globals | None = None  # of the function being loaded
         self.loans: dict[bytes, Any] = {}  # see `serialize.functions.loans`
+        self.scope = Scope()
+        self.is_of_fork = False
         self._injected: dict[str, object] = {}
         self.attributes: dict[str, dict[str, object]] = {}  # of functions, set by initializers
         self._required: dict[str, object] = {}  # the program need not have them
-        # By their versions, as long as a function refers to them.
+        # By their scopes and versions, as long as a function refers to them.
         self._variables: WeakValueDictionary[str, Variable] = WeakValueDictionary()
         self._withheld: dict[str, str] = {}
         self._program = ""  # whose tasks run now
@@ -65,6 +98,13 @@ class InjectedGlobals:
     def adopt(self) -> None:
         """Count all present names as injected, because a fork has them from the program."""
         self._injected = dict(self.namespace)
+        self.is_of_fork = True
+
+    def use_scope(self, scope: Scope) -> None:
+        """Prepare for the functions of a scope."""
+        if scope != self.scope:
+            self.loans.clear()
+            self.scope = scope
 
     def serve(self, program: str) -> None:
         """Prepare for tasks of another program."""
@@ -97,6 +137,58 @@ class InjectedGlobals:
             self._injected.pop(name, None)
             self._owned.pop(name, None)
             self._shadowed.pop(name, None)
+
+    def binding(self, name: str) -> Binding:
+        """Return the present binding of a name."""
+        value, owned = self.namespace.get(name, MISSING), self._owned.get(name)
+        is_injected = name in self._injected and value is self._injected[name]
+        return Binding(
+            value, is_injected, owned.program if owned and owned.value is value else None
+        )
+
+    def bindings(self) -> dict[str, Binding]:
+        """Return the bindings of all names."""
+        return {name: self.binding(name) for name in list(self.namespace)}
+
+    def bind(self, name: str, binding: Binding) -> None:
+        """Restore a binding."""
+        self.claim([name])
+        if binding.value is MISSING:
+            self.namespace.pop(name, None)
+            return
+        self.namespace[name] = binding.value
+        if binding.is_injected:
+            self._injected[name] = binding.value
+        elif binding.program is not None:
+            self._owned[name] = _Owned(binding.program, binding.value)
+
+    def assigned_since(self, before: Mapping[str, Binding]) -> Iterator[str]:
+        """Yield the names that users have set or deleted since they had these `bindings`."""
+        # A shadowed name may have been assigned the very object that was hidden.
+        self.claim([name for name in self._shadowed if self.binding(name).is_set])
+        self.unshadow()
+        for name in before.keys() | self.namespace.keys():
+            old, new = before.get(name, Binding()), self.binding(name)
+            is_same = old.value is new.value and old[1:] == new[1:]
+            if (
+                (old.is_set or new.is_set)
+                and not is_same
+                and not _OF_ENGINE.fullmatch(str(name))
+            ):
+                yield name
+
+    @contextlib.contextmanager
+    def unbound(self, names: Iterable[str]) -> Iterator[None]:
+        """Delete names for a block, so that even an assignment of the same object counts."""
+        found = {name: self.binding(name) for name in names if name not in self._shadowed}
+        hidden = {name: each for name, each in found.items() if each.is_weak}
+        try:
+            for name in hidden:
+                self.bind(name, Binding())
+            yield
+        finally:
+            for name in hidden.keys() - self.namespace.keys():
+                self.bind(name, hidden[name])
 
     def forget(self) -> None:
         """Forget all names, because the namespace is about to be cleared."""
@@ -173,9 +265,10 @@ class InjectedGlobals:
 
     def variable(self, version: str, value: object) -> Variable:
         """Return the variable with this version, which tasks may have changed, or a new one."""
-        known = self._variables.get(version)
+        key = version if version in self.scope.shared_versions else self.scope.name + version
+        known = self._variables.get(key)
         if known is None:
-            known = self._variables[version] = Variable(version, with_fixed_arrays(value))
+            known = self._variables[key] = Variable(version, with_fixed_arrays(value))
         return known
 
     def withhold(self, reasons: Mapping[str, str]) -> None:

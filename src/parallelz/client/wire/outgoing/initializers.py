@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import threading
 from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
@@ -14,6 +15,7 @@ from parallelz.protocol.known_definitions import DEFINITIONS_MAX
 from parallelz.serialize import payload
 from parallelz.serialize.functions.definitions import Definition, Part, define
 from parallelz.serialize.functions.initializers import (
+    POOL_MARK,
     PUSH_TITLE,
     Body,
     Nested,
@@ -34,6 +36,9 @@ class Origin(NamedTuple):
     digest: Digest | Callable[[], Digest]  # of both, as they were sent; `origins` calls it
 
 
+Origins = list[tuple[Any, payload.Call, Digest]]
+
+
 class _Entry(NamedTuple):
     step: Step
     parts: tuple[Definition, ...]
@@ -42,7 +47,7 @@ class _Entry(NamedTuple):
 
 
 class Initializers:
-    """The steps that engines run before the tasks of a client. Any thread may use this.
+    """The steps that engines run before the tasks of a client or pool; for any thread.
 
     Attributes
     ----------
@@ -50,6 +55,8 @@ class Initializers:
         The steps in order. Empty: definitions need not be wrapped.
     wrapped
         Definitions with these steps, by the digest without them.
+    open_pools
+        The names of the client's pools that have steps of their own.
     """
 
     def __init__(self, client: str) -> None:
@@ -60,6 +67,19 @@ class Initializers:
         # The first runs of steps, on the engines that were present; by the number of the step.
         self._trials: dict[int, Submission] = {}
         self.wrapped: dict[Digest, Definition] = {}
+        self.open_pools: set[str] = set()
+        self._pool_numbers = itertools.count(1)
+
+    def open_pool(self) -> Initializers:
+        """Return the steps of a new pool, which engines keep until after `close_pool`."""
+        with self._lock:
+            name = f"{self._client}{POOL_MARK}{next(self._pool_numbers)}"
+        self.open_pools.add(name)
+        return Initializers(name)
+
+    def close_pool(self, pool: Initializers) -> None:
+        """Let engines free what a pool has set up, when the next pool is set up."""
+        self.open_pools.discard(pool._client)
 
     def add(
         self,
@@ -98,7 +118,7 @@ class Initializers:
             self._replace([*self.entries, _Entry(step, parts, pushed, origin)])
             return step.number
 
-    def origins(self) -> list[tuple[Any, payload.Call, Digest]]:
+    def origins(self) -> Origins:
         """Return the initializers in order, without the persistent values."""
         found = filter(None, (each.origin for each in self.entries))
         return [(f, call, sent() if callable(sent) else sent) for f, call, sent in found]

@@ -1,0 +1,261 @@
+"""The places in an engine that a step may change, and how to save and restore each.
+
+The state inside libraries is left alone: undoing a part of it would break them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+import threading
+from abc import ABC, abstractmethod
+from argparse import Namespace
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
+from itertools import chain
+from types import FunctionType, MethodType, ModuleType, SimpleNamespace
+from typing import Any
+
+from parallelz.serialize.by_value.contents import are_same
+from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.modules.importer import importable
+from parallelz.serialize.namespace.injected import MISSING, Binding, current_injected_globals
+from parallelz.serialize.payload import SIMPLE_TYPES
+from parallelz.serialize.reducers.table import MAIN_MODULES
+
+State = Any
+"""What `Slot.read` returns."""
+
+ENVIRONMENT_WORDS = frozenset(["environ", "putenv", "load_dotenv"])
+"""Code with one of these names may set environment variables."""
+
+_MAPPINGS = (dict, defaultdict, OrderedDict, Counter)
+_CONTAINERS = (*_MAPPINGS, list, deque, set)
+_RECORDS = (SimpleNamespace, Namespace, threading.local)
+
+
+class Slot(ABC):
+    """One place with a state. Slots for the same place are equal."""
+
+    def __init__(self, holder: object = None, name: str = "") -> None:
+        self.holder: Any = holder
+        self.name = name
+        self._key = (type(self), id(holder), name)
+
+    def __hash__(self) -> int:
+        return hash(self._key)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Slot) and self._key == other._key
+
+    @abstractmethod
+    def read(self) -> State:
+        """Return the present state."""
+
+    @abstractmethod
+    def write(self, state: State) -> None:
+        """Restore a state."""
+
+
+class Global(Slot):
+    """A name in the engine's namespace."""
+
+    def read(self) -> Binding:
+        """Return its value and its origin."""
+        return current_injected_globals().binding(self.name)
+
+    def write(self, state: Binding) -> None:
+        """Restore its value and its origin."""
+        current_injected_globals().bind(self.name, state)
+
+
+class _Item(Slot):
+    """A variable of a module or of the environment."""
+
+    def read(self) -> State:
+        return self.holder.get(self.name, MISSING)
+
+    def write(self, state: State) -> None:
+        if state is MISSING:
+            self.holder.pop(self.name, None)
+        else:
+            self.holder[self.name] = state
+
+
+class _ClassAttribute(Slot):
+    def read(self) -> State:
+        return vars(self.holder).get(self.name, MISSING)
+
+    def write(self, state: State) -> None:
+        if state is not MISSING:
+            setattr(self.holder, self.name, state)
+        elif self.name in vars(self.holder):
+            delattr(self.holder, self.name)
+
+
+class _Content(Slot):
+    """All items of a container, or all attributes of an object."""
+
+    def read(self) -> list[object]:
+        if type(self.holder) in _MAPPINGS:
+            return [*chain.from_iterable(self.holder.copy().items())]
+        return list(self.holder)
+
+    def write(self, state: list[object]) -> None:
+        self.holder.clear()
+        if type(self.holder) in _MAPPINGS:
+            self.holder.update(dict(zip(state[::2], state[1::2], strict=True)))
+        elif type(self.holder) is set:
+            self.holder.update(state)
+        else:
+            self.holder.extend(state)
+
+
+class _Directory(Slot):
+    """The working directory, which may have been deleted."""
+
+    def read(self) -> str:
+        try:
+            return os.getcwd()
+        except FileNotFoundError:
+            return ""
+
+    def write(self, state: str) -> None:
+        with contextlib.suppress(FileNotFoundError):
+            os.chdir(state)
+
+
+class Reach:
+    """The state that a step can reach through the user's code, as it was before the step.
+
+    Parameters
+    ----------
+    function
+        Its package counts as the user's code, even if it is installed.
+    given
+        Other objects that the step may use.
+    words
+        Attributes that the step uses, besides those in its code.
+
+    Attributes
+    ----------
+    only_assigned
+        The names in the engine's namespace that the code assigns and never reads.
+    """
+
+    def __init__(
+        self, function: object, given: Iterable[object], words: Iterable[str] = ()
+    ) -> None:
+        home = getattr(getattr(function, "func", function), "__module__", None)
+        self._packages = {*MAIN_MODULES, *importable.placed, str(home).partition(".")[0]}
+        self._packages -= {"parallelz", *sys.stdlib_module_names}
+        self._words = {"__init__", "__new__", "__call__", "__post_init__", *words}
+        self._tables: dict[int, tuple[Any, dict[str, object]]] = {}  # of modules and classes
+        self._contents: dict[Slot, list[object]] = {}
+        self._bound: dict[Slot, State] = {}
+        self._read: set[str] = set()
+        self.only_assigned: set[str] = set()
+        self._note_table(current_injected_globals().attributes)
+        self._walk([function, *given])
+        self.only_assigned -= self._read
+        self._directory = _Directory().read()
+        self._environment = dict(os.environ)
+
+    def changes(self) -> Iterator[tuple[Slot, State]]:
+        """Yield the slots that the step has set, with their earlier states."""
+        yield from self._bound.items()  # even if it has assigned the value that they had
+        for holder, before in self._tables.values():
+            now, kind = _table_of(holder), _Item if type(holder) is dict else _ClassAttribute
+            for name in before.keys() | now.keys():
+                old, new = before.get(name, MISSING), now.get(name, MISSING)
+                is_import = old is MISSING and type(new) is ModuleType  # happens only once
+                if old is not new and not is_import and not name.startswith("__"):
+                    yield kind(holder, name), old
+        for slot, items in self._contents.items():
+            if not are_same(slot.read(), items):
+                yield slot, items
+        if _Directory().read() != self._directory:
+            yield _Directory(), self._directory
+        if self._words & ENVIRONMENT_WORDS:  # otherwise a library has set them for itself
+            for name, _ in self._environment.items() ^ dict(os.environ).items():
+                yield _Item(os.environ, name), self._environment.get(name, MISSING)
+
+    def _walk(self, waiting: list[object]) -> None:
+        seen: dict[int, object] = {id(current_injected_globals().namespace): None}
+        while waiting:
+            while waiting:
+                value = waiting.pop()
+                if type(value) not in SIMPLE_TYPES and id(value) not in seen:
+                    seen[id(value)] = value
+                    waiting += self._visit(value)
+            # Of modules and classes, only the attributes that some code names are in reach.
+            tables = (table for _, table in self._tables.values())
+            named = (table[name] for table in tables for name in self._words & table.keys())
+            waiting = [k for k in named if type(k) not in SIMPLE_TYPES and id(k) not in seen]
+
+    def _visit(self, value: Any) -> Iterable[object]:  # noqa: ANN401 - any object
+        """Note the state of an object; return those to which it leads."""
+        kind = type(value)
+        if kind in _CONTAINERS:
+            slot = _Content(value)
+            return self._contents.setdefault(slot, slot.read())
+        if kind is FunctionType:
+            return self._visit_function(value)
+        if kind is ModuleType:
+            if self._is_own(vars(value).get("__name__")):
+                self._note_table(vars(value))
+            return ()
+        if issubclass(kind, type):
+            if self._is_own(value.__module__):
+                self._note_table(value)
+            return list(value.__bases__)
+        if kind in _RECORDS or self._is_own(kind.__module__):
+            with contextlib.suppress(AttributeError):  # it has slots
+                return kind, kind.__getattribute__(value, "__dict__")
+            return [kind]
+        return _wrapped_by(value)
+
+    def _visit_function(self, function: FunctionType) -> Iterator[object]:
+        home = function.__globals__
+        yield vars(function).get("__wrapped__")
+        if not self._is_own(home.get("__name__")):
+            return
+        facts = facts_of(function.__code__)
+        self._words |= facts.words
+        if home is current_injected_globals().namespace:
+            self.only_assigned |= facts.bound
+            self._read.update(facts.global_names)
+        else:
+            self._note_table(home)
+            self._bound |= {_Item(home, name): home.get(name, MISSING) for name in facts.bound}
+            yield vars(function)
+        yield from map(home.get, facts.global_names)
+        yield from map(sys.modules.get, facts.imports)
+
+    def _is_own(self, module: object) -> bool:
+        return str(module).partition(".")[0] in self._packages
+
+    def _note_table(self, holder: type | Mapping[str, object]) -> None:
+        if (
+            id(holder) not in self._tables
+            and holder is not current_injected_globals().namespace
+        ):
+            self._tables[id(holder)] = (holder, _table_of(holder))
+
+
+def _table_of(holder: type | Mapping[str, object]) -> dict[str, object]:
+    return dict(vars(holder) if isinstance(holder, type) else holder)
+
+
+def _wrapped_by(value: Any) -> Iterable[object]:  # noqa: ANN401 - any object
+    """Return the parts of an object that cannot change itself."""
+    kind = type(value)
+    if kind is tuple:
+        return list(value)
+    if kind is partial:
+        return value.func, *value.args, *value.keywords.values()
+    if kind is MethodType:
+        return value.__self__, value.__func__
+    return [value.__func__] if kind in (classmethod, staticmethod) else ()
