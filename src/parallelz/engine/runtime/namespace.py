@@ -177,9 +177,10 @@ def current_shell() -> Any:  # noqa: ANN401 - an EngineShell, whose module is im
     import IPython  # noqa: F401 - first, because `import_hooks` calls this function after it
 
     from parallelz.engine.runtime.shell import make_shell
+    from parallelz.engine.runtime.shell_events import TaskEvents
 
     if (main := main_module()).shell is None:
         main.shell = make_shell(main.module, main.names)
         main.before_clear.append(main.shell.forget)
-        main.after_task.append(main.shell.end_task)
+        TaskEvents(main.shell, main.after_task)
     return main.shell
