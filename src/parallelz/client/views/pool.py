@@ -25,6 +25,7 @@ from parallelz.client.views.partition import (
 )
 from parallelz.client.views.pool_jobs import Callback, Jobs, PoolIterator, PoolResult
 from parallelz.client.views.view import View
+from parallelz.client.wire.closing import exit_handler
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.initializers import Initializers
 from parallelz.client.wire.outgoing.slicing import are_in_memory
@@ -303,13 +304,17 @@ class ViewPool:
         """End the pool now. Results that are not ready raise `ClusterError`."""
         log_relay.users.discard(self)
         self._jobs.terminate()
-        self._jobs.join()
+        self._join()
 
     def join(self) -> None:
         """Wait until the pool has ended. Call `close` or `terminate` first."""
         if not self._jobs.is_closed:
             raise ValueError("Pool is still running")
+        self._join()
+
+    def _join(self) -> None:
         self._jobs.join()
+        exit_handler.remove_unused()  # the thread of the jobs may have closed the last client
 
     def __enter__(self) -> Self:
         self._check_running()

@@ -22,6 +22,7 @@ from types import FrameType
 from parallelz.client.wire import pump as pump_module
 from parallelz.client.wire.callbacks import CallbackThread
 from parallelz.client.wire.pump import Pump
+from parallelz.client.wire.receipts import Receipts
 from parallelz.serialize.reducers.shared import keep_serving, pause_serving, resume_serving
 from parallelz.system.forks import disowned_by_forks
 from parallelz.system.signal_actions import FallbackHandler
@@ -37,11 +38,15 @@ DELIVERY_TIMEOUT_S = 20.0  # total; batch systems kill a program after 30 s
 
 
 def close_all(
-    pump: Pump, callbacks: CallbackThread, sharing: Pool, tunnel: Tunnel | None
+    pump: Pump,
+    receipts: Receipts,
+    callbacks: CallbackThread,
+    sharing: Pool,
+    tunnel: Tunnel | None,
 ) -> None:
     """Deliver what was submitted, then release everything."""
     with contextlib.ExitStack() as rest:  # even if Ctrl-C ends the wait below
-        rest.callback(exit_handler.forget, pump)
+        rest.callback(exit_handler.forget, pump, is_outlived=receipts.is_outlived)
         if tunnel is not None:
             rest.callback(tunnel.close)
         rest.callback(sharing.close)
@@ -80,11 +85,11 @@ class _ExitHandler:
                 handler.install()
             resume_serving()
 
-    def forget(self, pump: Pump) -> None:
-        """Note that a client is closed."""
+    def forget(self, pump: Pump, *, is_outlived: bool) -> None:
+        """Note that a client is closed, and whether its cluster goes on."""
         with self._lock:
             self._pumps.discard(pump)
-            if pump.awaited and not pump.is_abandoned:
+            if is_outlived and pump.awaited and not pump.is_abandoned:
                 keep_serving()
             if self._pumps:
                 return

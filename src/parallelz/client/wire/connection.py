@@ -207,7 +207,7 @@ class Connection:
         self._start_pump(self._link("bulk"), self._link("control"))
         # Nothing here refers to this object, so a client that is dropped gets closed.
         self._finalizer = weakref.finalize(
-            self, close_all, self.pump, self.callbacks, self._sharing, tunnel
+            self, close_all, self.pump, self.receipts, self.callbacks, self._sharing, tunnel
         )
         self._tunnel = tunnel
         disowned_by_forks(self)
