@@ -39,6 +39,7 @@ from typing import NamedTuple
 
 from parallelz import settings
 from parallelz.errors import CannotCache
+from parallelz.ids import digest_of
 from parallelz.options.values import named, size_text, to_size
 from parallelz.protocol.buffers import Frame
 from parallelz.system.key_table import KeyTable
@@ -185,6 +186,11 @@ class Cache:
                 " could run their code. Choose another directory, or use `chmod go-w` on yours"
             )
         return root
+
+
+def auxiliary_key(*parts: bytes) -> bytes:
+    """Return the key of a record that does not count as a result."""
+    return digest_of(parts)[: -len(AUXILIARY)] + AUXILIARY
 
 
 def name_of(function: object) -> str:

@@ -248,6 +248,55 @@ def test_the_output_of_a_program_is_written_again_when_its_input_changes(project
         assert Path("0.out").read_text() == text
 
 
+SOLVERS = [
+    "subprocess.run('cat i*', shell=True, cwd=case, stdout=open(case / 'log', 'w'))",
+    "subprocess.run('cat i* > log', shell=True, cwd=case)",
+    "subprocess.run(['sh', '../solve', '.'], cwd=case, stdout=open(case / 'log', 'w'))",
+    "os.system(f'sh solve {case} > {case}/log')",
+    "os.system(f'sh solve $(dirname {case}/mesh) > {case}/log')",
+    "with chdir(case): os.system('sh ../solve . > log')",
+]
+
+
+@pytest.mark.parametrize("solver", SOLVERS)
+def test_the_folder_of_a_program_counts_although_it_has_the_log(project, solver, caplog):
+    source = f"def f(case):\n {solver}\n return (case / 'log').read_text()"
+    f, cases = function(f"from contextlib import chdir\n{source}"), [Path("a"), Path("b")]
+    write("solve", "cat $1/i*; echo $$ > $1/output")
+    for name in ("a/i1", "a/mesh", "b/i1", "b/mesh"):
+        write(name, 1)
+    assert [project.run(f, cases) for _ in range(2)] == [(["1", "1"], 0), (["1", "1"], 2)]
+    for name, text in (("b/i1", "2"), ("b/i2", "22")):
+        write(name, 2)
+        assert [project.run(f, cases) for _ in range(2)] == [(["1", text], 1), (["1", text], 2)]
+    os.remove("b/i1")
+    assert project.run(f, cases) == (["1", "2"], 1)
+    assert not caplog.text
+
+
+def test_logs_of_other_tasks_in_the_folder_of_a_program_do_not_count(project, caplog):
+    run = "subprocess.run(['sh', 'solve'], cwd='case', stdout=open(f'case/{n}.log', 'w'))"
+    f = function(f"def f(n):\n {run}\n return open(f'case/{{n}}.log').read()[0]")
+    write("case/solve", "cat input; echo $$")
+    for text in "12":
+        write("case/input", text)
+        found = [project.run(f, range(count)) for count in (4, 6, 6)]
+        assert found == [([text] * 4, 0), ([text] * 6, 4), ([text] * 6, 6)]
+    assert not caplog.text
+
+
+def test_a_file_that_a_program_changes_may_be_an_input_until_it_creates_it(project, caplog):
+    f = function(
+        "def f(c): subprocess.run(['sh', 'solve'], cwd=c, stdout=open(c + '/log', 'w'))"
+    )
+    write("case/solve", "echo + >> restart")
+    write("case/restart", "")
+    assert [project.run(f, ["case"])[1] for _ in range(2)] == [0, 0]
+    assert "case/restart changed while they ran" in caplog.text
+    os.remove("case/restart")
+    assert [project.run(f, ["case"])[1] for _ in range(2)] == [0, 1]
+
+
 def test_a_task_that_changes_its_input_is_not_stored(project, caplog):
     f = function("def f(p): p.write_text(p.read_text() + '+')")
     write("count", "")

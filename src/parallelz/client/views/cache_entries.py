@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import fnmatch
 import functools
+import itertools
 import marshal
 import os
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
+from parallelz.client.views.cache_folders import BY_FILE, IN_DOUBT, ProgramFolders
 from parallelz.errors import CannotCache
-from parallelz.ids import digest_of
 from parallelz.serialize.fingerprints.agreement import Report, variables_among
 from parallelz.serialize.fingerprints.calls import NO_CONTEXT, CallKeys, Context
 from parallelz.serialize.fingerprints.uses import (
@@ -33,7 +34,7 @@ from parallelz.serialize.fingerprints.uses import (
     text_of_use,
     working_directory,
 )
-from parallelz.store.result_cache import AUXILIARY, Cache, Shelf, Stored
+from parallelz.store.result_cache import Cache, Shelf, Stored, auxiliary_key
 
 Uses = dict[Use, State]
 Stamps = Mapping[Use, bytes]
@@ -89,27 +90,37 @@ class Entries:
         here = self.look()
         has = functools.cache(functools.partial(_has_after_move, here))
         found: list[Stored | str] = []
+        programs = ProgramFolders(self.shelf, here)
         noted: dict[int, bytes] = {}
         plain_change = self._shared_change(self.cwd, b"", has)
         for (key, context), records in zip(
             keys, self.shelf.find_all(key for key, _ in keys), strict=True
         ):
             outcome: Stored | str = ""
+            doubt = ""
             named = self.named_in(context, here) if records else ()
             for record in records:
                 if not record[0].startswith(_NOTES):
                     change = plain_change or (named and f"{text_of_use(named[0])} is new")
                 else:
                     cwd, shared, uses = marshal.loads(record[0][1:])
-                    changes = (text for _, text in _changes(cwd, uses, named, has))
+                    changes = itertools.chain(
+                        (text for _, text in _changes(cwd, uses, named, has)),
+                        programs.changes(uses, functools.partial(has, cwd)),
+                    )
                     if not (
                         change := next(changes, "") or self._shared_change(cwd, shared, has)
                     ):
-                        noted[len(found)] = _key_of(key, record[0])
+                        noted[len(found)] = auxiliary_key(key, record[0])
                 if not change:
                     outcome = record
                     break
                 outcome = outcome or str(change)
+                if str(change).endswith(IN_DOUBT):
+                    doubt = str(change)
+            else:
+                if doubt:
+                    self._warn(doubt)
             found.append(outcome)
         for place, stored in zip(noted, self.shelf.find(noted.values()), strict=True):
             found[place] = stored or ""
@@ -139,6 +150,7 @@ class Entries:
     ) -> None:
         """Store results, except those whose engines have seen other files or variables."""
         check = _ReportCheck(self.look())
+        programs = ProgramFolders(self.shelf, check.here)
         records: list[tuple[bytes, Stored]] = []
         shared: dict[frozenset[Use], bytes] = {}
         for key, context, stamps, given, stored in results:
@@ -155,16 +167,19 @@ class Entries:
             dropped = frozenset(u for u in trees if check.is_explained(u[1], report, paths))
             try:
                 uses = check.checked(report, stamps, dropped)
+                for name, files in report.program_folders:
+                    uses[TREE, name] = programs.state_of(files, report.written)
                 if dropped not in shared:
                     data = self._shared_record(check, dropped, is_writing=bool(report.written))
-                    shared[dropped] = _key_of(data)
+                    shared[dropped] = auxiliary_key(data)
                     if self.shelf.find([shared[dropped]]) == [None]:
                         records.append((shared[dropped], (data, ())))
             except CannotCache as error:
                 self._warn(str(error))
                 continue
             notes = _NOTES + marshal.dumps((self.cwd, shared[dropped], uses), 2)
-            records += [(_key_of(key, notes), stored), (key, (notes, ()))]
+            records += [(auxiliary_key(key, notes), stored), (key, (notes, ()))]
+        records += programs.marks.items()
         if records:
             self.shelf.add(records, self._name, self._keys.parts)
 
@@ -224,6 +239,8 @@ class _ReportCheck:
         if not (report.is_opaque or tree in paths):
             names += (name for role, name in report.uses if role == CONTENT)
         root = os.path.normpath(self.here.path(tree))
+        if any(os.path.normpath(self.here.path(k)) == root for k, _ in report.program_folders):
+            return True
         found = (os.path.normpath(self.here.path(name)) for name in names)
         return any(
             path.startswith(root + os.sep) or (path != root and fnmatch.fnmatch(path, root))
@@ -248,7 +265,8 @@ class _ReportCheck:
             if not (is_same or self._has(use, state)):
                 raise self._differs(use, report)
         for name, inode in report.folders.items():
-            if (TREE, name) not in dropped and self.here.inode(name) != inode:
+            counts = (TREE, name) not in dropped or name in dict(report.program_folders)
+            if counts and self.here.inode(name) != inode:
                 raise self._differs((TREE, name), report)
         seen = {name for role, name in uses if role == CONTENT}.union(report.written)
         for use in [*stamps, *((TREE, name) for name in report.folders)]:
@@ -273,12 +291,8 @@ class _ReportCheck:
         )
 
 
-def _key_of(*parts: bytes) -> bytes:
-    return digest_of(parts)[: -len(AUXILIARY)] + AUXILIARY
-
-
 def _output_key(name: str) -> bytes:
-    return _key_of(b"output ", os.fsencode(name))
+    return auxiliary_key(b"output ", os.fsencode(name))
 
 
 def _changes(
@@ -286,7 +300,7 @@ def _changes(
 ) -> Iterator[tuple[str, str]]:
     """Yield the name of each use that has changed or is new, with a text that says so."""
     for use, state in uses.items():
-        if state != _ANY and not has(cwd, use, state):
+        if state != _ANY and state[0] != BY_FILE and not has(cwd, use, state):
             yield use[1], f"{text_of_use(use)} has changed"
     names = {name for _, name in uses}
     for use in named:

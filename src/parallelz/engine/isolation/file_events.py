@@ -15,11 +15,12 @@ import re
 import shutil
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from types import CodeType, FrameType
 from typing import Any
 
 from parallelz.errors import PACKAGE_DIR
+from parallelz.serialize.fingerprints.agreement import FolderReport
 from parallelz.serialize.fingerprints.uses import (
     CONTENT,
     LINK,
@@ -68,9 +69,16 @@ class Files:
         Strings that may name files; the task has passed them to code that is not observed.
     readers
         The code that was running at each use.
+    named_folders
+        Those that the strings of the function name.
+    program_folders
+        The files of each folder in which a program works, before the first one started there.
+        None: they are too many.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, named_folders: Collection[str] = ()) -> None:
+        self.named_folders = named_folders
+        self.program_folders: dict[str, dict[str, State] | None] = {}
         self.here = Surroundings(working_directory(), bytes_max=HASHED_BYTES_MAX)
         self.before: dict[Use, State] = {}
         self.written: dict[str, int] = {}
@@ -184,11 +192,44 @@ class Files:
         words += _WORDS.findall(line)  # of a shell's command, or in --input=NAME
         words += [part for word in words if "," in word for part in word.split(",")]
         words += (text for _, text in _QUOTED.findall(line))
-        self._pass_on([os.path.join(cwd, word) for word in words if word], stack)
+        paths = [os.path.join(cwd, word) for word in words if word]
+        self._pass_on(paths, stack)
+        self._note_folders([cwd or os.curdir, *paths])
         # Any word may be a program, as after mpirun or in a pipeline.
         search = os.pathsep.join(os.get_exec_path(env))
         programs = (shutil.which(word, path=search) for word in {*words} if os.sep not in word)
         self.mention(filter(None, [cwd, *programs]), stack)
+
+    def _note_folders(self, paths: list[str]) -> None:
+        """Note the folders that a program gets, and named ones from which it gets a file."""
+        names = [*map(self.name_of, paths)]
+        named = {self.here.path(name) for name in (*self.folders, *self.named_folders)}
+        inputs = (name for name in names if name not in self.written and self.here.status(name))
+        parents = [
+            name for name in map(os.path.dirname, inputs) if self.here.path(name) in named
+        ]
+        for role, name in self.here.named_by([*names, *parents]):
+            if role == TREE and name not in self.program_folders and not self._is_created(name):
+                self.folders.add(name)
+                self.program_folders[name] = self._states_in(name)
+
+    def _states_in(self, folder: str) -> dict[str, State] | None:
+        names = self.here.files_in(folder)
+        if names is None:
+            return None
+        if self.here.are_small(names):
+            return {name: self.here.state((CONTENT, name)) for name in names}
+        return {name: (self.here.stamp((CONTENT, name)), b"") for name in names}
+
+    def report_on(self, folder: str) -> FolderReport | None:
+        """Return what has become of a program's folder; None if it has too many files."""
+        before, after = self.program_folders[folder], self._states_in(folder)
+        if before is None or after is None:
+            return None
+        missing = (MISSING, b"")
+        after = dict.fromkeys(before, missing) | after
+        earlier = {name: before.get(name, missing) for name in after}
+        return after, {k: old for k, old in earlier.items() if not any({*old} & {*after[k]})}
 
     def _pass_on(self, texts: list[str], stack: list[FrameType]) -> None:
         """Note names that a program or a library in C gets, which may look for them in vain."""

@@ -67,6 +67,7 @@ class Observer:
     def __init__(self, function: DefinedFunction, main: Mapping[str, object]) -> None:
         self.function = function
         self._expected = Expected(*marshal.loads(function.expected))
+        self._folders = [name for role, name in self._expected.inodes if role == TREE]
         self._main = main
         self._memos: dict[str, Any] = {}
         self._compared: set[str] = set()
@@ -107,7 +108,7 @@ class Observer:
         return parts_behind(dict.fromkeys([*expected.roots, *memos]), self._main)
 
     def _begin(self, texts: list[str]) -> Files:
-        files = Files()
+        files = Files(self._folders)
         if self._copies is None:
             self._compare(is_before=True)
             self._copies = self._find_copies(files.here)
@@ -191,7 +192,7 @@ class Observer:
             inherited |= getattr(sys.modules.get(name), "__dict__", {}).get(READ_AT_IMPORT, {})
         return {} if self._objection else inherited
 
-    def _report(  # noqa: C901
+    def _report(  # noqa: C901, PLR0912
         self, files: Files, texts: list[str], inherited: dict[Use, State]
     ) -> Report | None:
         here, expected, objection = files.here, self._expected, self._objection
@@ -222,11 +223,26 @@ class Observer:
         found = [use for use in self._copies or () if use[1] not in files.written]
         files.folders.update(name for role, name in found if role == TREE)
         copies = {u: (here.inode(u[1]), here.state(u)) for u in found if u[0] != TREE}
+        worked = []
+        for name in files.program_folders:
+            if (report := files.report_on(name)) is None:
+                objection = f"{name} has too many files to check them for changes"
+            else:
+                worked.append((name, report))
         if not (uses or copies or files.folders or objection):
             return None
         folders = {name: here.inode(name) for name in files.folders}
         is_opaque = files.is_opaque or "netCDF4" in sys.modules
-        return Report(uses, [*files.written], folders, copies, is_opaque, here.cwd, objection)
+        return Report(
+            uses,
+            [*files.written],
+            folders,
+            copies,
+            is_opaque,
+            here.cwd,
+            objection,
+            tuple(worked),
+        )
 
 
 def _mark_of(value: Any) -> tuple[int, int]:  # noqa: ANN401 - any object

@@ -56,6 +56,10 @@ class Expected(NamedTuple):
     reads_environment: bool
 
 
+FolderReport = tuple[dict[str, State], dict[str, State]]
+"""The files of a folder after a task, and the earlier states of those that have changed."""
+
+
 class Report(NamedTuple):
     """What one task has used, beyond its arguments."""
 
@@ -66,6 +70,7 @@ class Report(NamedTuple):
     is_opaque: bool  # whether code has run whose files are unknown
     cwd: str
     objection: str  # why the result must not be stored
+    program_folders: tuple[tuple[str, FolderReport], ...] = ()  # where programs have worked
 
 
 class Reported:

@@ -1,0 +1,108 @@
+"""Checks the folders in which the programs of cached tasks have worked.
+
+Nobody sees which files a program reads, so every file of its folder counts, also a new one.
+Other tasks may leave their outputs in the same folder. To tell these from inputs, the cache
+*marks* each version of a file that a task has produced. An edit removes the mark.
+"""
+
+from __future__ import annotations
+
+import functools
+import marshal
+import os
+from collections.abc import Callable, Collection, Iterator
+
+from parallelz.serialize.fingerprints.agreement import FolderReport
+from parallelz.serialize.fingerprints.uses import CONTENT, MISSING, State, Surroundings, Use
+from parallelz.store.result_cache import Shelf, Stored, auxiliary_key
+
+BY_FILE = b"by file"
+"""The stamp of such a folder. The states of its files take the place of the digest."""
+
+IN_DOUBT = " changed while they ran. If it is an output of their program, delete it once"
+"""Ends the text of a change that needs a warning, because it may repeat for ever."""
+
+_WRITTEN = b"written"  # a task was seen to write the file
+_APPEARED = b"appeared"  # the file came into being while a program ran
+_DOUBTFUL: State = (b"", b"")  # it changed meanwhile, and may be an input or an output
+
+
+class ProgramFolders:
+    """Records and compares such folders, as they are at one moment.
+
+    Attributes
+    ----------
+    marks
+        The records that must be stored with the results.
+    """
+
+    def __init__(self, shelf: Shelf, here: Surroundings) -> None:
+        self._shelf, self._here = shelf, here
+        self.marks: dict[bytes, Stored] = {}
+        self._present_mark = functools.cache(self._read_mark)
+        self._files_in = functools.cache(here.files_in)
+
+    def state_of(self, report: FolderReport, written: Collection[str]) -> State:
+        """Return the state that a hit needs, and mark the task's outputs."""
+        files, earlier = report
+        outputs = {*map(self._path, written)}
+        counted = {}
+        for name, state in files.items():
+            if self._path(name) in outputs:  # the task's own report covers it
+                self._mark(_WRITTEN, name, state)
+            elif self._mark_of(name, state) == _WRITTEN:
+                continue
+            elif name not in earlier:
+                counted[name] = state
+            elif earlier[name][0] == MISSING or self._mark_of(name, earlier[name]):
+                self._mark(_APPEARED, name, state)
+                counted[name] = state
+            else:
+                counted[name] = _DOUBTFUL
+        return BY_FILE, marshal.dumps(counted, 2)
+
+    def changes(
+        self, uses: dict[Use, State], has: Callable[[Use, State], bool]
+    ) -> Iterator[str]:
+        """Yield a text for each file that outdates a result with these uses."""
+        for (_, folder), (stamp, data) in uses.items():
+            if stamp != BY_FILE:
+                continue
+            counted: dict[str, State] = marshal.loads(data)
+            for name, state in counted.items():
+                if not has((CONTENT, name), state) and self._present_mark(name) != _WRITTEN:
+                    is_open = state == _DOUBTFUL and self._here.status(name) is not None
+                    is_open = is_open and not self._present_mark(name)
+                    yield name + (IN_DOUBT if is_open else " has changed")
+            known = {self._path(name) for _, name in uses}
+            if (files := self._files_in(folder)) is None:
+                yield f"{folder} has too many files"
+            for name in files or ():
+                if not (
+                    name in counted or self._present_mark(name) or self._path(name) in known
+                ):
+                    yield f"{name} is new"
+
+    def _path(self, name: str) -> str:
+        return os.path.normpath(self._here.path(name))
+
+    def _keys(self, kind: bytes, name: str, state: State) -> list[bytes]:
+        place = os.fsencode(self._path(name).removeprefix(self._here.cwd + os.sep))
+        return [auxiliary_key(kind, place, b"\0", each) for each in state if each]
+
+    def _mark(self, kind: bytes, name: str, state: State) -> None:
+        if state[0] != MISSING:
+            self.marks |= dict.fromkeys(self._keys(kind, name, state), (kind, ()))
+
+    def _mark_of(self, name: str, state: State) -> bytes:
+        for kind in (_WRITTEN, _APPEARED):
+            keys = self._keys(kind, name, state)
+            if any(key in self.marks for key in keys) or any(self._shelf.find(keys)):
+                return kind
+        return b""
+
+    def _read_mark(self, name: str) -> bytes:
+        use, here = (CONTENT, name), self._here
+        return self._mark_of(name, (here.stamp(use), b"")) or self._mark_of(
+            name, here.state(use)
+        )
