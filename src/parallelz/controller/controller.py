@@ -209,6 +209,10 @@ class Controller:
     def stop(self, reason: str) -> None:
         """End `run` soon; may be called from a signal handler."""
         self._stop_reason = reason
+        self.wake()
+
+    def wake(self) -> None:
+        """End the wait of the current turn; may be called from a signal handler."""
         self._waker.wake()
 
     def close(self) -> None:

@@ -97,6 +97,8 @@ def _serve(
     stop_signals = (signal.SIGTERM, signal.SIGINT)
     for signum in stop_signals:
         signal.signal(signum, lambda number, _frame: controller.stop(_reason_for(number)))
+    # A stop waits for the recorder's exit, which comes a little after its last message.
+    signal.signal(signal.SIGCHLD, lambda _number, _frame: controller.wake())
     logger.info("= listens on %s", ", ".join(secrets.bind_urls))
     if args.ready_fd is not None:
         os.write(args.ready_fd, b"ready\n")
@@ -110,6 +112,7 @@ def _serve(
         logger.exception("! the controller failed")
         raise
     finally:
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         controller.close()
         term_context()
         # Python removes handlers as it exits, so a second signal would change the exit status.
