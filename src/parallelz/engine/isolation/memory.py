@@ -40,10 +40,10 @@ class FreedMemory:
             return self._next_s
         self._has_run = False
         trim = find_malloc_trim()  # before the clock starts, because the first call is slow
-        began_s = time.monotonic()
+        began_s = time.thread_time()  # on a busy host, the wait for a core is no cost
         trim(0)
-        ended_s = time.monotonic()
-        self._next_s = ended_s + max(PERIOD_S, IDLE_SHARE * (ended_s - began_s))
+        cost_s, ended_s = time.thread_time() - began_s, time.monotonic()
+        self._next_s = ended_s + max(PERIOD_S, IDLE_SHARE * cost_s)
         self._steady_s = ended_s + STEADY_PERIOD_S
         self._limit_bytes = private_bytes() + GROWTH_BYTES
         return math.inf

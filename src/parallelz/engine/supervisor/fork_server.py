@@ -44,6 +44,7 @@ from parallelz.engine.supervisor.children import (
 from parallelz.errors import ClusterError
 from parallelz.ids import SessionId
 from parallelz.serialize.modules.importer import importable
+from parallelz.system.calls import find_malloc_trim
 from parallelz.system.forks import flush_streams, wait_for
 from parallelz.system.gc_pause import collection_paused
 from parallelz.system.parenthood import adopting_orphans, die_with_parent
@@ -223,6 +224,7 @@ class _Server:
         before = set(sys.modules)
         progress = self._preload(named, libraries)
         sources = importing.SourceFiles(sys.modules.keys() - before)
+        find_malloc_trim()(0)  # otherwise each engine would, and copy pages for that
         flush_streams()
         self._tell(progress)
         while progress.is_ready:
