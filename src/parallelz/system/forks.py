@@ -121,6 +121,26 @@ def fork_program(
         os._exit(code)
 
 
+def call_in_fork(run: Callable[[], object]) -> bool:
+    """Call a function in a fork, whose memory is then freed; return whether it has succeeded.
+
+    If the system refuses another process, this one calls the function.
+    """
+    try:
+        with warnings.catch_warnings(action="ignore"):  # about threads
+            pid = os.fork()
+    except OSError:
+        run()
+        return True
+    if pid:
+        return wait_for(pid) == 0
+    try:
+        run()
+        os._exit(0)
+    finally:
+        os._exit(1)
+
+
 def wait_for(pid: int) -> int:
     """Wait for a child process; return its exit code, as `subprocess` does."""
     try:

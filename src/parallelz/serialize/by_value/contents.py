@@ -15,7 +15,7 @@ import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from itertools import chain, compress, islice, repeat
+from itertools import chain, compress, islice, repeat, starmap
 from types import FunctionType, GetSetDescriptorType, MemberDescriptorType, SimpleNamespace
 from typing import Any, NamedTuple
 
@@ -31,29 +31,32 @@ from parallelz.serialize.reducers.table import reducers, serializers
 CODE = (FunctionType, CACHED, type)
 
 Reader = Callable[[Sequence[Any]], Iterable[object]]
-"""Returns the parts of many objects of one class."""
+"""Returns parts of many objects of one class, such as the keys of dicts."""
 
 _HOOKS = ("__reduce__", "__reduce_ex__", "__getnewargs__", "__getnewargs_ex__", "__getstate__")
 _WITH_OWN_RULES = sys.stdlib_module_names - {"__main__", "argparse"}
 _UNSET = b"the value of an empty slot"
+_ROW_LENGTH_MAX = 16
 _flat = chain.from_iterable
+_classes: Reader = partial(map, type)
+_vars: Reader = partial(map, vars)
 
 
 class Group(NamedTuple):
     """Plain objects of one class, and the parts that they had."""
 
     objects: Sequence[Any]
-    read: Reader
-    parts: list[object]
+    parts: dict[Reader, list[object]]
     lengths: list[int]  # of containers, between which an item may move
 
     def is_unchanged(self) -> bool:
         """Return whether the objects have the same parts as before."""
-        objects, read, parts, lengths = self
+        objects, parts, lengths = self
         try:
-            return are_same([*read(objects)], parts) and (
-                not lengths or [*map(len, objects)] == lengths
-            )
+            for read, before in parts.items():
+                if not are_same([*read(objects)], before):
+                    return False
+            return not lengths or [*map(len, objects)] == lengths
         except (RuntimeError, TypeError):  # another thread changes one, or it has another class
             return False
 
@@ -77,6 +80,8 @@ class Contents:
         All other objects. Only a pickler can tell what is in them.
     part_count
         The number of references in the plain objects.
+    is_tree
+        Whether each member occurs only once, and nothing is opaque.
     """
 
     def __init__(self, value: object) -> None:
@@ -88,36 +93,65 @@ class Contents:
         self.arrays: list[Any] = []
         self.opaque: list[object] = []
         self.part_count = 0
-        others: Members = {}  # what was seen, apart from the members
-        level, skipped = [[value]], atoms()
+        self.is_tree = True
+        self._others: Members = {}  # what was seen, apart from the members
+        self._atoms = atoms()
+        level = [[value]]
         for _ in range(sys.getrecursionlimit()):  # pickle would hardly get further
-            by_class = _by_class(level, skipped)
-            if not by_class:
-                return
-            level = [self._add(kind, objects, others) for kind, objects in by_class.items()]
+            level = [*_flat(starmap(self._add, _by_class(level, self._atoms).items()))]
+            if not level:
+                break
         self.opaque += _flat(level)
+        self.is_tree &= not self.opaque
+        self._others.clear()
 
-    def _add(self, kind: type, objects: list[Any], others: Members) -> list[object]:
+    def _add(self, kind: type, objects: list[Any]) -> list[list[object]]:
         """Add those of the objects that are new, and return their parts."""
-        read = _reader_of(objects[0])
-        if read is None:
-            if issubclass(kind, CODE):
-                self.code += filter(is_sent_by_value, _new(objects, others))
-            elif _are_arrays_without_objects(kind, objects):
-                self.arrays += _new(objects, self.members)
-            else:
-                self.opaque += _new(objects, others)
+        if kind is tuple and self._skips_rows(objects):
             return []
-        objects = _new(objects, self.members if is_mutable(kind) else others)
-        has_lengths = kind in _CONTAINERS and len(objects) > 1
-        lengths = [*map(len, objects)] if has_lengths else []
-        parts = [*read(objects)]
-        self.part_count += len(parts)
+        if readers := _readers_of(objects[0]):
+            return self._add_plain(
+                kind, self._new(objects, is_member=is_mutable(kind)), readers
+            )
+        if issubclass(kind, CODE):
+            self.code += filter(is_code_by_value, self._new(objects))
+        elif _are_arrays_without_objects(kind, objects):
+            self.arrays += self._new(objects, is_member=True)
+        else:
+            self.opaque += self._new(objects)
+        return []
+
+    def _add_plain(
+        self, kind: type, objects: list[Any], readers: list[Reader]
+    ) -> list[list[object]]:
+        lengths = [*map(len, objects)] if kind in _CONTAINERS and len(objects) > 1 else []
+        parts = {read: [*read(objects)] for read in readers}
+        self.part_count += sum(map(len, parts.values()))
         if objects and kind not in _IMMUTABLE:
-            self.groups.append(Group(objects, read, parts, lengths))
+            self.groups.append(Group(objects, parts, lengths))
         if kind not in _READERS:
             self.classes.add(kind)
-        return parts
+        return [*(parts | {_classes: [kind]} if _classes in parts else parts).values()]
+
+    def _skips_rows(self, rows: list[tuple[object, ...]]) -> bool:
+        """Only count short tuples of atoms, which is faster than finding the repeated ones."""
+        count = sum(map(len, rows))
+        if count > len(rows) * _ROW_LENGTH_MAX or not self._atoms.issuperset(
+            map(type, _flat(rows))
+        ):
+            return False
+        self.part_count += count
+        return True
+
+    def _new(self, objects: list[object], *, is_member: bool = False) -> list[object]:
+        """Mark objects as seen; return the new ones, each once."""
+        seen = self.members if is_member else self._others
+        count = len(seen)
+        seen.update(zip(map(id, objects), objects, strict=True))
+        if (added := len(seen) - count) == len(objects):
+            return objects
+        self.is_tree &= not is_member
+        return [*islice(reversed(seen.values()), added)]
 
 
 class ContentsCache:
@@ -138,6 +172,11 @@ def are_same(now: list[object], before: list[object]) -> bool:
     return len(now) == len(before) and all(map(operator.is_, now, before))
 
 
+def is_code_by_value(obj: object) -> bool:
+    """Return whether an object is a function or class that the receiver cannot import."""
+    return issubclass(type(obj), CODE) and hasattr(obj, "__module__") and is_sent_by_value(obj)
+
+
 def atoms() -> frozenset[type]:
     """Return the types whose objects never change, and have no code or members in them."""
     numbers = () if array_type() is None else number_types()
@@ -148,22 +187,16 @@ def _by_class(level: list[list[object]], skipped: frozenset[type]) -> dict[type,
     """Sort the objects in some lists by their classes, and keep their order."""
     found: dict[type, list[object]] = defaultdict(list)
     for objects in level:
-        if not (kinds := set(map(type, objects)) - skipped):
+        present, wanted = set(map(type, objects)), objects
+        if not (kinds := present - skipped):
             continue
-        wanted = [*compress(objects, map(kinds.__contains__, map(type, objects)))]
+        if kinds != present:
+            wanted = [*compress(objects, map(kinds.__contains__, map(type, objects)))]
         if len(kinds) == 1:
             found[kinds.pop()] += wanted
         else:
             deque(map(list.append, map(found.__getitem__, map(type, wanted)), wanted), 0)
     return found
-
-
-def _new(objects: list[object], seen: Members) -> list[object]:
-    """Add objects to those that were seen; return the new ones, each once."""
-    count = len(seen)
-    seen.update(zip(map(id, objects), objects, strict=True))
-    added = len(seen) - count
-    return objects if added == len(objects) else [*islice(reversed(seen.values()), added)]
 
 
 def _are_arrays_without_objects(kind: type, objects: list[Any]) -> bool:
@@ -175,58 +208,55 @@ def _are_arrays_without_objects(kind: type, objects: list[Any]) -> bool:
 # -- which objects are plain, and how to read them ----------------------------------------
 
 
-def _items(dicts: Sequence[Any], kind: Any = dict) -> Iterable[object]:  # noqa: ANN401 - a class of dicts
-    return chain(_flat(filter(None, dicts)), _flat(map(kind.values, filter(None, dicts))))
+def _items(containers: Sequence[Any]) -> Iterable[object]:
+    return _flat(filter(None, containers))
 
 
-def _attribute(name: str, objects: Sequence[object]) -> Iterable[object]:
-    return map(getattr, objects, repeat(name), repeat(_UNSET))
+def _values(kind: Any) -> Reader:  # noqa: ANN401 - a class of dicts
+    return lambda dicts: _flat(map(kind.values, filter(None, dicts)))
 
 
-def _joined(readers: Sequence[Reader], objects: Sequence[object]) -> Iterable[object]:
-    return _flat([read(objects) for read in readers])
+def _attribute(name: str) -> Reader:
+    return lambda objects: map(getattr, objects, repeat(name), repeat(_UNSET))
 
 
-_CONTAINERS: dict[type, Reader] = {
-    list: _flat,
-    set: _flat,
-    deque: _flat,
-    dict: _items,
-    Counter: _items,
-    defaultdict: lambda dicts: chain(_items(dicts), _attribute("default_factory", dicts)),
-    OrderedDict: lambda dicts: chain(_items(dicts, OrderedDict), map(vars, dicts)),
+_CONTAINERS: dict[type, list[Reader]] = {
+    list: [_items],
+    set: [_items],
+    deque: [_items],
+    dict: [_items, _values(dict)],
+    Counter: [_items, _values(dict), _classes],
+    defaultdict: [_items, _values(dict), _attribute("default_factory")],
+    OrderedDict: [_items, _values(OrderedDict), _vars],
 }
-_IMMUTABLE: dict[type, Reader] = {
-    tuple: _flat,
-    frozenset: _flat,
-    datetime.datetime: partial(_attribute, "tzinfo"),
+_IMMUTABLE: dict[type, list[Reader]] = {
+    tuple: [_items],
+    frozenset: [_items],
+    datetime.datetime: [_attribute("tzinfo")],
 }
-_READERS: dict[type, Reader] = {
-    **_CONTAINERS,
-    **_IMMUTABLE,
-    SimpleNamespace: partial(map, vars),
-}
+_READERS: dict[type, list[Reader]] = {**_CONTAINERS, **_IMMUTABLE, SimpleNamespace: [_vars]}
 
 
-def _reader_of(sample: object) -> Reader | None:
-    """Return how to read the objects of this one's class; None unless they are plain."""
+def _readers_of(sample: object) -> list[Reader]:
+    """Return how to read the objects of this one's class; nothing unless they are plain."""
     kind = type(sample)
     if kind in _READERS and kind not in serializers and kind not in copyreg.dispatch_table:
         return _READERS[kind]
     if not is_plain_instance(sample):
-        return None
-    readers: list[Reader] = [partial(map, type)]
-    readers += (partial(_attribute, name) for name in _slots_of(kind))
+        return []
+    readers = [_classes, *map(_attribute, _slots_of(kind))]
     if kind.__dictoffset__:
-        readers.append(partial(map, vars))
+        readers.append(_vars)
     if issubclass(kind, tuple):
         readers.append(lambda tuples: _flat(map(tuple.__iter__, tuples)))
-    return partial(_joined, readers)
+    return readers
 
 
 def is_plain_instance(sample: object) -> bool:
     """Return whether all objects of this one's class are pickled by pickle's default rule."""
     kind: type = type(sample)
+    if _has_own_rule(kind):
+        return False
     defined: dict[str, object] = {}
     for base in reversed(kind.__mro__):
         defined |= {} if base in (object, tuple) else vars(base).copy()
@@ -237,7 +267,6 @@ def is_plain_instance(sample: object) -> bool:
         not (is_named_tuple if issubclass(kind, tuple | list | dict) else is_mutable(kind))
         or not defined.keys().isdisjoint([*_HOOKS, "__getattribute__", "__class__"])
         or type(defined.get("__dict__")) not in (GetSetDescriptorType, type(None))
-        or _has_own_rule(kind)
     ):
         return False
     slots = {type(defined.get(name)) for name in _slots_of(kind)}

@@ -6,13 +6,15 @@ copied, such as locks and open files. A fork has each at the same address, so it
 The program may change an object after the fork, and then the change must travel. To notice
 that without reading all data in advance, one more fork, the *witness*, does nothing but keep
 the objects as they were. It computes the checksums of those that tasks turn out to need.
+
+Reading an object changes its reference count, so the system copies its page of memory. The
+witness therefore reads in a short-lived fork of its own, and before the program does.
 """
 
 from __future__ import annotations
 
 import contextlib
 import gc
-import itertools
 import os
 import pickle
 import secrets
@@ -20,20 +22,24 @@ import signal
 import sys
 import threading
 import weakref
-import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from functools import partial
-from types import FunctionType, ModuleType, SimpleNamespace
-from typing import Any, NamedTuple
+from types import FunctionType, ModuleType
+from typing import Any
 
 from parallelz.serialize.by_value import class_states
-from parallelz.serialize.by_value.contents import CODE, ContentsCache, is_plain_instance
-from parallelz.serialize.by_value.walk import functions_in, sent_with
+from parallelz.serialize.by_value.checksums import checksum_of, read
+from parallelz.serialize.by_value.contents import (
+    CODE,
+    Contents,
+    ContentsCache,
+    is_code_by_value,
+)
+from parallelz.serialize.by_value.walk import functions_in, sent_with, walk
 from parallelz.serialize.bytecode import facts_of
-from parallelz.serialize.inspection import is_sent_by_value
 from parallelz.serialize.modules import user_modules
-from parallelz.serialize.mutable_members import Members, members_in, objects_read_by
+from parallelz.serialize.mutable_members import Members, of_classes
 from parallelz.serialize.namespace.injected import (
     MISSING,
     Globals,
@@ -43,72 +49,12 @@ from parallelz.serialize.namespace.injected import (
 from parallelz.serialize.namespace.variables import Variable
 from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.reducers.sentinels import name_of
-from parallelz.serialize.reducers.shared import Descriptor, heirs, home_of_handles, is_handle
-from parallelz.serialize.reducers.table import MAIN_MODULES, reducers
-from parallelz.system.forks import closed_in_workers, fork_program, wait_for
-from parallelz.system.signal_errors import has_dumped, pass_on_signal_error
+from parallelz.serialize.reducers.shared import heirs, home_of_handles, is_handle
+from parallelz.serialize.reducers.table import MAIN_MODULES
+from parallelz.system.forks import call_in_fork, closed_in_workers, fork_program, wait_for
 
 Checksums = dict[str, int]
 """By the names of an object's attributes; "" stands for everything else."""
-
-
-class Reading(NamedTuple):
-    """The state of an object, and the members and the by-value code in it."""
-
-    checksum: int
-    members: Members  # empty unless they were asked for
-    code: list[object]
-
-
-def read(value: object, *, with_members: bool = False) -> Reading:
-    """Read any object. Code, and whatever cannot be copied, counts by its identity."""
-    checksum, code, table = 0, list[object](), reducers(is_bare=True)
-    are_plain: dict[type, bool] = {}
-
-    def add(data: Any) -> None:  # noqa: ANN401 - any buffer
-        nonlocal checksum
-        checksum = zlib.crc32(
-            data.raw() if type(data) is pickle.PickleBuffer else data, checksum
-        )
-
-    def reduce(obj: object) -> object:
-        kind = type(obj)
-        is_plain = (
-            are_plain[kind]
-            if kind in are_plain
-            else are_plain.setdefault(kind, is_plain_instance(obj))
-        )
-        if is_plain or obj is id:
-            return NotImplemented
-        if kind is partial:
-            vars(obj)  # creates its dictionary, as any look at it would
-        if kind is Descriptor:
-            return (id, (obj.fd,))  # type: ignore[attr-defined]
-        if not (issubclass(kind, (*CODE, ModuleType)) or kind is object or is_handle(obj)):
-            try:
-                reduced = table[kind](obj) if kind in table else obj.__reduce_ex__(5)
-                if type(reduced) is tuple:
-                    # pickle would insist that a function called `__newobj__` gets the class.
-                    return (id, ((reduced[0], reduced[1]),), *reduced[2:5])
-            except Exception as error:  # noqa: BLE001 - the user's __reduce__ may raise anything
-                pass_on_signal_error(error)
-                code.extend(filter(_is_by_value, gc.get_referents(obj)))  # as in a property
-        code.extend(filter(_is_by_value, [obj]))
-        return (id, (id(obj),))
-
-    pickler = _Pickler(SimpleNamespace(write=add), 5, buffer_callback=add)
-    pickler.reducer_override = reduce  # type: ignore[method-assign,assignment]
-    if not has_dumped(pickler, value):  # such as for a RecursionError
-        checksum = 0
-    return Reading(checksum, members_in(objects_read_by(pickler)) if with_members else {}, code)
-
-
-def _is_by_value(obj: object) -> bool:
-    return issubclass(type(obj), CODE) and hasattr(obj, "__module__") and is_sent_by_value(obj)
-
-
-class _Pickler(pickle.Pickler):
-    """A pickler that can be given attributes."""
 
 
 def _parts_of(obj: Any) -> dict[str, object]:  # noqa: ANN401 - any object
@@ -162,13 +108,12 @@ class Heritage:
         # Weak if possible, so that the program can still free its arrays and close its files.
         self._objects = {id(k): _holder(k) for k in (*values, *self._code_and_handles())}
         found = (each() for each in self._objects.values())
-        self._classes = [k for k in found if issubclass(type(k), type) and _is_by_value(k)]
+        self._classes = [k for k in found if issubclass(type(k), type) and is_code_by_value(k)]
         class_states.introduce(self._classes)
         for each in (*values, *(k for kind in self._classes for k in vars(kind).values())):
             if type(each) is object:  # so that forks recognize it in arguments
                 name_of(each)
         self._before: dict[int, Checksums | None] = {}
-        self._asked: set[int] = set()
         self._lock = threading.Lock()
         self.is_fork = False
         self._line, theirs = Pipe()
@@ -179,11 +124,11 @@ class Heritage:
 
     def _code_and_handles(self) -> Iterator[object]:
         """Yield the user's functions and classes and all handles, wherever they are."""
-        objects: list[Any] = gc.get_objects()
-        types: set[Any] = set(map(type, objects))
-        kinds = {k for k in types if issubclass(k, CODE) or home_of_handles(k)}
-        for each in itertools.compress(objects, map(kinds.__contains__, map(type, objects))):
-            if is_handle(each) or self.is_own(each):
+        objects = of_classes(
+            gc.get_objects(), lambda k: issubclass(k, CODE) or home_of_handles(k)
+        )
+        for each in objects:
+            if self.is_own(each) or (not issubclass(type(each), CODE) and is_handle(each)):
                 yield each
 
     def is_own(self, code: object) -> bool:
@@ -197,13 +142,14 @@ class Heritage:
             home = obj.__globals__.get("__name__")
             if "__wrapped__" not in vars(obj) or home in (*MAIN_MODULES, *self.modules.sources):
                 return False
-        return _is_by_value(obj) or is_handle(obj)
+        return is_code_by_value(obj) or is_handle(obj)
 
     def close(self) -> None:
         """End the witness. Results can still refer to code afterwards."""
         with self._lock, contextlib.suppress(ProcessLookupError):
             self._line.close()
             os.kill(self._witness, signal.SIGKILL)
+            os.killpg(self._witness, signal.SIGKILL)  # its fork may be reading
         wait_for(self._witness)
         self._objects = {k: v for k, v in self._objects.items() if type(v) is weakref.ref}
 
@@ -220,32 +166,34 @@ class Heritage:
         found = self._objects.get(id(obj))
         return found is not None and found() is obj
 
-    def ask_about(self, obj: object) -> None:
-        """Have the witness start to read an object, unless it has done so before."""
-        with self._lock, contextlib.suppress(OSError):  # the witness was killed
-            if id(obj) not in self._asked:
-                self._line.send(id(obj))
-                self._asked.add(id(obj))
+    def ask_witness(self, objects: Iterable[object]) -> None:
+        """Get the checksums that objects had at the fork, unless they are known."""
+        with self._lock, contextlib.suppress(OSError, EOFError):  # the witness was killed
+            if keys := set(map(id, objects)).difference(self._before):
+                self._line.send(keys)
+            while keys.difference(self._before):  # an interrupt may have left another answer
+                self._before.update(self._line.recv())
 
     def changes_of(self, obj: object, now: Checksums) -> set[str]:
         """Return the parts of an object whose checksums were different at the fork."""
-        key = id(obj)
-        self.ask_about(obj)
-        with self._lock, contextlib.suppress(OSError, EOFError):  # the witness was killed
-            while key not in self._before:  # an interrupt may have left another answer
-                self._before.update(self._line.recv())
-        before = self._before.get(key) or {}
+        self.ask_witness([obj])
+        before = self._before.get(id(obj)) or {}
         return {name for name in before.keys() | now if before.get(name) != now.get(name)}
 
     def _testify(self, line: Any) -> int:  # noqa: ANN401 - a `Connection`
         current.set(Comparison(self))  # so that it reads shared memory as the program does
-        while True:
-            try:
-                key = line.recv()
-            except EOFError:
-                return 0
-            parts = _parts_of(self._objects[key]())
-            line.send({key: {name: read(part).checksum for name, part in parts.items()}})
+        with contextlib.suppress(EOFError):
+            while call_in_fork(partial(self._answer, line, line.recv())):
+                pass
+        return 0
+
+    def _answer(self, line: Any, keys: set[int]) -> None:  # noqa: ANN401 - a `Connection`
+        gc.disable()
+        found = {}
+        for key in keys:
+            parts = _parts_of(self._objects[key]()).items()
+            found[key] = {name: checksum_of(Contents(part))[0] for name, part in parts}
+        line.send(found)
 
 
 def script_globals() -> dict[str, object]:
@@ -345,9 +293,7 @@ class Comparison:
         if type(obj) is CACHED and self._reads_changes(obj):
             return None  # the results that forks have kept are stale
         parts = _parts_of(obj)
-        heritage.ask_about(obj)  # so that both read it at the same time
-        is_opaque = not is_code and bool(self.contents.of(obj).opaque)
-        readings = {name: read(part, with_members=is_opaque) for name, part in parts.items()}
+        readings = {name: read(part, self.contents.of) for name, part in parts.items()}
         changes = heritage.changes_of(obj, {k: each.checksum for k, each in readings.items()})
         if "" in changes:
             return None
@@ -359,7 +305,7 @@ class Comparison:
         if issubclass(type(obj), type):
             code += obj.__bases__  # type: ignore[attr-defined]
         elif not is_code:
-            found.members = (readings[""] if is_opaque else self.contents.of(obj)).members
+            found.members = readings[""].members
         found.code = list(filter(heritage.is_own, code))
         return found
 
@@ -371,7 +317,7 @@ class Comparison:
             value = names.get(name)
             if before.get(name, id(None)) != id(value):
                 return True
-            is_imported = issubclass(type(value), CODE) and not _is_by_value(value)
+            is_imported = issubclass(type(value), CODE) and not is_code_by_value(value)
             if name in names and type(value) is not CACHED and not is_imported:
                 found = self.reference(value)
                 if found is None or found.changed:
@@ -403,6 +349,21 @@ def reference(obj: object, *, even_if_changed: bool = False) -> Inherited | None
     if even_if_changed and comparison.heritage.has(obj):
         return Inherited(comparison.heritage, obj)
     return comparison.reference(obj)
+
+
+def prepare_for(function: object) -> None:
+    """Have the witness read a function's code and globals, before the program reads them."""
+    if (comparison := current.get()) is None or comparison.heritage.is_fork:
+        return
+    code = list(filter(is_code_by_value, walk(function)))
+    named = (
+        each.__globals__.get(name)
+        for each in code
+        if type(each) is FunctionType
+        for name in facts_of(each.__code__).global_names
+    )
+    data = (each for each in named if not issubclass(type(each), (*CODE, ModuleType)))
+    comparison.heritage.ask_witness([*filter(comparison.heritage.has, [*code, *data])])
 
 
 def has_variable(module: str, name: str, value: object) -> bool:

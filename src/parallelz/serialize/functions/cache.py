@@ -205,6 +205,7 @@ class DefinitionCache:
     ) -> _Kept:
         """Return a new definition, with what shows later whether it is still valid."""
         splitter, wrapped = Splitter(self.variables), None
+        inherited.prepare_for(function)
         with collection_paused():
             # First, because another thread may change something now.
             snapshot = Snapshot(function, _SNAPSHOT_BYTES_MAX, splitter.contents.of)

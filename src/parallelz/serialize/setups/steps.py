@@ -12,8 +12,8 @@ from types import FunctionType, ModuleType
 from typing import Any, cast
 
 from parallelz.serialize import payload
+from parallelz.serialize.by_value.checksums import read
 from parallelz.serialize.by_value.contents import are_same
-from parallelz.serialize.by_value.inherited import read
 from parallelz.serialize.by_value.writers import assigned_by_function
 from parallelz.serialize.functions.definitions import DefinedFunction
 from parallelz.serialize.functions.initializers import (
