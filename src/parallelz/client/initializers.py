@@ -17,6 +17,7 @@ from parallelz.client.wire.outgoing.call_pickler import CallPickler
 from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
 from parallelz.client.wire.outgoing.initializers import Initializers, Origin
 from parallelz.client.wire.pending.submission import Submission
+from parallelz.client.wire.queries import ask_state
 from parallelz.ids import Digest, EngineId, digest_of
 from parallelz.protocol.buffers import view_of
 from parallelz.protocol.messages import TaskOptions
@@ -30,6 +31,7 @@ from parallelz.serialize.by_value.inherited import (
 )
 from parallelz.serialize.functions.definitions import (
     Definition,
+    builtin_task,
     define,
     named_definition,
 )
@@ -162,7 +164,7 @@ def add_step(
         pickled = dump_waiting(call)
     connection.generators.check(definition.name, [call], len(engine_ids), function)
     steps = steps or connection.initializers
-    task, args = named_definition("types", "NoneType"), ()
+    task, args = _trial_task(connection, is_first=bool(engine_ids) and not steps.entries)
     origin = None
     if not isinstance(function, Definition):  # otherwise it is a built-in task, such as push
         state = state_of_step(definition, pickled)
@@ -188,3 +190,16 @@ def add_step(
         raise
     steps.watch(number, submission)
     return number, submission
+
+
+def _trial_task(
+    connection: Connection, *, is_first: bool
+) -> tuple[Definition, tuple[object, ...]]:
+    """Return the function and the arguments of the tasks that carry a new step to engines.
+
+    A new setup takes the place of those that have ended, so that they do not pile up.
+    """
+    if not is_first:
+        return named_definition("types", "NoneType"), ()
+    clients = ask_state(connection, list[str], "clients")
+    return builtin_task("retain_setups"), (clients, [*connection.initializers.open_pools])

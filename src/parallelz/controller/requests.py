@@ -245,7 +245,7 @@ class Requests:
         dismissed = EnginesDismissed([engine.engine_id], reason, takes_direct=True)
         self._tasks.handle(dismissed, engine.id, now_s)
 
-    def _state(self, session: Session, message: AskState, now_s: float) -> object:
+    def _state(self, session: Session, message: AskState, now_s: float) -> object:  # noqa: C901
         match message.question:
             case "story":
                 return [story_lines(self._scheduler, t, now_s) for t in message.task_ids]
@@ -266,6 +266,9 @@ class Requests:
                 return self._tasks.data.log()
             case "can save":
                 return is_usable(Path(message.folder))
+            case "clients":
+                connected = (s.id for s in self._sessions.by_id.values() if s.role == "client")
+                return [*connected, *self._scheduler.board.tasks.clients()]
             case "stuck":
                 return why_stuck(self._scheduler, session.id, now_s)
             case "overview":

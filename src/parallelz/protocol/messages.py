@@ -634,12 +634,21 @@ class AskState(Message, frozen=True):
     that says why no task of this client can run on the present engines ("": one may), and for
     "overview" one `answers.Overview`, whose cost does not grow with the number of tasks. For
     "data" it is an `answers.DataLog`, and for "can save" whether the controller can use the
-    `folder` of a saved map.
+    `folder` of a saved map. For "clients" it lists those that are connected or have tasks.
     """
 
     request_id: int
     question: Literal[
-        "story", "why", "running", "durations", "dump", "stuck", "overview", "data", "can save"
+        "story",
+        "why",
+        "running",
+        "durations",
+        "dump",
+        "stuck",
+        "overview",
+        "data",
+        "can save",
+        "clients",
     ]
     task_ids: list[TaskId] = []
     folder: str = ""
