@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Any, Self
 
 from parallelz.client.results.cached import CachedResult, with_miss_reasons
@@ -18,6 +19,7 @@ from parallelz.client.wire.queries import NO_STORE, Record, ask_state, known_rec
 from parallelz.errors import RemoteError
 from parallelz.ids import TaskId, number_of
 from parallelz.protocol.answers import NO_ENGINES, StoryLine
+from parallelz.protocol.first_errors import FIRST_ATTEMPT, first_error_in, headline
 from parallelz.protocol.safe_strings import without_numbers
 from parallelz.protocol.states import RUNNING, state_of, step_text
 
@@ -32,6 +34,7 @@ RECORD_KEYS = (
     "retries",
     "ename",
     "evalue",
+    "traceback",
 )
 
 _PLACE = re.compile(r"# (?:ms|s|min|h)\b|it is next|# others? (?:is|are) before it")
@@ -188,8 +191,17 @@ def why(connection: Connection, jobs: Jobs) -> str | list[str]:
             f"{sentence}. {cause}" if sentence.endswith(NO_ENGINES) else sentence
             for sentence in sentences
         ]
+    sentences = [*map(partial(_with_first_error, connection), task_ids, sentences)]
     sentences = with_miss_reasons(connection, task_ids, sentences)
     return sentences[0] if is_one(jobs, task_ids) else Reasons(task_ids, sentences)
+
+
+def _with_first_error(connection: Connection, task_id: TaskId, sentence: str) -> str:
+    """Add the first error of a retried task, which the controller forgets after a while."""
+    place = None if FIRST_ATTEMPT in sentence else connection.ledger.find(task_id)
+    answer = place[0].answers[place[1]] if place else None
+    first = first_error_in(answer.error.traceback) if answer and answer.error else ""
+    return f"{sentence}. {headline(first)}" if first else sentence
 
 
 def _reasons(connection: Connection, task_ids: list[TaskId]) -> list[str]:
@@ -272,6 +284,8 @@ def _how_it_ended(record: Record) -> str:
     when = f" {_ago(time.time() - ended_s)}" if isinstance(ended_s, int | float) else ""
     where = "" if record["engine_id"] is None else f" on engine {record['engine_id']}"
     cause = f" ({_cause_of(record)})" if record["ename"] else ""
+    if first := first_error_in(record["traceback"] or ""):
+        cause += f". {headline(first)}"
     return f"it finished{when}{where}: {state_of(record['status'])}{cause}"
 
 

@@ -53,6 +53,7 @@ from parallelz.ids import (
 from parallelz.protocol.answers import Progress
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.envelope import Sender
+from parallelz.protocol.first_errors import with_first_error
 from parallelz.protocol.messages import (
     TRACE_TAG,
     BatchEnded,
@@ -549,12 +550,14 @@ class Tasks:
         ends: list[EndBatch] = []
         count = 0
         for action in actions:
-            if isinstance(action, EndBatch) and action.by_result:
+            if not (isinstance(action, EndBatch) and action.by_result):
+                rest.append(action)
+            elif action.first_error:
+                self._succeed_after_retry(action, event, frames)
+            else:
                 self._forget(action)
                 ends.append(action)
                 count += action.count
-            else:
-                rest.append(action)
         if not ends:
             return rest
         run_count, engine_id = ends[0].run_count, ends[0].engine_id
@@ -567,6 +570,17 @@ class Tasks:
             part = event.part(start, start + end.count, frames)
             self._answer(*part, end.engine_id, end.run_count)
         return rest
+
+    def _succeed_after_retry(
+        self, action: EndBatch, event: BatchFinished, frames: Sequence[Buffer]
+    ) -> None:
+        """End tasks one by one, because the record of a batch has no room for an error."""
+        options = self._work[action.session_id, action.origin].options
+        self._forget(action)
+        for place, task_id in enumerate(
+            action.task_ids(), event.each_number.index(action.number)
+        ):
+            self._end_task(action, task_id, *event.single(place, frames), options)
 
     def _answer(
         self,
@@ -623,6 +637,8 @@ class Tasks:
                 self._inputs.offer(task_id, KeptResult(data, buffers))
         else:
             buffers = ()
+        if action.first_error:
+            error = with_first_error(error, action.first_error)
         status, engine_id = action.status, action.engine_id
         retries = max(action.run_count - 1, 0)
         ended = TaskEnded(

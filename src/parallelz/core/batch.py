@@ -45,6 +45,7 @@ class Batch(msgspec.Struct, eq=False):
     engine_ids: tuple[EngineId, ...] | None = None  # where they may run; None: anywhere
     refused: tuple[EngineId, ...] = ()  # the engines that refused it (`UnmetDependency`)
     failures: tuple[Failure, ...] = ()  # the latest is last; retries go elsewhere
+    first_error: str = ""  # if it is retried; see `protocol.first_errors`
     runs_alone: bool = False  # on its host, because it was killed for memory; see `throttles`
     home: str = ""  # while READY: the site for whose engines it waits; see `locality`
     state: TaskState = WAITING

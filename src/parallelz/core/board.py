@@ -405,6 +405,7 @@ class Board:
                 by_result,
                 error,
                 ran_s,
+                batch.first_error,
             )
         )
         if not ok:
@@ -494,10 +495,15 @@ class Board:
     def fail_stopped(self, task: Batch, engine: Engine, ran_s: float | None = None) -> None:
         """End a task that was stopped while it was running."""
         if task.stop is Stop.OVERRUN:
-            assert task.options is not None
-            text = f"it ran longer than max_runtime = {task.options.max_runtime_s:g} s"
-            error = ErrorInfo("TaskTimeout", text)
+            error = overrun_of(task)
             self.end(task, "timeout", engine_id=engine.id, error=error, ran_s=ran_s)
         else:
             error = ErrorInfo("TaskAborted", CANCELLED)
             self.end(task, "aborted", engine_id=engine.id, error=error, ran_s=ran_s)
+
+
+def overrun_of(task: Batch) -> ErrorInfo:
+    """Return the error of a task that has exceeded its time limit."""
+    assert task.options is not None
+    text = f"it ran longer than max_runtime = {task.options.max_runtime_s:g} s"
+    return ErrorInfo("TaskTimeout", text)

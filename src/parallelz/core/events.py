@@ -244,6 +244,7 @@ class EndBatch(BatchAction, frozen=True):
     by_result: bool
     error: ErrorInfo | None = None
     ran_s: float | None = None  # how long it had been running when its engine was lost
+    first_error: str = ""  # see `Batch`
 
 
 class RecallTasks(Item, frozen=True):

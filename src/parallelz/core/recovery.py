@@ -43,6 +43,7 @@ from parallelz.core.needs import needs_of
 from parallelz.core.roster import Engine, loss_message
 from parallelz.core.task import PLACED, WAITING, Stop, WhyHeld
 from parallelz.ids import NOWHERE, EngineId, SessionId, TaskId, session_of
+from parallelz.protocol.first_errors import first_error_text
 from parallelz.protocol.messages import (
     EngineDied,
     EngineInfo,
@@ -234,6 +235,7 @@ class Recovery:
         task.run_count += 1
         if task.retries_left:
             task.retries_left -= 1
+            task.first_error = task.first_error or first_error_text(error)
             return False
         self._board.end(task, "engine-lost", engine_id=engine_id, error=error)
         return True

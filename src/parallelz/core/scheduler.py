@@ -15,10 +15,12 @@ from __future__ import annotations
 import math
 from typing import assert_never
 
+from msgspec.structs import replace
+
 from parallelz.core import stopping
 from parallelz.core.alarms import Alarm
 from parallelz.core.batch import Batch
-from parallelz.core.board import Board
+from parallelz.core.board import Board, overrun_of
 from parallelz.core.dispatch import Dispatcher
 from parallelz.core.events import (
     Action,
@@ -53,6 +55,7 @@ from parallelz.core.shortage import Shortage
 from parallelz.core.task import READY, WAITING, Stop
 from parallelz.errors import InitializerFailed
 from parallelz.ids import SessionId, number_of, series_end
+from parallelz.protocol.first_errors import RETRIED, first_error_text, line_of
 from parallelz.protocol.messages import (
     AbortTasks,
     BatchFinished,
@@ -70,6 +73,7 @@ from parallelz.protocol.messages import (
     TaskFinished,
     TasksDropped,
 )
+from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.safe_strings import clip
 
 REASON_LENGTH_MAX = 300  # of the reason that a task gives for refusing an engine
@@ -286,7 +290,7 @@ class Scheduler:
         elif event.status == "unmet" and not task.is_direct:
             self._reroute(task, engine, event)
         elif task.retries_left and task.stop is not Stop.ABORT:
-            self._retry(task, f"failed on {engine.id}")
+            self._retry(task, f"failed on {engine.id}", event.error or FAILED, event.outputs)
         elif task.stop is Stop.OVERRUN:
             self.board.fail_stopped(task, engine)
         else:
@@ -334,17 +338,23 @@ class Scheduler:
         task.refused = (*task.refused, engine.id)
         self.board.make_ready(task, f"refused by {engine.id}{reason}", first=True)
 
-    def _retry(self, batch: Batch, cause: str) -> None:
+    def _retry(
+        self, batch: Batch, cause: str, error: ErrorInfo, outputs: Outputs | None = None
+    ) -> None:
         """Run failed tasks again; the planner sends them elsewhere."""
+        if batch.stop is Stop.OVERRUN:  # the engine reports only the interrupt
+            error = replace(overrun_of(batch), traceback=error.traceback)
+        batch.first_error = batch.first_error or first_error_text(error, outputs)
+        cause += RETRIED + line_of(error)
         batch.stop = Stop.NO
         batch.retries_left -= 1
         options = batch.options
         if options is not None and options.retry_delay_s > 0:
             done_count = max(options.retries, 0) - batch.retries_left - 1
             delay_s = options.retry_delay_s * 2.0 ** min(done_count, 32)
-            self._delay(batch, min(delay_s, DELAY_MAX_S), f"{cause}, to be retried later")
+            self._delay(batch, min(delay_s, DELAY_MAX_S), cause)
             return
-        self.board.make_ready(batch, f"{cause}, to be retried", first=True)
+        self.board.make_ready(batch, cause, first=True)
 
     def _delay(self, task: Batch, delay_s: float, cause: str) -> None:
         task.unresolved += 1
@@ -464,7 +474,7 @@ class Scheduler:
         self.board.planner.remove(engine)
         self.roster.remove(engine, text)
         error = ErrorInfo("EngineError", text)
-        again: list[tuple[Batch, bool]] = []
+        again: list[tuple[Batch, ErrorInfo | None]] = []
         current = engine.current
         for batch, has_started in self._taken_from(engine, event.started_count):
             is_running = has_started and batch is current and batch.count == 1
@@ -472,9 +482,9 @@ class Scheduler:
             if not self._ends_with(
                 batch, engine, own, has_started=has_started, is_running=is_running
             ):
-                again.append((batch, has_started))
-        for batch, has_started in reversed(again):
-            self._place_again(batch, engine, error if has_started else None)
+                again.append((batch, own if has_started else None))
+        for batch, cause in reversed(again):
+            self._place_again(batch, engine, cause)
         self.board.planner.health.forget(engine.id)
         for batch in engine.direct.batches():
             self.board.end(batch, "engine-lost", error=error)
@@ -551,7 +561,7 @@ class Scheduler:
         if error is not None:
             self.board.planner.note_run(batch, engine, error, self.board.now_s)
             batch.run_count += 1
-            self._retry(batch, f"lost {engine.id}")
+            self._retry(batch, f"lost {engine.id}", error)
         else:
             batch.stop = Stop.NO
             cause = f"not started on {engine.id}, which is lost"

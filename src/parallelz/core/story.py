@@ -25,6 +25,7 @@ from parallelz.core.task import Stop, TaskState
 from parallelz.ids import Digest, EngineId, SessionId, TaskId, number_of, session_of, task_id_of
 from parallelz.options.values import size_text
 from parallelz.protocol.answers import NO_ENGINES, EngineQueue, QueueStatus, StoryLine
+from parallelz.protocol.first_errors import FIRST_ATTEMPT, RETRIED, headline
 from parallelz.protocol.safe_strings import span_text
 from parallelz.protocol.states import (
     DONE,
@@ -120,6 +121,11 @@ def why(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
     batch = scheduler.tasks.find(task_id)
     if batch is None:
         return _why_over(scheduler, task_id, now_s)
+    sentence = _why_live(scheduler, batch, task_id, now_s)
+    return f"{sentence}. {headline(batch.first_error)}" if batch.first_error else sentence
+
+
+def _why_live(scheduler: Scheduler, batch: Batch, task_id: TaskId, now_s: float) -> str:
     name, before_count = _name_of(scheduler, batch, task_id), number_of(task_id) - batch.number
     match batch.state:
         case TaskState.WAITING:
@@ -154,9 +160,11 @@ def _why_over(scheduler: Scheduler, task_id: TaskId, now_s: float) -> str:
     if lines and lines[-1].finish is TaskState.ENDED:
         last = lines[-1]
         where = next(
-            (f" on engine {x.engine_id}" for x in lines if x.engine_id is not None), ""
+            (f" on engine {x.engine_id}" for x in lines[::-1] if x.engine_id is not None), ""
         )
         how = step_text(StoryLine(0.0, "", last.finish.value, last.cause, None))
+        if errors := [x.cause.partition(RETRIED)[2] for x in lines if RETRIED in x.cause]:
+            how += f". {FIRST_ATTEMPT}{errors[0]}"
         return f"{task_id} finished {span_text(now_s - last.now_s)} ago{where}: {how}"
     end = scheduler.board.news_of(task_id)
     if end is None:

@@ -17,7 +17,7 @@ from typing import Any, assert_never
 import msgspec
 
 from parallelz.ids import TaskId, session_of, task_id_of
-from parallelz.protocol.messages import SubmitMap, SubmitTask, TaskOptions
+from parallelz.protocol.messages import ErrorInfo, SubmitMap, SubmitTask, TaskOptions
 from parallelz.protocol.slices import times_at
 from parallelz.store.record import (
     AbsenceRecord,
@@ -215,7 +215,7 @@ class TableRows:
             *_times(started_s, completed_s, record.ended_s),
             retries if -INT_MAX <= retries <= INT_MAX else None,
             *_payload(ended.data, record.frames, [size] if size else []),
-            *(_NO_ERROR if error is None else (error.ename, error.evalue, error.traceback)),
+            *(_NO_ERROR if error is None else _error_columns(error)),
             *(
                 _NO_OUTPUTS
                 if outputs is None
@@ -278,6 +278,12 @@ def legible(record: dict[str, object]) -> dict[str, object]:
     if isinstance(tags, bytes):
         record["tags"] = msgspec.json.decode(tags)
     return record
+
+
+def _error_columns(error: ErrorInfo) -> Row:
+    """Return the columns of an error. A retry that has succeeded only has a traceback."""
+    named = (error.ename, error.evalue) if error.ename or error.evalue else (None, None)
+    return (*named, error.traceback)
 
 
 def _number(value: float) -> float | None:

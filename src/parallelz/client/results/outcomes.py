@@ -21,6 +21,7 @@ from parallelz.client.wire.pending.submission import Answer, SliceAnswer, Submis
 from parallelz.errors import ImpossibleDependency, SerializationError
 from parallelz.former_names import advice_on
 from parallelz.ids import EngineId, TaskId
+from parallelz.protocol.first_errors import first_error_in, headline
 from parallelz.protocol.messages import EngineInfo, ErrorInfo, TaskOptions
 from parallelz.protocol.outputs import Outputs
 from parallelz.protocol.safe_strings import text_of
@@ -175,7 +176,11 @@ def value_of(ledger: Ledger, submission: Submission, index: int, method: str = "
                 answer.outputs, answer.engine_id, metadata, value.execution_count
             )
         return value
-    raise _failure_of(ledger, answer, submission.task_id(index), method)
+    failure = _failure_of(ledger, answer, submission.task_id(index), method)
+    if answer.error is not None and (first := first_error_in(answer.error.traceback)):
+        # Only the error of a task shows its traceback.
+        failure.add_note(headline(first) if answer.status == "error" else first)
+    raise failure
 
 
 def values_of(answer: SliceAnswer) -> list[object]:
@@ -289,7 +294,7 @@ def _note_end(metadata: Metadata, ledger: Ledger, answer: Answer, submitted_s: f
     metadata["received"] = moment(answer.received_s)
     metadata["status"] = answer.status
     metadata["retries"] = answer.retries
-    if answer.error is not None:
+    if answer.error is not None and answer.error.ename:
         metadata["error"] = f"{answer.error.ename}: {answer.error.evalue}"
     if answer.started_s:
         metadata["started"] = moment(answer.started_s)

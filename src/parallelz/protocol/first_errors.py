@@ -1,0 +1,54 @@
+"""The first error of a retried task, which stands at the start of its traceback.
+
+A retry often fails only over what the first attempt has left behind. As part of the traceback,
+the real cause reaches clients, the history and saved maps. The wording is a stored format.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from parallelz.protocol.messages import ErrorInfo
+from parallelz.protocol.outputs import Outputs
+from parallelz.protocol.safe_strings import clip
+
+LINE_LENGTH_MAX = 300
+TEXT_LENGTH_MAX = 4000  # of each part; the controller keeps them while a retry waits
+
+FIRST_ATTEMPT = "The first attempt failed with "
+RETRIED = ", to be retried after "  # in a story, between a failure and its error
+_END = "\nThe task was then retried.\n\n"
+
+
+def line_of(error: ErrorInfo) -> str:
+    """Return an error in one short line."""
+    return " ".join(clip(f"{error.ename}: {error.evalue}", LINE_LENGTH_MAX).split())
+
+
+def first_error_text(error: ErrorInfo, outputs: Outputs | None = None) -> str:
+    """Describe a failed attempt. The first line is a complete sentence."""
+    parts = [FIRST_ATTEMPT + line_of(error), error.traceback]
+    if outputs is not None and (
+        printed := "".join(outputs.shown or (outputs.stdout, outputs.stderr))
+    ):
+        parts.append(f"It printed:\n{printed}")
+    return "\n".join(clip(part, TEXT_LENGTH_MAX).rstrip() for part in parts if part)
+
+
+def with_first_error(error: ErrorInfo | None, text: str) -> ErrorInfo:
+    """Add a first error to the final one, if they differ. A success gets one without a name."""
+    if error is None:
+        return ErrorInfo("", "", text + _END)
+    if headline(text) == FIRST_ATTEMPT + line_of(error):
+        return error
+    return replace(error, traceback=text + _END + error.traceback)
+
+
+def first_error_in(traceback: str) -> str:
+    """Return the text that `with_first_error` has added to a traceback, or ""."""
+    return traceback.partition(_END)[0] if traceback.startswith(FIRST_ATTEMPT) else ""
+
+
+def headline(text: str) -> str:
+    """Return the sentence that names a first error."""
+    return text.partition("\n")[0]
