@@ -10,6 +10,7 @@ There are four ideas:
    changed (`functions`).
 3. **Keep versioned state on engines.** Globals that came with a function are *injected* into
    the engine's namespace, and replaced when the client's version changes (`namespace`).
+   What initializers set is kept for each client and pool (`setups`).
 4. **Warn of what cannot travel**, such as a module variable that differs on engines (`lint`).
 
 Read `payload` first, for arguments and results, and then `functions.definitions`.
