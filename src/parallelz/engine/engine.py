@@ -48,6 +48,7 @@ from parallelz.engine.tasks.grace import Grace
 from parallelz.engine.tasks.import_hooks import watch_imports
 from parallelz.engine.tasks.interrupts import INTERRUPT_TASK_SIGNAL, Interrupts
 from parallelz.engine.tasks.kept_results import KeptResults
+from parallelz.engine.tasks.leftovers import Leftovers
 from parallelz.engine.tasks.live_output import LiveSender
 from parallelz.engine.tasks.results import Results, hand_over
 from parallelz.engine.tasks.runner import MainThreadCall, Outcome, Runner
@@ -86,12 +87,14 @@ from parallelz.protocol.messages import (
 )
 from parallelz.protocol.roles import ToEngine
 from parallelz.protocol.safe_strings import text_of
+from parallelz.protocol.states import LEAKED
 from parallelz.protocol.transfers import KeepResults
 from parallelz.serialize.functions.definitions import DefinedFunction, FunctionTable
 from parallelz.serialize.modules import uploaded_files
 from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.reducers.arrays import is_left_alone
 from parallelz.system.lending import lenders
+from parallelz.system.memory import available_bytes
 from parallelz.transport.endpoint import endpoint_for
 from parallelz.transport.peer import PeerLink, PeerPoller
 from parallelz.transport.pool import Pool
@@ -167,6 +170,10 @@ class Engine:
         self._started = started
         self._runner = Runner(self._main)
         self._freed = FreedMemory()
+        self._leftovers = Leftovers(
+            started, None if parent_fd is None else options.memory_limit
+        )
+        self._available_bytes = available_bytes()
         self._sharing = Pool.of(info, session_id)
         self._kept = None if files is None else KeptResults(files, self._report)
         self._parent = parent_fd
@@ -230,6 +237,7 @@ class Engine:
                 job_end_s=end_s,
                 job_span_s=span_s,
                 memory_limit=self._options.memory_limit or 0,
+                available_bytes=self._available_bytes,
             ),
         )
 
@@ -298,6 +306,7 @@ class Engine:
                     debugging.kept.tick(now_s),
                     self._freed.tick(now_s),
                 )
+                self._leftovers.settle()
             elif due_s - now_s > TIMERS_PERIOD_S:  # the last step may have set a timer
                 due_s = now_s + TIMERS_PERIOD_S
             ready = poller.poll(due_s - now_s)
@@ -341,10 +350,13 @@ class Engine:
             self._started.finish(number, finished, ())
             self._results.put_at_once(task.start, finished, self._bulk)
             self._check_others()
+            self._clean_up()
             self._bulk.flush()
         else:
             self._end_task(task, number, outcome)
             self._check_others()
+            del outcome, buffers
+            self._clean_up()
             self._flush_results()
         return True
 
@@ -365,15 +377,23 @@ class Engine:
                 period_s = self._batch_runner.period_s(batch, queue)
                 self._arm()  # a short task may be followed by a long one
                 self._runner.monitor.begin(batch.function)
-                last = self._batch_runner.run(batch, period_s)
+                last = self._batch_runner.run(batch, min(period_s, self._leftovers.turn_s))
                 self._runner.monitor.end_turn()
                 if last is not None:
                     self._end_task(*last)
+                    del last
                 if not queue:
                     self._take_in(self._bulk.receive())
                     self._batch_runner.was_idle = not queue
             self._freed.note_task()
+            self._clean_up()
             self._check_others()
+
+    def _clean_up(self) -> None:
+        """Free what a task has left, before its result ends its reservation."""
+        if self._leftovers.look() and self._started.phase is Phase.WORKING:
+            self._started.enter(Phase.LEAKING)
+            self.stop(LEAKED)
 
     def _run_task(self, task: QueuedTask) -> None:
         number = self._started.add(task.session_id, task.number)
@@ -593,6 +613,7 @@ class Engine:
 
     def _look_after_tasks(self) -> None:
         self._monitor_s = self._runner.monitor.tick() + time.monotonic()
+        self._leftovers.make_room()
         if self._kept is not None:
             self._kept.files.mappings.expire()
 
@@ -675,7 +696,7 @@ class Engine:
             # On `control`, because the goodbye could overtake `bulk`.
             self._control.put(*result)
         self._results.put_on(self._control)
-        if self._orphaned_s < math.inf:
+        if self._orphaned_s < math.inf or self._stop_reason == LEAKED:
             hand_over(self._results, self._control, poller, self._io_waker)
         count = -1 if self._parent is None else self._started.count
         self._control.put(Goodbye(self._stop_reason, count))

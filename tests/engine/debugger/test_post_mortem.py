@@ -65,6 +65,8 @@ def test_failures_with_little_data_are_kept(make: Callable[[], object]) -> None:
         lambda: pd.DataFrame({"a": np.ones(200_000)}),
         lambda: {"parts": [np.ones(1000) for _ in range(200)]},
         lambda: list(range(200_000)),
+        lambda: np.ones(200_000)[:1],
+        lambda: pytest.importorskip("polars").DataFrame({"a": np.ones(200_000)}),
     ],
 )
 def test_large_data_are_freed(make: Callable[[], object]) -> None:
@@ -74,6 +76,21 @@ def test_large_data_are_freed(make: Callable[[], object]) -> None:
 def test_data_of_the_namespace_cost_nothing() -> None:
     data = np.ones(200_000)
     assert isinstance(kept(lambda: data, {"data": data}), ValueError)
+
+
+def test_a_view_of_data_that_live_on_costs_only_its_own_size() -> None:
+    data = {"table": np.ones(200_000)}
+    assert isinstance(kept(lambda: data["table"][:1], {"data": data}), ValueError)
+
+
+def test_real_growth_displaces_older_errors_but_not_the_one_that_caused_it() -> None:
+    errors = KeptErrors(NBYTES_MAX, {})
+    for task_id in ("s-1", "s-2"):
+        errors.add(TaskId(task_id), failure(int))
+        errors.charge(2 * NBYTES_MAX)
+    assert errors.find("s-1") == "later tasks have failed there"
+    assert isinstance(errors.find("s-2"), ValueError)
+    assert errors.allowed_bytes == NBYTES_MAX
 
 
 def locked() -> object:

@@ -60,6 +60,7 @@ RESULT_BYTES_MAX = CHUNKS_COUNT * CHUNK_BYTES // 4
 """A larger result is lost with its engine, unless it is in the host's shared memory."""
 
 _STARTED, _SETTLED, _PHASE, _TURN_END = range(4)  # the counters at the beginning of the memory
+_HELD, _LEFT, _FRAMES = range(4, 7)
 _NAME_BYTES = 64
 _NAME = struct.Struct(f"={_NAME_BYTES}s")
 # Then the sessions of tasks, one more whenever it changes.
@@ -101,6 +102,7 @@ class Phase(enum.IntEnum):
     STARTING = 0
     WORKING = 1
     LEAVING = 2  # the controller has told it to stop
+    LEAKING = 3  # it ends, so that it is replaced
 
 
 @dataclass(slots=True)  # as `QueuedTask`
@@ -211,7 +213,27 @@ class CrashLog:
         except ValueError:
             return Phase.WORKING
 
+    @property
+    def held_bytes(self) -> int:
+        """The engine's private memory before its current task."""
+        return self.counters[_HELD]
+
+    @property
+    def left_bytes(self) -> int:
+        """The part of `held_bytes` that earlier tasks have added."""
+        return self.counters[_LEFT]
+
+    @property
+    def frames_bytes(self) -> int:
+        """The part of `held_bytes` that the engine keeps only for the debugger."""
+        return self.counters[_FRAMES]
+
     # -- the engine writes -----------------------------------------------------------------
+
+    def note_memory(self, held_bytes: int, left_bytes: int, frames_bytes: int) -> None:
+        """Record what the engine holds between two tasks."""
+        self.counters[_HELD], self.counters[_LEFT] = held_bytes, left_bytes
+        self.counters[_FRAMES] = frames_bytes
 
     def enter(self, phase: Phase) -> None:
         """Record the stage of the engine."""

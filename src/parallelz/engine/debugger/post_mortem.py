@@ -18,7 +18,7 @@ import types
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from parallelz.engine.runtime.user_frames import users_part
 from parallelz.ids import TaskId
@@ -56,6 +56,11 @@ class KeptErrors:
         How much data all frames together may hold. 0: keep none.
     names
         The engine's namespace, whose values live on anyway.
+
+    Attributes
+    ----------
+    nbytes
+        How much they hold now.
     """
 
     def __init__(self, nbytes_max: int, names: Mapping[str, object]) -> None:
@@ -63,7 +68,15 @@ class KeptErrors:
         self._names = names
         self._kept: OrderedDict[TaskId, Kept] = OrderedDict()
         self._reasons: LRU[TaskId, str] = LRU(REASONS_COUNT_MAX)  # why others are not kept
-        self._callers: list[types.FrameType] = []  # frames of the engine that still run
+        self._callers: list[types.FrameType | None] = []  # frames of the engine that still run
+        self.nbytes = 0
+        self._uncharged: TaskId | None = None
+        self._lock = threading.RLock()  # the I/O thread may `clear`
+
+    @property
+    def allowed_bytes(self) -> int:
+        """How much of what they may hold they do hold."""
+        return min(self.nbytes, self._nbytes_max)
 
     def add(self, task_id: TaskId, error: BaseException) -> None:
         """Keep an error, or remember why not."""
@@ -75,11 +88,31 @@ class KeptErrors:
         elif isinstance(nbytes := self._size_of(error), str):
             self._reasons.put(task_id, nbytes)
         else:
-            self._kept[task_id] = Kept(error, nbytes, time.monotonic() + KEPT_S)
-            self._callers.append(error.__traceback__.tb_frame)
-            nbytes = sum(kept.nbytes for kept in self._kept.values())
-            while len(self._kept) > COUNT_MAX or nbytes > self._nbytes_max:
-                nbytes -= self._drop("later tasks have failed there")
+            self._callers.append(error.__traceback__.tb_frame.f_back)
+            self._uncharged = task_id
+            self._keep(task_id, Kept(error, nbytes, time.monotonic() + KEPT_S))
+
+    def charge(self, grown_bytes: int) -> int:
+        """Correct the estimate of a new error by the growth of the process since the last call.
+
+        Only older errors make room for that, because the task may have imported a library.
+        Return how much they held.
+        """
+        task_id, self._uncharged = self._uncharged, None
+        kept = None if task_id is None else self._kept.get(task_id)
+        if task_id is None or kept is None or grown_bytes <= kept.nbytes:
+            return 0
+        return self._keep(task_id, kept._replace(nbytes=grown_bytes))
+
+    def _keep(self, task_id: TaskId, kept: Kept) -> int:
+        """Make an error the newest; return how much those held that had to go."""
+        with self._lock:
+            self._kept[task_id] = kept
+            self._kept.move_to_end(task_id)
+            self.nbytes = before_bytes = sum(each.nbytes for each in self._kept.values())
+            while len(self._kept) > (1 if self.nbytes > self._nbytes_max else COUNT_MAX):
+                self._drop("later tasks have failed there")
+            return before_bytes - self.nbytes
 
     def _size_of(self, error: BaseException) -> int | str:
         """Return how much memory only the frames of an error hold, or why not to keep them."""
@@ -102,9 +135,10 @@ class KeptErrors:
     def find(self, task_id: str) -> BaseException | str:
         """Return the error of a task, or why there is none. "": the last one."""
         if not task_id:
-            if self._kept:
-                return next(reversed(self._kept.values())).error
-            return next(reversed(self._reasons.values()), "no task has failed there")
+            with self._lock:
+                if self._kept:
+                    return next(reversed(self._kept.values())).error
+                return next(reversed(self._reasons.values()), "no task has failed there")
         kept = self._kept.get(TaskId(task_id))
         if kept is not None:
             return kept.error
@@ -117,17 +151,19 @@ class KeptErrors:
         """Drop old errors; return when to call this again."""
         if self._callers:
             self._clear_callers()
-        while self._kept:
-            until_s = next(iter(self._kept.values())).until_s
-            if now_s < until_s:
-                return until_s
-            self._drop(f"it failed more than {KEPT_S / 3600:g} h ago")
+        with self._lock:
+            while self._kept:
+                until_s = next(iter(self._kept.values())).until_s
+                if now_s < until_s:
+                    return until_s
+                self._drop(f"it failed more than {KEPT_S / 3600:g} h ago")
         return math.inf
 
-    def clear(self) -> None:
-        """Drop all errors."""
-        while self._kept:
-            self._drop("the engine's names were cleared")
+    def clear(self, reason: str = "the engine's names were cleared") -> None:
+        """Drop all errors; called from any thread."""
+        with self._lock:
+            while self._kept:
+                self._drop(reason)
 
     def _clear_callers(self) -> None:
         """Free what the engine's own frames hold, such as the pickled arguments of the task.
@@ -135,7 +171,7 @@ class KeptErrors:
         The frames of a function keep those of its callers alive.
         """
         for first in self._callers:
-            frame = first.f_back
+            frame = first
             while frame is not None:
                 try:
                     frame.clear()
@@ -144,11 +180,11 @@ class KeptErrors:
                 frame = frame.f_back
         self._callers.clear()
 
-    def _drop(self, reason: str) -> int:
-        """Drop the oldest error; return how much memory it took."""
+    def _drop(self, reason: str) -> None:
+        """Drop the oldest error."""
         task_id, kept = self._kept.popitem(last=False)
         self._reasons.put(task_id, reason)
-        return kept.nbytes
+        self.nbytes -= kept.nbytes
 
 
 def _held_by(error: BaseException, others: Iterable[object]) -> tuple[int, str]:
@@ -196,10 +232,21 @@ def _nbytes_of(value: object) -> int:
     """
     kind = type(value)
     if _is_builtin(getattr(kind, "nbytes", None)):  # arrays of numpy, torch, Arrow and others
-        return int(value.nbytes)  # type: ignore[attr-defined]
+        return _array_bytes(value)
+    if _is_builtin(getattr(kind, "estimated_size", None)):  # inside the tables of polars
+        return int(value.estimated_size())  # type: ignore[attr-defined]
     if _is_builtin(kind.__sizeof__):
         return value.__sizeof__()
     return object.__sizeof__(value)
+
+
+def _array_bytes(array: Any) -> int:  # noqa: ANN401 - of any library
+    """Return the size of an array, or of the one that only this view of it keeps alive."""
+    is_view = _is_builtin(getattr(type(array), "base", None)) and type(array.base) is type(
+        array
+    )
+    is_owner = is_view and sys.getrefcount(array.base) <= 2  # the view and the argument
+    return int(array.base.nbytes if is_owner else array.nbytes)
 
 
 def _is_open(value: object) -> bool:

@@ -37,6 +37,7 @@ from parallelz.errors import ClusterError
 from parallelz.ids import SessionId
 from parallelz.options.option import as_arguments, as_flags, as_variables
 from parallelz.protocol.connection import ConnectionInfo
+from parallelz.protocol.states import LEAKED
 from parallelz.sidecars import start as sidecars
 from parallelz.system import processes
 from parallelz.system.backoff import Backoff
@@ -44,6 +45,7 @@ from parallelz.system.cores import CORES_VARIABLE, thread_variables, usable_core
 from parallelz.system.descriptors import LIMIT_ADVICE, allow_open_files, open_files_max
 from parallelz.system.forks import flush_streams
 from parallelz.system.joblib_hook import backend_of_engines, register_with_joblib
+from parallelz.system.memory import MAXRSS_BYTES, offer_to_oom_killer
 from parallelz.system.processes import ProcessTree
 from parallelz.system.streams import redirect
 from parallelz.transport.endpoint import endpoint_for
@@ -105,6 +107,8 @@ class Child(msgspec.Struct, eq=False):
     files: Sequence[int] = ()
     is_restarted: bool = False  # the controller has asked for a replacement
     is_over_limit: bool = False  # of its memory
+    peak_bytes: int = 0  # known when it has ended
+    killed_bytes: int = 0  # see `EngineDied`
     end_reason: str = ""
     # Its successors inherit it.
     backoff: Backoff = msgspec.field(default_factory=lambda: Backoff(PAUSE_MIN_S))
@@ -113,12 +117,18 @@ class Child(msgspec.Struct, eq=False):
     _started_s: float = msgspec.field(default_factory=processes.clock)
     _sent: list[int] = []
 
+    @property
+    def was_killed(self) -> bool:
+        """Whether the supervisor has sent it SIGKILL."""
+        return signal.SIGKILL in self._sent
+
     def poll(self) -> int | None:
         """Return the exit code (negative: a signal), or None while it is running.
 
         This waits for one pid, because `waitpid(-1)` would also reap children of `subprocess`.
         """
-        pid, status = os.waitpid(self.pid, os.WNOHANG)
+        pid, status, usage = os.wait4(self.pid, os.WNOHANG)
+        self.peak_bytes = usage.ru_maxrss * MAXRSS_BYTES
         return os.waitstatus_to_exitcode(status) if pid else None
 
     def wait(self) -> None:
@@ -177,7 +187,7 @@ class Child(msgspec.Struct, eq=False):
     def cause(self, code: int) -> str:
         """Return why it ended, given its exit code."""
         if not self.end_reason:
-            return cause_of(code)
+            return LEAKED if self.started.phase is Phase.LEAKING else cause_of(code)
         if code == -signal.SIGKILL and signal.SIGTERM in self._sent:
             return f"{self.end_reason}; killed, because it did not end when asked to"
         if code == 0 or -code in self._sent:
@@ -328,6 +338,7 @@ def run_engine(
     log_name
         Name of its log. "": its pid.
     """
+    offer_to_oom_killer()
     path = None
     if plan.log_dir is not None:
         path = log_path(plan.log_dir, log_name or str(os.getpid()))

@@ -45,18 +45,18 @@ from parallelz.engine.supervisor.children import (
     spawn,
 )
 from parallelz.engine.supervisor.fork_server import ForkServer
+from parallelz.engine.supervisor.memory_watch import MemoryWatch
 from parallelz.engine.supervisor.pausing import Pauser
 from parallelz.engine.supervisor.warm_up import warm_up
 from parallelz.errors import ClusterError, SerializationError
 from parallelz.ids import SessionId
-from parallelz.options.values import signal_number, size_text
+from parallelz.options.values import signal_number
 from parallelz.protocol.buffers import Buffer, Gone, SharedBuffer, SharedRef, view_of
 from parallelz.protocol.messages import (
     DrainChildren,
     EndEngine,
     EngineDied,
     EnginesFailed,
-    EnginesMeasured,
     Goodbye,
     MeasureEngines,
     Offer,
@@ -68,7 +68,6 @@ from parallelz.protocol.messages import (
     Supervises,
     TakeStacks,
     TaskFinished,
-    Usage,
     Welcome,
 )
 from parallelz.protocol.roles import ToSupervisor
@@ -83,7 +82,6 @@ logger = logging.getLogger(__name__)
 
 FINAL_CODES = (0, EXIT_REFUSED, EXIT_STARTUP)  # a replacement would end in the same way
 TELL_TIMEOUT_S = 5.0  # how long to wait for a controller, to report the last death
-MEMORY_CHECK_PERIOD_S = 0.5
 DRAIN_PERIOD_S = 1.0
 PROGRAMS_GRACE_S = 0.5  # for the programs of a dead engine
 BUSY_PAUSE_MAX_S = 1.0  # if the last engines died in their first task
@@ -147,8 +145,7 @@ class Supervisor:
         self._to_pass: deque[int] = deque()
         self._children: dict[SessionId, Child] = {}
         self._gone: set[SessionId] = set()  # ended and not replaced
-        self._memory_due_s = 0.0
-        self._meter = processes.UsageMeter()
+        self._memory = MemoryWatch(plan.options.memory_limit)
         self._has_failed = False  # the last engine died and is not replaced
         self._successors: list[_Successor] = []
         self._can_start = False  # at least one engine has finished its startup
@@ -304,7 +301,7 @@ class Supervisor:
                 child.dump = child.dump or StackDump(child.pid, child.started, time.monotonic())
                 child.dump.request_keys.append(message.request_key)
             case MeasureEngines():
-                link.put(self._measured())
+                link.put(self._memory.measure(self._children.values()))
             case StopEngine():
                 self._stop_reason = message.reason
             case Refused():
@@ -320,11 +317,6 @@ class Supervisor:
             if child.started.phase is Phase.STARTING
         ]
         return Supervises(list(self._children), len(self._successors), starting)
-
-    def _measured(self) -> EnginesMeasured:
-        keys = {child.pid: key for key, child in self._children.items()}
-        found, limit = self._meter.measure(keys), self._plan.options.memory_limit
-        return EnginesMeasured({keys[pid]: Usage(*each, limit) for pid, each in found.items()})
 
     def _answer_with_dumps(self, now_s: float, link: PeerLink[ToSupervisor]) -> float:
         """Send the stacks that have arrived; return when to poll again."""
@@ -365,26 +357,11 @@ class Supervisor:
 
     def _end_what_is_due(self, now_s: float) -> float:
         """Kill engines that are overdue or use too much memory; return when to look again."""
-        limit = self._plan.options.memory_limit
-        if limit and now_s >= self._memory_due_s:
-            self._memory_due_s = now_s + MEMORY_CHECK_PERIOD_S
-            self._enforce_memory_limit(limit, now_s)
-        due_s = self._memory_due_s if limit else math.inf
+        due_s = self._memory.tick(self._children.values(), now_s)
         for child in self._children.values():
             child.kill_if_due(now_s)
             due_s = min(due_s, child.kill_due_s)
         return due_s
-
-    def _enforce_memory_limit(self, limit: int, now_s: float) -> None:
-        tree = ProcessTree()
-        for child in (each for each in self._children.values() if not each.end_reason):
-            if (used := processes.memory_of(child.pid, tree.family(child.pid))) > limit:
-                child.is_over_limit = True
-                reason = (
-                    f"used {size_text(used)} of memory, more than its limit of"
-                    f" {size_text(limit)} (--memory-limit)"
-                )
-                child.end(reason, now_s)
 
     def _reap(self) -> list[tuple[Child, int]]:
         """Return the engines that have ended since the last call, with their exit codes."""
@@ -406,7 +383,7 @@ class Supervisor:
         return ended
 
     def _handle_exit(self, child: Child, code: int, link: PeerLink[ToSupervisor]) -> None:
-        cause = child.cause(code)
+        cause = self._memory.cause(child, code, time.monotonic())
         if code == EXIT_STARTUP and self._plan.log_dir is not None:
             path = log_path(self._plan.log_dir, str(child.pid))
             # The log is gone, or the disk was full.
@@ -453,7 +430,13 @@ class Supervisor:
                 buffers += [view_of(frame) for frame in frames]
                 finished.append(message)
         death = EngineDied(
-            child.session_id, cause, started.count, started.open(), finished, len(buffers)
+            child.session_id,
+            cause,
+            started.count,
+            started.open(),
+            finished,
+            len(buffers),
+            child.killed_bytes,
         )
         link.put(death, buffers)
 
@@ -499,7 +482,7 @@ class Supervisor:
         """Return whether to replace an engine that has ended."""
         phase = child.started.phase
         self._can_start = self._can_start or phase is not Phase.STARTING
-        if child.is_over_limit:
+        if child.is_over_limit or (phase is Phase.LEAKING and not child.end_reason):
             return True
         is_unasked = not child.end_reason and phase is not Phase.LEAVING
         # Otherwise the next would end in the same way. SIGKILL says nothing about the next one.

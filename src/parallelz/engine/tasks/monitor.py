@@ -23,6 +23,7 @@ import psutil
 
 from parallelz.engine.runtime.hints import working_directory
 from parallelz.engine.runtime.output import output
+from parallelz.engine.tasks.killed_programs import KilledPrograms
 from parallelz.serialize.functions.initializers import after_step
 from parallelz.system import processes
 from parallelz.system.processes import END_GRACE_S, Process, ProcessTree, clock
@@ -55,6 +56,7 @@ class TaskMonitor:
         self._running = running
         self._lock = threading.RLock()
         self._owner = ""
+        self._killed = KilledPrograms()
         self._created_s = self._began_s = clock()
         self._earlier_pid = 0  # decides for a process that started in the same tick as the task
         self._directory = working_directory()
@@ -74,12 +76,14 @@ class TaskMonitor:
         self._owner = os.environ[processes.OWNER_VARIABLE] = owner
         self.adopt()
         after_step.append(self.adopt)
+        self._killed.install()
         kind: Any = subprocess.Popen
         execute, kill = kind._execute_child, kind.kill
 
         @functools.wraps(execute)
         def attended(*args: object, **options: object) -> object:
             self.attend()
+            self._killed.note_start(args[0])
             return execute(*args, **options)
 
         @functools.wraps(kill)
@@ -121,6 +125,9 @@ class TaskMonitor:
         if isinstance(error, subprocess.TimeoutExpired):
             with self._lock:
                 self._stopped, self._kill_s = self._running(), clock() + END_GRACE_S
+        elif self._killed.has_any and self._stopped is None:
+            with contextlib.suppress(Exception):  # an odd exception class
+                error.add_note(self._killed.explanation(self._peak_bytes))
 
     def end_turn(self) -> None:
         """Log text whose item is unknown, and then look after each item of this function."""
@@ -157,6 +164,9 @@ class TaskMonitor:
     def _look(self, *, is_quiet: bool) -> None:
         with self._lock:
             self._may_glance = True
+            if self._killed.has_any and self._stopped is None:
+                output.add_facts(killed_bytes=self._killed.size(self._peak_bytes))
+            self._killed.has_any = False
             if self._stopped is not None:
                 self._end_programs()
                 is_quiet = False  # they may have written last words

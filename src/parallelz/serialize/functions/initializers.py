@@ -73,6 +73,7 @@ class WithSteps(NamedTuple):
         return (_load, (self.client, self.clear_count, self.is_trial, steps, self.function))
 
 
+before_step: list[Callable[[], object]] = []
 after_step: list[Callable[[], object]] = []
 """Called when a step has succeeded: what it has set up does not belong to the running task."""
 

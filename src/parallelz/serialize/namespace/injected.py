@@ -131,6 +131,12 @@ class InjectedGlobals:
                 self._injected.pop(name, None)
         self._shadowed.clear()
 
+    def set_by_users(self) -> dict[str, object]:
+        """Return the names that no function would bring again."""
+        own = {name: each.value for name, each in self.bindings().items() if each.is_set}
+        own |= self._shadowed
+        return {name: each for name, each in own.items() if not _OF_ENGINE.fullmatch(str(name))}
+
     def claim(self, names: Iterable[str]) -> None:
         """Record that the current program has set these names."""
         for name in names:

@@ -22,6 +22,7 @@ from parallelz.serialize.functions.initializers import (
     Body,
     Step,
     after_step,
+    before_step,
     given_to,
 )
 from parallelz.serialize.modules.bundles import NO_MODULES
@@ -40,6 +41,8 @@ def run_step(step: Step, setup: Setup) -> None:
     """Run a step and record its outcome. An interrupted step runs again with the next task."""
     pickled_function, pickled_call = cast("Body", step.body)
     injected_globals, modules = current_injected_globals(), importable.modules or NO_MODULES
+    for each in before_step:
+        each()
     setup.is_running = True
     try:
         with injected_globals.collecting():  # its globals are not those of the task's function

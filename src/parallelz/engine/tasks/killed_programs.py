@@ -1,0 +1,68 @@
+"""Notices when the kernel kills a program of a task for lack of memory."""
+
+from __future__ import annotations
+
+import functools
+import signal
+import subprocess
+from typing import Any
+
+from parallelz.options.values import size_text
+from parallelz.protocol.states import MEMORY_REMEDY
+from parallelz.system.memory import OomCounter, largest_child_bytes, usable_memory_bytes
+
+_KILLED = (-signal.SIGKILL, 128 + signal.SIGKILL)  # the latter from a shell
+
+
+class KilledPrograms:
+    """Looks at the exit status of each program that `subprocess` has started.
+
+    Attributes
+    ----------
+    has_any
+        Whether one was killed. The caller resets it.
+    """
+
+    def __init__(self) -> None:
+        self.has_any = False
+        self._nbytes = 0
+
+    @functools.cached_property
+    def _counter(self) -> OomCounter:
+        return OomCounter()
+
+    def install(self) -> None:
+        """Start looking. Tasks raise all kinds of errors about a status, or none."""
+        kind: Any = subprocess.Popen
+        handle = kind._handle_exitstatus
+
+        @functools.wraps(handle)
+        def noting(program: subprocess.Popen[Any], *args: object, **options: object) -> None:
+            handle(program, *args, **options)
+            if program.returncode in _KILLED:
+                self._note_kill(program)
+
+        kind._handle_exitstatus = noting
+
+    def note_start(self, program: object) -> None:
+        """Record the kernel's figures before a program starts."""
+        vars(program)["_memory_before"] = self._counter.read(), largest_child_bytes()
+
+    def _note_kill(self, program: object) -> None:
+        before = vars(program).get("_memory_before")
+        if before is not None and self._counter.read() > before[0]:
+            largest = largest_child_bytes()
+            self.has_any, self._nbytes = True, largest if largest > before[1] else 0
+
+    def size(self, sampled_bytes: int) -> int:
+        """Return what the victim had reached. The system only remembers the largest ever."""
+        return self._nbytes or sampled_bytes or 1
+
+    def explanation(self, sampled_bytes: int) -> str:
+        """Return a note for the error of the task."""
+        return (
+            "The kernel killed a program of this task, because the system ran out of memory."
+            f" It had reached at least {size_text(self.size(sampled_bytes))}, and the limit for"
+            f" all processes is {size_text(usable_memory_bytes())}. {MEMORY_REMEDY}. If it is"
+            " killed alone, it is too large."
+        )

@@ -1,0 +1,187 @@
+"""Keeps what tasks leave in an engine from taking the memory of later tasks.
+
+Python collects reference cycles by the number of objects, whatever their size. So the engine
+looks at its own size between tasks, and collects when it has grown. What remains are frames
+that are kept for the debugger, variables, or a leak.
+"""
+
+from __future__ import annotations
+
+import gc
+import math
+import os
+import time
+
+from parallelz.engine.crash_log.log import CrashLog
+from parallelz.engine.debugger.breakpoints import debugging
+from parallelz.serialize.functions.initializers import after_step, before_step
+from parallelz.serialize.namespace.injected import current_injected_globals
+from parallelz.system.calls import find_malloc_trim
+from parallelz.system.cores import usable_core_count
+from parallelz.system.memory import available_bytes
+from parallelz.system.processes import memory_of, private_bytes, sizes_of
+
+LOOK_PERIOD_S = 0.005  # a look takes microseconds, and tasks fill some megabytes meanwhile
+NOISE_BYTES = 1024**2
+GROWTH_BYTES = 32 * 1024**2
+PAUSE_FACTOR = 50  # between collections, in multiples of their time, unless memory is short
+SHORT_FACTOR = 4
+STEP_SHARE = 0.01  # of the limit
+
+
+class Leftovers:
+    """Frees garbage and frames, finds leaks, and tells the supervisor what the engine holds.
+
+    Parameters
+    ----------
+    limit
+        The memory above which the supervisor kills this engine; None: there is none.
+
+    Attributes
+    ----------
+    turn_s
+        For how long the items of a map may run without a `look`.
+    """
+
+    def __init__(self, log: CrashLog, limit: int | None) -> None:
+        self.turn_s = math.inf
+        self._log = log
+        self._limit = limit or math.inf
+        self._look_s = self._collect_s = 0.0
+        self._first_bytes = self._held_bytes = self._clean_bytes = private_bytes()
+        self._leak = Leak(self._limit, self._first_bytes)
+        self._variables = Variables() if limit else None
+        self._publish()
+
+    def look(self) -> bool:
+        """Clean up between two tasks; return whether to replace the engine for a leak."""
+        now_s, kept = time.monotonic(), debugging.kept
+        if now_s < self._look_s:
+            return False
+        self._look_s = now_s + LOOK_PERIOD_S
+        if kept.nbytes:
+            kept.tick(now_s)  # the engine's own frames may still refer to dropped errors
+        size = private_bytes()
+        self.turn_s = LOOK_PERIOD_S if size > self._held_bytes + NOISE_BYTES else math.inf
+        self._clean_bytes = min(self._clean_bytes, size)
+        if self._may_have_garbage(size, now_s):
+            size = self._collect()
+        if kept.charge(size - self._held_bytes) > GROWTH_BYTES:
+            size = self._collect()
+        self._held_bytes = size
+        self.make_room()
+        is_leaking = self._variables is not None and self._is_leaking(self._variables)
+        self._publish()
+        return is_leaking
+
+    def settle(self) -> None:
+        """Note that the idle engine has shrunk, for example because a result has left."""
+        if (size := private_bytes()) < self._held_bytes:
+            self._held_bytes = size
+            self._publish()
+
+    def make_room(self) -> None:
+        """Drop the frames of failed tasks if memory is short; called from any thread."""
+        nbytes = debugging.kept.nbytes
+        if nbytes > NOISE_BYTES and (memory_of(os.getpid()) > self._limit or _is_short(nbytes)):
+            debugging.kept.clear("memory was short")
+            _free_garbage()
+            self._held_bytes = max(self._held_bytes - nbytes, self._first_bytes)
+            self._publish()
+
+    def _may_have_garbage(self, size: int, now_s: float) -> bool:
+        """Return whether a collection is worth its time."""
+        growth = size - self._clean_bytes
+        return growth > GROWTH_BYTES and (
+            now_s >= self._collect_s
+            or size + SHORT_FACTOR * growth > self._limit
+            or _is_short(growth)
+        )
+
+    def _collect(self) -> int:
+        """Free all garbage; return the size afterwards."""
+        cpu_s = time.thread_time()
+        _free_garbage()
+        self._collect_s = time.monotonic() + PAUSE_FACTOR * (time.thread_time() - cpu_s)
+        self._clean_bytes = private_bytes()
+        return self._clean_bytes
+
+    def _is_leaking(self, variables: Variables) -> bool:
+        frames_bytes = debugging.kept.nbytes
+        if not self._leak.has_grown(self._held_bytes - frames_bytes):
+            return False
+        if self._leak.is_critical(self._held_bytes - frames_bytes, _passing_bytes()):
+            self._held_bytes = self._collect()
+        size = self._held_bytes - frames_bytes
+        is_critical = self._leak.is_critical(size, _passing_bytes())
+        self._leak.note(size)
+        return is_critical and not variables.would_be_lost()
+
+    def _publish(self) -> None:
+        left_bytes = self._held_bytes - self._first_bytes
+        self._log.note_memory(self._held_bytes, left_bytes, debugging.kept.allowed_bytes)
+
+
+def _free_garbage() -> None:
+    gc.collect()
+    find_malloc_trim()(0)
+
+
+def _is_short(nbytes: int) -> bool:
+    """Return whether the host would miss so much memory, if each engine held it."""
+    return available_bytes() < (SHORT_FACTOR + usable_core_count()) * nbytes
+
+
+def _passing_bytes() -> int:
+    """Return what the latest task needed only while it ran, and the shared memory in use."""
+    sizes = sizes_of(os.getpid())
+    return sizes.get(b"VmHWM", 0) - sizes.get(b"VmRSS", 0) + sizes.get(b"RssShmem", 0)
+
+
+class Leak:
+    """Tells from an engine's sizes between tasks whether it is about to exceed its limit.
+
+    A model that is loaded once is no leak, so the smaller of the last two steps counts.
+    """
+
+    def __init__(self, limit: float, size: int) -> None:
+        self._limit = limit
+        self._size = size  # the largest so far
+        self._step = 0
+
+    def has_grown(self, size: int) -> bool:
+        """Return whether this size is another step."""
+        return size > self._size + STEP_SHARE * self._limit
+
+    def is_critical(self, size: int, passing_bytes: int) -> bool:
+        """Return whether a task like the last would not fit after two more steps."""
+        step = min(self._step, size - self._size) if self.has_grown(size) else 0
+        return step > 0 and size + passing_bytes + 2 * step > self._limit
+
+    def note(self, size: int) -> None:
+        """Record a size."""
+        if self.has_grown(size):
+            self._size, self._step = size, size - self._size
+
+
+class Variables:
+    """Knows which names a replacement would get again, from startup code and initializers."""
+
+    def __init__(self) -> None:
+        self._restored = self._before_step = self._present()
+        before_step.append(self._begin_step)
+        after_step.append(self._end_step)
+
+    def would_be_lost(self) -> bool:
+        """Return whether users have set any other name."""
+        return not self._present() <= self._restored
+
+    def _present(self) -> set[tuple[str, int]]:
+        names = current_injected_globals().set_by_users()
+        return {(name, id(value)) for name, value in names.items()}
+
+    def _begin_step(self) -> None:
+        self._before_step = self._present()
+
+    def _end_step(self) -> None:
+        self._restored = self._restored | (self._present() - self._before_step)
