@@ -14,7 +14,7 @@ There are four ideas:
 4. **Warn of what cannot travel**, such as a module variable that differs on engines (`lint`).
 
 Read `payload` first, for arguments and results, and then `functions.definitions`.
-`fingerprints` computes the keys of cached results.
+`fingerprints` computes the keys of cached results, and `stored` reads those of other programs.
 
 Stored pickles name the functions of this package; see `parallelz.moved_modules`.
 """

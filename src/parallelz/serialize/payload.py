@@ -28,6 +28,7 @@ import operator
 import pickle
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set
+from contextvars import ContextVar
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple, TypeVar, cast
 
@@ -111,6 +112,9 @@ SEEDED = 8
 
 A chunk has a sequence of indices.
 """
+
+unpickle: ContextVar[Callable[..., object]] = ContextVar("unpickle", default=pickle.loads)
+"""The function that unpickles payloads; see `stored.reading`."""
 
 
 class Payload(NamedTuple):
@@ -319,7 +323,7 @@ def _unpickled(pickled: Frame, buffers: list[memoryview]) -> object:
     """Unpickle an item; if that fails, again without the code that only other items need."""
     try:
         if len(pickled) <= VALUE_BYTES_MAX:
-            return pickle.loads(pickled, buffers=buffers)
+            return unpickle.get()(pickled, buffers=buffers)
         with collection_paused():
             return pickle.loads(pickled, buffers=buffers)
     except (ImportError, AttributeError):
@@ -327,7 +331,7 @@ def _unpickled(pickled: Frame, buffers: list[memoryview]) -> object:
             raise
         if (own := without_unused(data := bytes(pickled))) == data:
             raise
-    return pickle.loads(own, buffers=buffers)
+    return unpickle.get()(own, buffers=buffers)
 
 
 def pickle_in(

@@ -1,0 +1,1 @@
+"""Reads what other programs have pickled, with this program's classes. Begin with `reading`."""
