@@ -156,6 +156,17 @@ def record_sweep(target: Path) -> None:
             keep(target / "sweep" / file.parent.relative_to(work), file)
 
 
+def record_saved(target: Path) -> None:
+    """Record two saved maps, each with a failed item."""
+    work = WORK / "saved"
+    work.mkdir()
+    shutil.copy(HERE / "release_saved.py", work)
+    python(work, "release_saved.py", "save")
+    for file in WORK.glob("ipython/parallelz-saved-*/**/*"):
+        if file.is_file():
+            keep(target / "saved" / file.parent.relative_to(WORK / "ipython"), file)
+
+
 def main(commit: str) -> None:
     target = HERE / commit
     WORK.mkdir(mode=0o700)
@@ -177,6 +188,8 @@ def main(commit: str) -> None:
         record_postgresql(target)
         if "parallelz.Cache" in (target / "surface.txt").read_text():
             record_sweep(target)
+        if "delete_saved" in (target / "surface.txt").read_text():
+            record_saved(target)
         (target / "about.json").write_text(json.dumps({"python": sys.version_info[:2]}) + "\n")
     finally:
         shutil.rmtree(WORK)

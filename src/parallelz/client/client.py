@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, Literal, ParamSpec, Self, SupportsIndex, TypeVar, overload
 
 from parallelz import settings
-from parallelz.client import debugger, engines, history, resubmission, state, tasks
+from parallelz.client import completion, debugger, engines, history, resubmission, state, tasks
 from parallelz.client.dashboard import Dashboard, open_dashboard
 from parallelz.client.engines import SomeTargets, Targets
 from parallelz.client.error_hooks import give_hints
@@ -1194,6 +1194,9 @@ class Client:
         indices_or_msg_ids: Jobs = None,
         metadata: object = None,
         block: bool | None = None,  # noqa: FBT001 - as in ipyparallel
+        *,
+        function: UserFunction | None = None,
+        **flags: object,
     ) -> AsyncResult:
         """Submit recorded tasks again, from any client and any run of the cluster.
 
@@ -1211,6 +1214,12 @@ class Client:
             Has no effect.
         block
             Whether to wait until the tasks have ended. None: as in `Client.block`.
+        function
+            For a saved map: what these items call, with their saved arguments and seed. None:
+            the saved function, with a warning if this program has another version of it.
+        **flags
+            For a saved map: options of `LoadBalancedView` that replace the saved ones for these
+            items, such as ``max_runtime``, ``memory`` or ``targets``.
 
         Returns
         -------
@@ -1228,10 +1237,15 @@ class Client:
             If the engine of a direct task has left. After any error, nothing was submitted.
         """
         name = saving.name_in(indices_or_msg_ids)
+        if name is None and (function is not None or flags):
+            raise TypeError(
+                f"resubmit takes {next(iter(flags), 'function')}= only for a map with save_as."
+                " For other tasks, call the function again"
+            )
         result = (
             resubmission.resubmit(self.connection, indices_or_msg_ids)
             if name is None
-            else saving.complete(self.connection, name)
+            else completion.complete(self, name, function, flags)
         )
         if self._is_blocking(block):
             result.wait()

@@ -7,6 +7,7 @@
             map.json             the name, and what does not change
             51c4.../             a random id, so that late results of a deleted map are dropped
                 calls/           a shelf that clients write: what is needed to run each item
+                                 (`client.views.saved_calls`, `client.views.provenance`)
                 results/         a shelf that controllers write: how its tasks have ended
 """
 

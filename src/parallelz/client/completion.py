@@ -1,0 +1,161 @@
+"""Submits the items that a saved map lacks, if necessary with another function or options."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from msgspec.structs import replace
+
+from parallelz.client.results.saved import (
+    SavedHubResult,
+    SavedMapResult,
+    SavedTask,
+    statuses_of,
+    tasks_of,
+)
+from parallelz.client.results.task_group import Place
+from parallelz.client.views import provenance, saving
+from parallelz.client.views.balanced import LoadBalancedView
+from parallelz.client.views.flags import CONDITIONS, options_of
+from parallelz.client.views.saved_calls import saved_tasks
+from parallelz.client.views.view import Owner
+from parallelz.client.wire.connection import Connection
+from parallelz.client.wire.outgoing.definitions import UserFunction
+from parallelz.client.wire.outgoing.slicing import PreparedTask
+from parallelz.errors import SerializationError
+from parallelz.options.values import nearest
+from parallelz.protocol.messages import SEED_TAG, TaskOptions
+from parallelz.protocol.safe_strings import brief_repr, text_of
+from parallelz.serialize.functions.definitions import with_arguments
+from parallelz.serialize.payload import Call
+from parallelz.serialize.references import Reference
+from parallelz.serialize.stored.calls import CallLoader, with_steps_of
+from parallelz.serialize.stored.reading import own_classes
+from parallelz.store.saved_maps import SavedMap
+from parallelz.system.signal_errors import pass_on_signal_error
+from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import CorrectnessWarning
+
+_FIELDS = {
+    **{
+        name: each.field
+        for name, each in options_of(LoadBalancedView).items()
+        if name != "keep"
+    },
+    **{name: name for name in CONDITIONS},
+    "targets": "engine_ids",
+}
+"""The fields of `TaskOptions` by the flags that can change them."""
+
+
+def complete(
+    client: Owner, name: str, function: UserFunction | None, flags: Mapping[str, object]
+) -> SavedMapResult:
+    """Submit the items that have no result and are not running; see `Client.resubmit`."""
+    if not (function is None or callable(function) or isinstance(function, Reference)):
+        raise TypeError(f"function must be callable, not {brief_repr(function)}")
+    connection, saved = client.connection, SavedMap.named(name)
+    options = _options_of(client, saved.about.options or TaskOptions(), flags)
+    earlier = tasks_of(saved)
+    items, running_count = _missing(connection, saved, earlier)
+    if running_count and (function is not None or flags):
+        _warn(
+            saved,
+            f"{running_count:,} unfinished items keep their function and options. To change"
+            f" them, too, first call rc.get_result({name!r}).cancel()",
+        )
+    places: list[Place] = [(task, 0) for task in earlier]
+    if items:
+        saving.check_shared(connection, saved)
+        tasks = _tasks_for(connection, saved, items, function)
+        submissions = saving.submit(connection, saved, tasks, options)
+        for item, submission in zip(items, submissions, strict=True):
+            submission.is_stored = True
+            places[item] = (submission, 0)
+    return SavedHubResult(connection, saved, places)
+
+
+def _options_of(client: Owner, saved: TaskOptions, flags: Mapping[str, object]) -> TaskOptions:
+    """Return the saved options with these changes, which a view checks."""
+    for name in flags:
+        if name not in _FIELDS:
+            raise TypeError(f"resubmit cannot change {name!r}: {nearest(name, [*_FIELDS])}")
+    given = client.load_balanced_view(**flags)._options() or TaskOptions()
+    changes = {_FIELDS[name]: getattr(given, _FIELDS[name]) for name in flags}
+    if "tags" in changes and SEED_TAG in saved.tags:
+        changes["tags"] = {SEED_TAG: saved.tags[SEED_TAG], **given.tags}
+    if client.connection.ledger.engines.keys().isdisjoint(saved.engine_ids or ()):
+        changes.setdefault("engine_ids", None)  # they have all left
+    return replace(saved, **changes)
+
+
+def _missing(
+    connection: Connection, saved: SavedMap, tasks: Sequence[SavedTask]
+) -> tuple[list[int], int]:
+    """Return the items that must run again, and the number of unfinished ones."""
+    statuses, results = statuses_of(connection, tasks), saved.results
+    results.shelf.refresh()
+
+    def is_saved(item: int) -> bool:
+        ended = results.find(item, None)
+        return ended is not None and results.frames_of(ended) is not None
+
+    lacking = [task for task in tasks if not is_saved(task.item)]
+    items = [task.item for task in lacking if statuses.get(task.recorded_id) != "pending"]
+    return items, len(lacking) - len(items)
+
+
+def _tasks_for(
+    connection: Connection, saved: SavedMap, items: Sequence[int], function: UserFunction | None
+) -> dict[int, PreparedTask]:
+    tasks, steps = saved_tasks(saved, items), connection.initializers
+    has_saved_steps = function is None or not steps.entries
+    for text in provenance.differences(
+        connection, saved, function, has_saved_steps=has_saved_steps
+    ):
+        _warn(saved, text)
+    if function is None:
+        stored = {task.definition.digest: task.definition for task in tasks.values()}
+        # Some differ only in their large arguments, which the digest from `wrap` ignores.
+        wrapped = {
+            digest: with_arguments(steps.wrap(each), ()) for digest, each in stored.items()
+        }
+        return {
+            item: task._replace(definition=wrapped[task.definition.digest])
+            for item, task in tasks.items()
+        }
+    saving.check_readable(connection)
+    fixed = connection.fixed(function)
+    # A client cannot replace the initializer of a pool, so that always stays.
+    definition = with_steps_of(
+        tasks[items[0]].definition, fixed.definition, only_pools=not has_saved_steps
+    )
+    fixed = fixed._replace(definition=definition)
+    prepared = saving.prepared(connection, fixed, _calls_of(saved, tasks))
+    return dict(zip(items, prepared, strict=True))
+
+
+def _calls_of(saved: SavedMap, tasks: Mapping[int, PreparedTask]) -> list[Call]:
+    """Unpickle saved calls, so that their objects have the classes of the new function."""
+    loader, calls = CallLoader(), []
+    with own_classes():
+        for item, task in tasks.items():
+            try:
+                calls.append(loader.load(task.definition, task.payload))
+            except Exception as error:  # it runs code of the user's classes
+                pass_on_signal_error(error)
+                raise SerializationError(
+                    f"the arguments of item {item} of {saved.about.name!r} cannot be made here,"
+                    f" so nothing was submitted: {type(error).__name__}: {text_of(error)}"
+                ) from error
+    if loader.has_joint:
+        _warn(
+            saved,
+            "the saved arguments were part of the data that the saved function uses. The new"
+            " function gets copies, which are not part of its own data",
+        )
+    return calls
+
+
+def _warn(saved: SavedMap, text: str) -> None:
+    warn_user(f"resubmit({saved.about.name!r}): {text}", CorrectnessWarning)

@@ -1,0 +1,86 @@
+"""Writes the pickled calls and functions of a saved map to its files, and reads them back."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Iterable, Iterator, Sequence
+
+import msgspec
+
+from parallelz.client.wire.outgoing.slicing import PreparedTask
+from parallelz.errors import NotRecorded
+from parallelz.ids import Digest
+from parallelz.protocol.buffers import Frame, view_of
+from parallelz.serialize.functions.definitions import Definition
+from parallelz.serialize.payload import Payload
+from parallelz.store.deduplication import CHUNK_BYTES_MIN, Deduplicator, Extent, restored
+from parallelz.store.result_cache import Stored
+from parallelz.store.saved_maps import SavedMap, key_of
+
+_Data = bytes | list[list[Extent]]
+"""A payload's data, whose frames are those of the record; or the extents of data and frames."""
+
+# With the digest of a call's function, or the name and the parts of a definition.
+_decode_call = msgspec.msgpack.Decoder(tuple[_Data, Digest]).decode
+_decode_definition = msgspec.msgpack.Decoder(tuple[_Data, str, list[Digest]]).decode
+
+
+def records_of(tasks: Sequence[PreparedTask]) -> Iterator[tuple[bytes, Stored]]:
+    """Yield the records for all items of a map."""
+    shared = Deduplicator()
+
+    def record(key: bytes, payload: Payload, *more: object) -> tuple[bytes, Stored]:
+        return key, (msgspec.msgpack.encode((_data_of(payload, shared), *more)), ())
+
+    functions = {task.definition.digest: task.definition for task in tasks}.values()
+    for each in {d.digest: d for f in functions for d in (*f.parts, f)}.values():
+        parts = [part.digest for part in each.parts]
+        yield record(key_of("definition", each.digest), each.payload, each.name, parts)
+    for item, task in enumerate(tasks):
+        if task.call is None:  # otherwise it needs results of other tasks
+            yield record(key_of("call", item), task.payload, task.definition.digest)
+    for number, blob in enumerate(shared.blobs):
+        yield key_of("blob", number), (b"", [blob])
+
+
+def _data_of(payload: Payload, shared: Deduplicator) -> _Data:
+    if not payload.buffers and len(payload.data) <= CHUNK_BYTES_MIN:
+        return payload.data
+    views = [memoryview(payload.data), *map(view_of, payload.buffers)]
+    end = 1 if payload.data else 2  # a large pickle is the first frame
+    return [*map(shared.add_pickle, views[:end]), *map(shared.add_buffer, views[end:])]
+
+
+def saved_tasks(saved: SavedMap, items: Iterable[int]) -> dict[int, PreparedTask]:
+    """Return the tasks of these items as they were first submitted, or raise `NotRecorded`."""
+
+    def find(*key: object) -> Stored:
+        if (found := saved.calls.find([key_of(*key)])[0]) is None:
+            raise NotRecorded(
+                f"{saved.about.name!r} cannot be completed, because the call of an item is not"
+                " saved: it had an AsyncResult as an argument, or its file is incomplete"
+            )
+        return found
+
+    @functools.cache
+    def blob(number: int) -> Frame:
+        return find("blob", number)[1][0]
+
+    def payload(data: _Data, frames: Sequence[Frame]) -> Payload:
+        if isinstance(data, bytes):
+            return Payload(data, frames)
+        first, *others = (restored(extents, blob) for extents in data)
+        return Payload(bytes(first), others)
+
+    @functools.cache
+    def definition(digest: Digest) -> Definition:
+        stored, frames = find("definition", digest)
+        data, name, parts = _decode_definition(stored)
+        return Definition(digest, name, payload(data, frames), tuple(map(definition, parts)))
+
+    def task(item: int) -> PreparedTask:
+        stored, frames = find("call", item)
+        data, digest = _decode_call(stored)
+        return PreparedTask(definition(digest), payload(data, frames), None)
+
+    return {item: task(item) for item in items}

@@ -1,0 +1,88 @@
+"""Stores once what the pickles of a map's calls have in common.
+
+An object that items share may lie anywhere in their pickles. *Content-defined chunking* finds
+it: pickles are cut where their bytes have a certain hash, so the object gives the same chunks
+at any offset. New chunks form a *blob*, and a pickle becomes a list of ranges in blobs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import NamedTuple
+
+from parallelz.ids import Digest, digest_of
+from parallelz.protocol.buffers import Frame
+
+CHUNK_BYTES_MIN = 256  # on average, they are twice as large
+_CHUNK_BYTES_MAX = 16 * 1024  # repetitive data may have no boundaries
+_BLOCK_BYTES = 1024 * 1024  # hashed at once
+_MULTIPLIER = 0x9E3779B97F4A7C15
+_BOUNDARY = 0xA5  # any value but 0, which is the hash of zeros
+
+
+class Extent(NamedTuple):
+    """A range of bytes in a blob."""
+
+    blob: int
+    start: int
+    end: int
+
+
+class Deduplicator:
+    """Collects the bytes that it has not seen before.
+
+    Attributes
+    ----------
+    blobs
+        What must be stored for `restored`.
+    """
+
+    def __init__(self) -> None:
+        self.blobs: list[Frame] = []
+        self._known: dict[Digest, Extent] = {}
+
+    def add_buffer(self, buffer: memoryview) -> list[Extent]:
+        """Add bytes that are shared as a whole or not at all, such as those of an array."""
+        new = Extent(len(self.blobs), 0, buffer.nbytes)
+        found = self._known.setdefault(digest_of([buffer]), new)
+        if found is new:
+            self.blobs.append(buffer)
+        return [found]
+
+    def add_pickle(self, pickled: memoryview) -> list[Extent]:
+        """Add bytes of which any part may be shared."""
+        blob, extents = bytearray(), list[Extent]()
+        for chunk in _chunks_of(pickled):
+            found = self._known.get(digest := digest_of([chunk]))
+            if found is None:
+                found = Extent(len(self.blobs), len(blob), len(blob) + len(chunk))
+                self._known[digest] = found
+                blob += chunk
+            if extents and (extents[-1].blob, extents[-1].end) == (found.blob, found.start):
+                found = Extent(found.blob, extents.pop().start, found.end)
+            extents.append(found)
+        if blob:
+            self.blobs.append(pickled if len(blob) == len(pickled) else memoryview(blob))
+        return extents
+
+
+def restored(extents: Sequence[Extent], blob: Callable[[int], Frame]) -> Frame:
+    """Return the bytes for which a `Deduplicator` has returned these extents."""
+    if len(extents) == 1:
+        number, start, end = extents[0]
+        return blob(number)[start:end]  # no copy, if that is all of it
+    return b"".join(memoryview(blob(number))[start:end] for number, start, end in extents)
+
+
+def _chunks_of(data: memoryview) -> Iterator[memoryview]:
+    for offset in range(0, len(data), _BLOCK_BYTES):
+        block, start = data[offset : offset + _BLOCK_BYTES], 0
+        # A rolling hash without a loop: each byte of the product mixes the eight before it.
+        product = int.from_bytes(block, "little") * _MULTIPLIER
+        hashes = product.to_bytes(len(block) + 8, "little")
+        while start < len(block):
+            limit = start + _CHUNK_BYTES_MAX
+            boundary = hashes.find(_BOUNDARY, start + CHUNK_BYTES_MIN, limit)
+            end = limit if boundary < 0 else boundary
+            yield block[start:end]
+            start = end
