@@ -53,7 +53,14 @@ _ARRANGING = (
     *("LOAD_FAST", "LOAD_CONST", "LOAD_SMALL_INT", "LOAD_GLOBAL", "LOAD_DEREF", "STORE_FAST"),
     *("BUILD_TUPLE", "BUILD_LIST", "BUILD_MAP", "BUILD_CONST_KEY_MAP", "COPY_FREE_VARS"),
     *("GET_ITER", "FOR_ITER", "END_FOR", "JUMP_BACKWARD", "POP_TOP", "POP_ITER"),
-    *("RESUME", "YIELD_VALUE", "RETURN_", "RERAISE", "CALL_INTRINSIC_1"),
+    *(
+        "RESUME",
+        "YIELD_VALUE",
+        "RETURN_",
+        "RERAISE",
+        "CALL_INTRINSIC_1",
+        "LOAD_COMMON_CONSTANT",
+    ),
 )
 """How the names of instructions begin that only loop, and put variables into containers."""
 
