@@ -9,6 +9,7 @@ from __future__ import annotations
 import heapq
 import itertools
 import math
+import pickle
 import random
 from bisect import bisect_left
 from collections import deque
@@ -43,6 +44,9 @@ CLIENT, NOBODY, FUNCTION = SessionId("me"), SessionId(""), Digest(b"f")
 LATENCY_S = 0.0002
 OTHER_TASK_S = 0.001  # of a task that is no item of the map
 DRAWN_COUNT = 20_011  # longer maps repeat their durations
+RESULT = pickle.dumps(None)
+
+Report = BatchFinished | TasksDropped
 
 
 class Costs(NamedTuple):
@@ -79,11 +83,62 @@ class Part(NamedTuple):
         return Part(self.client, self.run, self.numbers[start:end], self.period_s)
 
 
+class Timeline:
+    """What models of engines need: a clock, calls at later times, and the durations of tasks.
+
+    Attributes
+    ----------
+    delay_s
+        The longest time for which an engine has held a result.
+    """
+
+    def __init__(self, durations_s: Sequence[float]) -> None:
+        self.now_s = self.delay_s = 0.0
+        self.use(durations_s)
+        self._calls: list[tuple[float, int, Callable[..., None], tuple[object, ...]]] = []
+        self._order = itertools.count()
+
+    def use(self, durations_s: Sequence[float]) -> None:
+        """Set the duration of each item, by its number; later items repeat them."""
+        self._sums_s = [0.0, *itertools.accumulate(durations_s)]
+
+    def _sum_s(self, end: int) -> float:
+        rounds, rest = divmod(end, len(self._sums_s) - 1)
+        return rounds * self._sums_s[-1] + self._sums_s[rest]
+
+    def _is_item(self, client: SessionId, number: int) -> bool:
+        return True
+
+    def duration_s(self, part: Part) -> float:
+        if self._is_item(part.client, part.numbers.start):
+            return self._sum_s(part.numbers.stop) - self._sum_s(part.numbers.start)
+        return len(part.numbers) * OTHER_TASK_S
+
+    def finished_count(self, part: Part, after_s: float) -> int:
+        """Return how many tasks of a part finish within this time, apart from the last."""
+        first, others = part.numbers.start, part.numbers[1:]
+        if not self._is_item(part.client, first):
+            return min(max(int(after_s / OTHER_TASK_S), 0), len(others))
+        return bisect_left(others, self._sum_s(first) + after_s, key=self._sum_s)
+
+    def at(self, time_s: float, call: Callable[..., None], *args: object) -> None:
+        heapq.heappush(self._calls, (max(time_s, self.now_s), next(self._order), call, args))
+
+    @property
+    def next_s(self) -> float:
+        """When the next call is due."""
+        return self._calls[0][0] if self._calls else math.inf
+
+    def call_next(self) -> None:
+        self.now_s, _, call, args = heapq.heappop(self._calls)
+        call(*args)
+
+
 class Engine:
     """A model of an engine. Like a real one, it runs tasks in turns that end with a period."""
 
-    def __init__(self, world: World, number: int) -> None:
-        self.world, self.session = world, SessionId(f"engine-{number}")
+    def __init__(self, world: Timeline, send: Callable[[Sequence[Report]], None]) -> None:
+        self.world, self._send = world, send
         self._waiting: deque[Part] = deque()
         self._turn: Part | None = None
         self._done: list[tuple[Part, float]] = []  # and when each began
@@ -167,24 +222,21 @@ class Engine:
         if self._waiting:
             self._begin_turn()
 
-    def _take_results(self) -> list[Event]:
+    def _take_results(self) -> list[Report]:
         world = self.world
-        events: list[Event] = []
+        events: list[Report] = []
         for part, began_s in self._done:
             count = len(part.numbers)
-            columns = [0.0] * count, [world.duration_s(part) / count] * count, [b""] * count
+            end_s = began_s + world.duration_s(part) / count  # the core only needs the mean
+            columns = [began_s] * count, [end_s] * count, [RESULT] * count
             events.append(BatchFinished(part.client, part.numbers[0], part.run, *columns))
             delay_s = world.now_s - began_s - world.duration_s(part.cut(0, 1))
             world.delay_s = max(world.delay_s, delay_s)
         self._done, self._since_s = [], world.now_s
         return events
 
-    def _send(self, events: list[Event]) -> None:
-        self.world.report_count += 1
-        self.world.at(self.world.now_s + LATENCY_S, self.world.receive, events, self.session)
 
-
-class World:
+class World(Timeline):
     """A cluster with one map.
 
     Parameters
@@ -196,8 +248,6 @@ class World:
 
     Attributes
     ----------
-    delay_s
-        The longest time for which an engine has held a result.
     ended_s
         When each task has ended that is no item of the map.
     """
@@ -211,19 +261,19 @@ class World:
         pickling_s: float = 0.0,
         costs: Costs = MEASURED,
     ) -> None:
+        super().__init__(durations_s)
         self.scheduler, self.count = Scheduler(), count or len(durations_s)
-        self.engines = [Engine(self, number) for number in range(engine_count)]
-        self.now_s = self.delay_s = 0.0
+        self.engines: list[Engine] = []
         self.report_count = self.refill_count = self.recall_count = self.wake_count = 0
         self.ended_s: dict[TaskId, float] = {}
-        self._sums_s, self._costs = [0.0, *itertools.accumulate(durations_s)], costs
-        self._calls: list[tuple[float, int, Callable[..., None], tuple[object, ...]]] = []
-        self._order = itertools.count()
+        self._costs = costs
         self._inbox: deque[tuple[list[Event], SessionId]] = deque()
         self._free_s = 0.0  # when the controller has done its work, or ends its pause
         self._left_count = self.count
-        for number, engine in enumerate(self.engines):
-            info = EngineInfo(EngineId(number), engine.session, PeerInfo("", str(number), 1))
+        for number in range(engine_count):
+            session = SessionId(f"engine-{number}")
+            self.engines.append(Engine(self, partial(self._report, session)))
+            info = EngineInfo(EngineId(number), session, PeerInfo("", str(number), 1))
             self.scheduler.handle(EngineArrived(info), NOBODY, 0.0)
         items = [b""] * (256 if pickling_s else SLICE_COUNT_MAX)
         for first in range(0, self.count, len(items)):
@@ -247,27 +297,12 @@ class World:
         """Between the controller and the engines, without acknowledgements."""
         return self.report_count + self.refill_count + self.recall_count
 
-    def _sum_s(self, end: int) -> float:
-        rounds, rest = divmod(end, len(self._sums_s) - 1)
-        return rounds * self._sums_s[-1] + self._sums_s[rest]
-
     def _is_item(self, client: SessionId, number: int) -> bool:
         return client == CLIENT and number < self.count
 
-    def duration_s(self, part: Part) -> float:
-        if self._is_item(part.client, part.numbers.start):
-            return self._sum_s(part.numbers.stop) - self._sum_s(part.numbers.start)
-        return len(part.numbers) * OTHER_TASK_S
-
-    def finished_count(self, part: Part, after_s: float) -> int:
-        """Return how many tasks of a part finish within this time, apart from the last."""
-        first, others = part.numbers.start, part.numbers[1:]
-        if not self._is_item(part.client, first):
-            return min(max(int(after_s / OTHER_TASK_S), 0), len(others))
-        return bisect_left(others, self._sum_s(first) + after_s, key=self._sum_s)
-
-    def at(self, time_s: float, call: Callable[..., None], *args: object) -> None:
-        heapq.heappush(self._calls, (max(time_s, self.now_s), next(self._order), call, args))
+    def _report(self, source: SessionId, events: Sequence[Report]) -> None:
+        self.report_count += 1
+        self.at(self.now_s + LATENCY_S, self.receive, events, source)
 
     def receive(self, events: list[Event], source: SessionId) -> None:
         self._inbox.append((events, source))
@@ -278,9 +313,8 @@ class World:
         while self._left_count or len(self.scheduler.tasks):
             due_s = self.now_s if self._inbox else tick_s
             due_s = math.inf if due_s is None else max(due_s, self._free_s, self.now_s)
-            if due_s == math.inf or (self._calls and self._calls[0][0] <= due_s):
-                self.now_s, _, call, args = heapq.heappop(self._calls)
-                call(*args)
+            if self.next_s <= due_s:
+                self.call_next()
             else:
                 self.now_s = due_s
                 self._serve()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -98,25 +99,36 @@ def test_nor_does_the_result_of_a_task_in_the_same_batch(
     assert controller.value("map-2") == " "
 
 
-def patient_batch(gate: Gate, path: Path) -> list[Message]:
-    """Return a short task, the gate's, and many more, whose results may wait for an hour."""
-    path.write_text("done")
-    define, short = call("map-1", "pathlib:Path.read_text", path)
-    _, long = gate.task("map-2")
+def hold_a_result(controller: FakeController, mark: Path, *before: Message) -> None:
+    """Start a long batch that may keep its results, and wait until its second task runs."""
+    sleep = "__import__('time').sleep"
+    define, short = call("map-1", "builtins:eval", f"{sleep}(0.1)")
+    _, long = call("map-2", "builtins:eval", f"open({str(mark)!r}, 'w').close(), {sleep}(600)")
     assert isinstance(short, RunTask)
     assert isinstance(long, RunTask)
-    items = [short.data, long.data, *[short.data] * 1000]
-    return [define, RunBatch(SessionId("map"), 1, 1, short.digest, items, period_s=3600)]
+    items = [short.data, *[long.data] * 5000]
+    batch = RunBatch(SessionId("map"), 1, 1, short.digest, items, period_s=3600)
+    controller.tell("bulk", *before, define, batch)
+    give_up_s = time.monotonic() + TIMEOUT_S
+    while not mark.exists():
+        assert time.monotonic() < give_up_s
+        time.sleep(0.01)
 
 
 def test_held_results_leave_before_the_answer_to_their_recall(
-    controller: FakeController, gate: Gate, tmp_path: Path
+    controller: FakeController, tmp_path: Path
 ) -> None:
-    controller.tell("bulk", *patient_batch(gate, tmp_path / "short"))
-    gate.wait_until_it_runs(controller)
+    hold_a_result(controller, tmp_path / "mark")
     controller.tell("control", DropTasks([TaskId("map-1")], [1]))
     assert controller.heard(TasksDropped).kept == ["map-1"]
     assert any(isinstance(said, BatchFinished | TaskFinished) for _, said, _ in controller.said)
+
+
+def test_a_single_call_does_not_wait_for_the_period_of_a_map(
+    controller: FakeController, tmp_path: Path
+) -> None:
+    hold_a_result(controller, tmp_path / "mark", *call("single-1", "builtins:abs", -1))
+    assert controller.value("single-1") == 1
 
 
 def test_what_waits_is_given_back_and_what_runs_is_kept(

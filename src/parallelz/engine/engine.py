@@ -50,6 +50,7 @@ from parallelz.engine.tasks.interrupts import INTERRUPT_TASK_SIGNAL, Interrupts
 from parallelz.engine.tasks.kept_results import KeptResults
 from parallelz.engine.tasks.leftovers import Leftovers
 from parallelz.engine.tasks.live_output import LiveSender
+from parallelz.engine.tasks.monitor import EARLY_S
 from parallelz.engine.tasks.results import Results, hand_over
 from parallelz.engine.tasks.runner import MainThreadCall, Outcome, Runner
 from parallelz.engine.tasks.workqueue import QueuedBatch, QueuedTask, WorkQueue
@@ -104,7 +105,6 @@ from parallelz.transport.value_files import ValueFiles
 logger = logging.getLogger(__name__)
 
 TIMERS_PERIOD_S = 0.02  # the main thread does not check its timers after each task
-EARLY_S = 0.05  # if the I/O thread is awake anyway, it looks after tasks so much earlier
 ORPHANED = "its supervisor is gone"
 ORPHAN_GRACE_S = 0.3  # to finish what clients sent before they knew
 TASK_GRACE_S = 0.25  # for the running task to end; then the process ends anyway
@@ -195,6 +195,7 @@ class Engine:
         self._rescue_s = math.inf  # when the I/O thread looks for overdue results
         self._live = LiveSender(self._control, self._io_waker)
         self._monitor_s = 0.0
+        self._runner.monitor.on_work = self._io_waker.wake
         self._interrupts = Interrupts(self._runner, self._io_waker)
         self._orphaned_s = math.inf  # when the supervisor was found gone
         self.before_first_task: list[Callable[[], object]] = []
@@ -587,7 +588,7 @@ class Engine:
             for message, _ in self._control.receive():
                 self._handle_order(message)
             self._interrupts.tick()
-            if time.monotonic() >= self._monitor_s - EARLY_S:
+            if self._runner.monitor.is_resting or time.monotonic() >= self._monitor_s - EARLY_S:
                 self._look_after_tasks()
             if self._results.settle(self._control):
                 self._main_waker.wake()  # it may be waiting for room

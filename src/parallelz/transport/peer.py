@@ -97,8 +97,10 @@ class PeerLink(LinkEnd[M]):
         super().__init__(hello, incoming, settle=settle)
         if leases is not None:
             self.take_shared = leases.take
+        # An engine could only wait for a frozen controller, so it does not wake up to check.
+        heartbeat = None if role == "engine" else endpoint.heartbeat
         self.line: UnixClient | ZmqClient = (
-            UnixClient(endpoint.unix_socket_path, link, endpoint.heartbeat)
+            UnixClient(endpoint.unix_socket_path, link, heartbeat)
             if endpoint.unix_socket_path
             else ZmqClient(endpoint)
         )

@@ -44,7 +44,7 @@ class UnixClient:
     link
         The name of the link that uses this line.
     heartbeat
-        Determines after what time a frozen controller counts as absent.
+        Determines after what time a frozen controller counts as absent. None: it never does.
 
     Attributes
     ----------
@@ -52,10 +52,11 @@ class UnixClient:
         See `PeerLink.line`.
     """
 
-    def __init__(self, path: str, link: LinkName, heartbeat: Heartbeat) -> None:
+    def __init__(self, path: str, link: LinkName, heartbeat: Heartbeat | None) -> None:
         self._path = path
         self._link = link
-        self._check_period_s = heartbeat.timeout_s / STOPPED_CHECKS_COUNT
+        timeout_s = math.inf if heartbeat is None else heartbeat.timeout_s
+        self._check_period_s = timeout_s / STOPPED_CHECKS_COUNT
         self.pollables: tuple[int, ...] = ()
         self.left: deque[WireMessage] = deque()
         self.due_s = -math.inf  # or when to check the controller
@@ -207,6 +208,7 @@ class UnixClient:
             self._rest_thread.start()
         except RuntimeError:  # there are too many threads; `tick` tries again
             self._rest_thread = None
+            self.due_s = min(self.due_s, time.monotonic() + ROOM_CHECK_PERIOD_S)
 
     def _send_rest(self, stream: Stream) -> None:
         """Send the unsent bytes, while the thread that owns this line does something else."""

@@ -1,4 +1,4 @@
-"""How often an engine measures the memory of a long task."""
+"""How often an engine looks after its tasks."""
 
 from parallelz.engine.tasks import monitor
 
@@ -19,3 +19,20 @@ def test_waiting_for_a_core_does_not_multiply_the_pause_between_measurements(mon
         now_s += 1.0
         task_monitor.tick()
     assert measured_s == [1.0, 102.0]
+
+
+def test_an_idle_monitor_rests_until_a_task_begins(monkeypatch):
+    now_s, running, calls = 0.0, None, []
+    monkeypatch.setattr(monitor, "clock", lambda: now_s)
+    monkeypatch.setattr(monitor, "_has_child", lambda: False)
+    task_monitor = monitor.TaskMonitor([], running=lambda: running)
+    task_monitor.on_work = lambda: calls.append(now_s)
+    assert task_monitor.tick() == monitor.LONG_S
+    task_monitor.begin()  # calls in a loop wake nobody
+    now_s = 5.0
+    assert task_monitor.tick() == monitor.IDLE_PERIOD_S
+    task_monitor.begin()
+    assert calls == [5.0]
+    assert task_monitor.tick() == monitor.LONG_S  # although the task is only about to run
+    now_s, running = 5.2, "a task"
+    assert task_monitor.tick() == monitor.PERIOD_S

@@ -32,8 +32,10 @@ SHORT_S = 200e-6  # no task starts a process faster
 SHORT_COUNT_MAX = 4
 BRIEF_S = 0.01  # an item that takes less, and seems to have done nothing, gets only a glance
 MEASURED_S = 0.25  # a task that takes this long reports its peak memory
-PERIOD_S = 0.1
-IDLE_PERIOD_S = 0.25
+PERIOD_S = 0.1  # between the I/O thread's looks at a long task
+LONG_S = 0.2  # the first comes by then
+EARLY_S = 0.05  # if the I/O thread is awake anyway, it looks so much earlier
+IDLE_PERIOD_S = 1.0  # between looks, once no task has run for so long
 PAUSE_FACTOR = 30  # between measurements, in multiples of the CPU time that one takes
 _HELPERS = ("multiprocessing.forkserver", "resource_tracker")  # later tasks need them, too
 
@@ -47,6 +49,13 @@ class TaskMonitor:
         See `Main.after_task`.
     running
         Returns a key for the running task; None if there is none.
+
+    Attributes
+    ----------
+    is_resting
+        Whether `tick` has asked for a long pause, because the engine is idle.
+    on_work
+        Called when a task begins during that pause. It must bring about a `tick`.
     """
 
     def __init__(
@@ -54,6 +63,8 @@ class TaskMonitor:
     ) -> None:
         self._after_task = after_task
         self._running = running
+        self.on_work: Callable[[], object] = lambda: None
+        self.is_resting = False
         self._lock = threading.RLock()
         self._owner = ""
         self._killed = KilledPrograms()
@@ -109,6 +120,8 @@ class TaskMonitor:
             with contextlib.suppress(OSError), open("/proc/self/clear_refs", "wb", 0) as file:
                 file.write(b"5")
         self._began_s = clock()
+        if self.is_resting:
+            self.on_work()
 
     def attend(self) -> None:
         """Look after the running task when it ends; called from any thread."""
@@ -139,6 +152,8 @@ class TaskMonitor:
         """Take the programs and the directory so far as the engine's, and not the task's."""
         self._began_s, self._earlier_pid = clock(), processes.latest_pid()
         self._directory = working_directory()
+        if self.is_resting:
+            self.on_work()
 
     @contextlib.contextmanager
     def suspended(self) -> Iterator[None]:
@@ -234,15 +249,21 @@ class TaskMonitor:
             return PERIOD_S
         try:
             now_s = clock()
-            if self._running() is None:
+            self.is_resting = True  # first, so that no `begin` goes unnoticed
+            is_idle, ran_s = self._running() is None, now_s - self._began_s
+            self.is_resting = is_idle and ran_s >= IDLE_PERIOD_S
+            if is_idle:
                 output.read_descriptors(is_last=True)
-                return IDLE_PERIOD_S
-            if now_s - self._began_s >= PERIOD_S / 2:
+                return IDLE_PERIOD_S if self.is_resting else LONG_S
+            has_child = _has_child()
+            if not (has_child or self._ending or ran_s >= LONG_S - EARLY_S):
+                return LONG_S - ran_s
+            if ran_s >= PERIOD_S / 2:
                 self.attend()
                 output.read_descriptors()
                 if now_s >= self._measure_s:
                     cpu_s = time.thread_time()  # waiting for a core must not multiply the pause
-                    self._measure(self._programs(finds_daemons=False) if _has_child() else [])
+                    self._measure(self._programs(finds_daemons=False) if has_child else [])
                     self._measure_s = now_s + PAUSE_FACTOR * (time.thread_time() - cpu_s)
             if now_s >= self._kill_s and self._ending:
                 below = ProcessTree().below(self._ending)
