@@ -51,9 +51,13 @@ class Reduction(tuple[Any, ...]):
     __slots__ = ()
 
 
-@functools.lru_cache(maxsize=256)
 def has_state(kind: type) -> bool:
     """Return False for constants, code, and our own objects, such as results and views."""
+    return _has_state(kind)
+
+
+@functools.lru_cache(maxsize=256)
+def _has_state(kind: type) -> bool:
     package = str(kind.__module__).partition(".")[0]
     if package == "numpy":
         return not issubclass(kind, (numbers.Number, imported_class("numpy", "dtype") or ()))
@@ -118,6 +122,11 @@ class StateReader:
         return bool(ones) or _have_same_data(one, other)
 
 
+def is_array(state: State) -> bool:
+    """Return whether a state is an array of numpy, and not of a subclass."""
+    return type(state) is array_type()
+
+
 def parts_of(state: State) -> Value:
     """Return a collection of the objects that a state refers to."""
     kind = type(state)
@@ -146,7 +155,7 @@ def _have_same_data(one: State, other: State) -> bool:
     """Compare two states of one type that refer to no objects."""
     if type(one) is memoryview:
         return bytes(one) == bytes(other)
-    if type(one) is not array_type():
+    if not is_array(one):
         return bool(one == other)
     if one.shape != other.shape or one.dtype != other.dtype:
         return False
@@ -181,7 +190,7 @@ def _reader_for(kind: type) -> Callable[[Value], State]:
 
 
 def _state_of_array(array: Array) -> State:
-    if type(array) is not array_type():  # a memmap stands for its file, unless it is a copy
+    if not is_array(array):  # a memmap stands for its file, unless it is a copy
         return array.view(array_type()) if array.mode in (None, "c") else None
     if array.dtype.hasobject:
         return _flat(array.__reduce__())
@@ -191,7 +200,8 @@ def _state_of_array(array: Array) -> State:
 def _flat(reduced: Value) -> Reduction | None:
     if type(reduced) is not tuple:  # the name of a global
         return None
-    make, args, attributes, items, pairs, setter = (*reduced, None, None, None, None)[:6]
+    padded: tuple[Any, ...] = (*reduced, None, None, None, None)
+    make, args, attributes, items, pairs, setter = padded[:6]
     items = None if items is None else tuple(items)
     pairs = None if pairs is None else tuple(pairs)
     return Reduction((None if make is _NEW else make, attributes, items, pairs, setter, *args))
@@ -280,6 +290,6 @@ def _set_attributes(obj: Value, attributes: Value) -> None:
         return
     in_dict, in_slots = attributes if type(attributes) is tuple else (attributes, {})
     if in_dict:
-        vars(obj).update(in_dict)
+        obj.__dict__.update(in_dict)
     for name, value in in_slots.items():
         setattr(obj, name, value)

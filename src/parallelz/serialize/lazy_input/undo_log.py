@@ -72,7 +72,7 @@ class UndoLog:
     def __init__(self) -> None:
         self._rows: list[Row] = []
         self._reader = StateReader()
-        self._constants = set[type](ATOMS)
+        self._constants = set[object](ATOMS)
         # By their ids: all objects in the rows, and their states when they were last seen.
         self._objects: dict[int, object] = {}
         self._states: dict[int, State] = {}

@@ -17,8 +17,13 @@ from parallelz.serialize.by_value.walk import attributes_of_class, walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.inspection import is_sent_by_value
 from parallelz.serialize.lazy_input.passive import is_passive
-from parallelz.serialize.lazy_input.states import StateReader, Value, has_state, parts_of
-from parallelz.serialize.reducers.arrays import array_type
+from parallelz.serialize.lazy_input.states import (
+    StateReader,
+    Value,
+    has_state,
+    is_array,
+    parts_of,
+)
 from parallelz.system.warn_user import warn_user
 from parallelz.warning_categories import CorrectnessWarning
 
@@ -148,7 +153,7 @@ def _contents(value: object, words: frozenset[str]) -> list[object]:
             found.append((kind, repr(obj) if isinstance(obj, float | complex) else obj))
             continue
         state = reader.state_of(obj)
-        if type(state) is array_type():
+        if is_array(state):
             data = (
                 state if state.nbytes <= bytes_left else state.flat[:: state.size // 1000 | 1]
             )
