@@ -10,6 +10,7 @@ from typing import Any
 from cloudpickle import list_registry_pickle_by_value
 
 from parallelz.serialize.bytecode import facts_of
+from parallelz.serialize.reducers.lazy_imports import LAZY_IMPORTS, resolve_imports
 from parallelz.serialize.reducers.table import MAIN_MODULES
 
 
@@ -38,6 +39,14 @@ def is_sent_by_value(code: Any) -> bool:  # noqa: ANN401 - a function or class
     """Return whether the receiver cannot import a function or class."""
     is_built_in = isinstance(code, type) and code.__module__ == "builtins"
     return not (is_built_in or is_importable(code))
+
+
+def globals_of(function: FunctionType) -> dict[str, Any]:
+    """Return the globals of a function, after completing the lazy imports that it reads."""
+    if LAZY_IMPORTS:
+        facts = facts_of(function.__code__)
+        resolve_imports(function.__globals__, facts.global_names, facts.words)
+    return function.__globals__
 
 
 def submodules_of(module: ModuleType, code: CodeType) -> list[str]:

@@ -17,6 +17,7 @@ from itertools import compress
 from types import BuiltinFunctionType, CodeType, MethodType, ModuleType
 
 from parallelz.serialize.reducers import unsendable
+from parallelz.serialize.reducers.sentinels import SENTINELS
 from parallelz.serialize.reducers.table import by_name
 
 Members = dict[int, object]
@@ -99,7 +100,7 @@ def is_mutable(kind: type) -> bool:
     # Also those of Cython and `functools.cache`. A partial has `__get__` since Python 3.13.
     is_function = hasattr(kind, "__get__") and is_callable and kind is not partial
     is_code = is_function or issubclass(kind, (*_CODE, enum.Enum))
-    return not (is_code or kind in (object, *unsendable.kinds) or _is_constant(kind))
+    return not (is_code or kind in (*SENTINELS, *unsendable.kinds) or _is_constant(kind))
 
 
 @lru_cache(maxsize=256)

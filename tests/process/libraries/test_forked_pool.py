@@ -249,3 +249,29 @@ with Pool(1, start, [1]) as pool:
 
 def test_a_later_run_finds_the_cached_results_of_forks(tmp_path):
     assert [run(tmp_path, CACHED)[0] for _ in range(2)] == [b"computed\nTrue\n", b"True\n"]
+
+
+LARGE_GLOBAL = """
+import psutil
+from parallelz import Pool
+
+index = {f"key{number}": [number] for number in range(100_000)}
+
+def look_up(key):
+    return index[key], id(index)
+
+def private_bytes():
+    return {each.pid: each.memory_full_info().uss for each in psutil.Process().children()}
+
+with Pool(1) as pool:
+    assert pool.apply(lambda: 1) == 1
+    before = private_bytes()
+    assert pool.apply(look_up, ["key7"]) == ([7], id(index))
+    assert max(size - before[pid] for pid, size in private_bytes().items()) < 8e6
+    index["key99999"][0] = "new"
+    assert pool.apply(look_up, ["key99999"])[0] == ["new"]
+"""
+
+
+def test_a_large_global_stays_shared_among_forks_until_it_changes(tmp_path):
+    run(tmp_path, LARGE_GLOBAL)

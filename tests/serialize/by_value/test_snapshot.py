@@ -15,7 +15,7 @@ from parallelz.serialize.functions.cache import DefinitionCache
 PROGRAM = """
 import abc, enum, functools, random, types
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import NamedTuple, NewType
 import numpy as np
 import pandas as pd
 
@@ -117,6 +117,10 @@ ODD = Holder(step=np.arange(6)[::2], day=np.zeros(1, "M8[D]"), cells=np.array([[
 SLOTTED, LISTING, OUTSIDE = Slotted(), Listing(), Outside()
 MANY = Holder(rows=[[0] for _ in range(50)])
 
+PATCHED = [types.MethodType(helper, Holder())]
+IDS = [NewType("Id", Base)]
+Id = IDS[0]
+
 MODEL = Model()
 Base.usual = MODEL
 """
@@ -202,6 +206,8 @@ CHANGES = [
     ("Old", "Old.count = 2"),
     ("cached", "cached.size = 2"),
     ("cached", "cached.size.append(2)"),
+    ("PATCHED", "FACTOR = 3"),
+    ("IDS", "Base.unit = 'km'"),
     ("count(1)", "numbers.append(1)"),
 ]
 
@@ -210,7 +216,6 @@ CHANGES = [
 def test_a_change_is_noticed(program: Program, read: str, change: str) -> None:
     program.run(f"def f(): return {read}")
     first = program.cache.definition_of(program.names["f"])
-    program.cache.definition_of(program.names["f"])  # pickle has added names to classes
     assert program.has_definition()
 
     program.run(change)
@@ -225,8 +230,7 @@ def test_a_change_is_noticed(program: Program, read: str, change: str) -> None:
 def test_changes_of_the_object_of_a_method_are_noticed(program: Program, code: str) -> None:
     program.run(code)
     for change in ("MODEL.state['a'] = 2", "Model.count = 5", "FACTOR = 9"):
-        for _ in range(2):  # pickle has added names to classes
-            first = program.cache.definition_of(program.names["f"])
+        first = program.cache.definition_of(program.names["f"])
         assert program.has_definition()
         program.run(change)
         assert not program.has_definition()
@@ -247,7 +251,7 @@ def test_a_plain_object_with_arrays_is_checked_without_pickling(
     program.run("def f(): return FIT")
     for _ in range(2):
         program.cache.definition_of(program.names["f"])
-    monkeypatch.delattr("pickle.dumps")
+    monkeypatch.delattr("pickle.Pickler")
     assert program.has_definition()
 
 

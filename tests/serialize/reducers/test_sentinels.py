@@ -1,5 +1,6 @@
 """Objects that are only compared by identity are the same for all that arrives."""
 
+import sys
 from collections import OrderedDict
 from typing import Any
 
@@ -11,11 +12,13 @@ from parallelz.serialize.functions.definitions import FunctionTable
 from parallelz.serialize.reducers import sentinels
 
 PROGRAM = """
-MISSING = object()
 def helper(x=MISSING): return x is MISSING
 def f(): return helper()
 def g(x): return helper(), x is MISSING
 """
+
+
+needs_3_15 = pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python 3.15")
 
 
 @pytest.fixture(autouse=True)
@@ -24,11 +27,15 @@ def _none_is_known(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sentinels, "_names", {})
 
 
+@pytest.mark.parametrize(
+    "made", ["object()", pytest.param("sentinel('MISSING')", marks=needs_3_15)]
+)
 def test_each_function_and_argument_has_the_same_sentinel(
+    made: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     main: dict[str, Any] = {"__name__": "__main__"}
-    exec(PROGRAM, main)
+    exec(f"MISSING = {made}{PROGRAM}", main)
     cache, table = DefinitionCache(), FunctionTable({"__name__": "__main__"})
     call = payload.dump((main["MISSING"],))
     definitions = [cache.definition_of(main[name]) for name in "fg"]
@@ -52,3 +59,17 @@ def test_old_sentinels_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
     payload.dump(kept)
     assert len(sentinels._known) == 2
     assert len(sentinels._names) == 2
+
+
+@needs_3_15
+def test_only_the_named_sentinels_of_the_script_are_copied(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    own = eval("sentinel('GAP', repr='<gap>')", {"__name__": "__main__"})
+    imported = eval("sentinel('GAP')", vars(payload))
+    monkeypatch.setattr(payload, "GAP", imported, raising=False)
+    pickled = payload.dump([own, imported])
+    assert payload.load(*pickled) == [own, imported]
+    monkeypatch.setattr(sentinels, "_known", OrderedDict())  # as on an engine
+    arrived: Any = payload.load(*pickled)
+    assert (arrived[0].__name__, repr(arrived[0]), arrived[1]) == ("GAP", "<gap>", imported)

@@ -89,6 +89,8 @@ def _is_fixed(value: object) -> bool:
     kind: type = type(value)
     if kind in (tuple, frozenset):  # a long one, which `walk` does not enter
         inside = Contents(value)
-        return not (inside.groups or may_change((*inside.code, *inside.arrays, *inside.opaque)))
+        return not (inside.groups or inside.code) and all(
+            map(_is_fixed, inside.arrays + inside.opaque)
+        )
     is_compiled = callable(value) and not is_mutable(kind)
     return is_compiled or by_name(value) is not None

@@ -48,7 +48,7 @@ from parallelz.serialize.namespace.injected import (
 )
 from parallelz.serialize.namespace.variables import Variable
 from parallelz.serialize.reducers.decorated import CACHED
-from parallelz.serialize.reducers.sentinels import name_of
+from parallelz.serialize.reducers.sentinels import SENTINELS, name_of
 from parallelz.serialize.reducers.shared import heirs, home_of_handles, is_handle
 from parallelz.serialize.reducers.table import MAIN_MODULES
 from parallelz.system.forks import call_in_fork, closed_in_workers, fork_program, wait_for
@@ -111,7 +111,7 @@ class Heritage:
         self._classes = [k for k in found if issubclass(type(k), type) and is_code_by_value(k)]
         class_states.introduce(self._classes)
         for each in (*values, *(k for kind in self._classes for k in vars(kind).values())):
-            if type(each) is object:  # so that forks recognize it in arguments
+            if type(each) in SENTINELS:  # so that forks recognize it in arguments
                 name_of(each)
         self._before: dict[int, Checksums | None] = {}
         self._lock = threading.Lock()

@@ -43,6 +43,7 @@ from parallelz.serialize.by_value.type_forms import KINDS, completed, reduce_typ
 from parallelz.serialize.by_value.walk import own_parts, quoted_types, reads_annotations, walk
 from parallelz.serialize.bytecode import facts_of
 from parallelz.serialize.inspection import (
+    globals_of,
     goes_by_value,
     is_importable,
     is_sent_by_value,
@@ -151,8 +152,9 @@ def _globals_to_send(
     """Return the global values to send with a function, and why others are not sent."""
     injected: dict[str, object] = {}
     withheld: dict[str, str] = {}
+    namespace = globals_of(function)
     for name in names:
-        value = function.__globals__.get(name, MISSING)
+        value = namespace.get(name, MISSING)
         if value is MISSING:  # a builtin, a name of the engine, or an error to raise there
             if home in MAIN_HOMES:
                 withheld[name] = ""  # it may have come with an earlier function

@@ -18,8 +18,8 @@ import pickle
 import sys
 from collections import deque
 from collections.abc import Callable, Iterable
-from itertools import compress, repeat
-from types import FunctionType, ModuleType
+from itertools import compress, filterfalse, repeat
+from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
 from parallelz.serialize.by_value.captured import Survey
@@ -30,6 +30,7 @@ from parallelz.serialize.by_value.contents import (
     are_same,
     atoms,
     hooks_of,
+    is_code_by_value,
 )
 from parallelz.serialize.by_value.pickler import (
     VALUE_BYTES_MAX,
@@ -37,8 +38,9 @@ from parallelz.serialize.by_value.pickler import (
     SizeCounter,
     TooLarge,
 )
-from parallelz.serialize.by_value.type_forms import state_of_members
+from parallelz.serialize.by_value.type_forms import KINDS, state_of_members
 from parallelz.serialize.by_value.walk import (
+    ATOMS,
     PARTS_OF,
     own_parts,
     quoted_types,
@@ -307,9 +309,10 @@ class _PickleSnapshot:
         self._objects, self._nbytes_max = objects, nbytes_max
         # Such as the edges of a graph, which a view of it would otherwise pickle.
         near = gc.get_referents(*objects)
-        near += gc.get_referents(*of_classes(near, lambda kind: kind is dict))
+        dicts = by_id(of_classes(near, lambda kind: kind is dict))
+        near += gc.get_referents(*map(dicts.get, filterfalse(watched.__contains__, dicts)))
         known = (watched.keys() & map(id, near)).difference(map(id, objects))
-        self._memo = {key: (number, watched[key]) for number, key in enumerate(known)}
+        self._memo = dict(zip(known, enumerate(map(watched.get, known)), strict=True))
         self._is_by_name = True  # pickle itself suffices, which is faster
         try:
             pickler, written, self._left_out = self._dump()
@@ -319,12 +322,12 @@ class _PickleSnapshot:
         self._written = list(map(bytes, written))
         self.nbytes = sum(map(len, self._written)) + len(self._left_out) * _REFERENCE_BYTES
         read = objects_read_by(pickler)
-        code = of_classes(read, lambda kind: issubclass(kind, CODE))
-        self.code = list(filter(is_sent_by_value, code))
+        read = of_classes(read, lambda kind: kind not in ATOMS)
+        self.code = _code_among(read)
         members = members_in(read)
         for key in (id(objects), *known):
             members.pop(key, None)
-        del pickler, written, read, near
+        del pickler, written, read, near, dicts
         # Now only `members` and the call refer to the temporary objects of pickling.
         are_lasting = [*map(_UNUSED.__lt__, map(sys.getrefcount, members.values()))]
         self.members = list(compress(members.values(), are_lasting))
@@ -356,6 +359,17 @@ class _PickleSnapshot:
         pickler.memo = self._memo
         pickler.dump(self._objects)
         return pickler, scale.written, left_out
+
+
+def _code_among(objects: list[object]) -> list[object]:
+    """Return the by-value code in what pickle has read, also where it only wrote a name."""
+    objects = of_classes(
+        objects, lambda k: issubclass(k, (*CODE, MethodType)) or k.__name__ in KINDS
+    )
+    objects += [each.__func__ for each in objects if type(each) is MethodType]
+    if forms := of_classes(objects, lambda kind: kind.__name__ in KINDS):
+        objects += Survey().code_in(forms)
+    return list(filter(is_code_by_value, objects))
 
 
 def _reduce_array(left_out: list[object], array: Any) -> object:  # noqa: ANN401 - numpy is optional

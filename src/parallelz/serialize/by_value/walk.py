@@ -19,7 +19,7 @@ from types import (
 from typing import Any
 
 from parallelz.serialize.bytecode import facts_of
-from parallelz.serialize.inspection import is_sent_by_value
+from parallelz.serialize.inspection import globals_of, is_sent_by_value
 from parallelz.serialize.modules.uploads import Upload
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.namespace.injected import MISSING
@@ -73,7 +73,7 @@ def sent_with(code: Any) -> list[object]:  # noqa: ANN401 - a function, class or
         return []
     if type(code) is not FunctionType:
         return [*code.__bases__, *attributes_of_class(code).values()]
-    return [*own_parts(code), *map(code.__globals__.get, facts_of(code.__code__).global_names)]
+    return [*own_parts(code), *map(globals_of(code).get, facts_of(code.__code__).global_names)]
 
 
 def _carried_by(code: object) -> list[object]:
@@ -88,7 +88,7 @@ def helpers_of(code: object) -> list[object]:
         return []
     facts = facts_of(code.__code__)
     named = [
-        *map(code.__globals__.get, facts.global_names),
+        *map(globals_of(code).get, facts.global_names),
         *map(sys.modules.get, facts.imports),
     ]
     for module in [m for m in named if type(m) is ModuleType and is_own(m.__name__)]:

@@ -39,6 +39,7 @@ from parallelz.serialize.fingerprints.values import (
 from parallelz.serialize.inspection import goes_by_value, is_sent_by_value
 from parallelz.serialize.modules.user_modules import is_own
 from parallelz.serialize.payload import Call, Payload
+from parallelz.serialize.reducers.sentinels import SENTINELS
 from parallelz.system.key_table import KeyTable
 
 DIGEST_START = b"\0\0\0\2"
@@ -190,7 +191,7 @@ class CallKeys:
         key = hasher.digest(arguments, "an argument")
         if hasher.guarded:  # only a fingerprint knows what they require
             key = digest_of([key, self._name_of(tuple(hasher.guarded)).encode()])
-        sentinels = {k: each for k, each in hasher.seen.values() if type(each) is object}
+        sentinels = {k: each for k, each in hasher.seen.values() if type(each) in SENTINELS}
         if not (hasher.paths or self._met or sentinels):
             return key, Context(hasher.texts) if hasher.texts else NO_CONTEXT
         if self._is_former:

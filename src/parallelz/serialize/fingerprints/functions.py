@@ -47,6 +47,8 @@ from parallelz.serialize.reducers.annotations import (
     types_named_by,
 )
 from parallelz.serialize.reducers.decorated import is_dispatcher
+from parallelz.serialize.reducers.lazy_imports import resolve_imports
+from parallelz.serialize.reducers.sentinels import SENTINELS
 
 _IGNORED = frozenset(["__doc__", "__firstlineno__", "__slotnames__", "__module__"])
 _READ_ANY_NAME = frozenset(["eval", "exec", "globals"])
@@ -151,7 +153,7 @@ class Fingerprint:
         for path in self.hasher.paths.values() if is_former else ():
             self.parts[f"the file {path}"] = state_of_file(path)
         self.unique |= {
-            k: each for k, each in self.hasher.seen.values() if type(each) is object
+            k: each for k, each in self.hasher.seen.values() if type(each) in SENTINELS
         }
 
     @property
@@ -272,6 +274,7 @@ class Fingerprint:
     def _add_variable(self, names: dict[str, Any], name: str, module: ModuleType | None) -> str:
         label = self._variables.get((id(names), name))
         if label is None:
+            resolve_imports(names, [name], self.words)
             value = names[name]
             is_code = _is_code(value)
             if not is_code and (library := module_with(name, value)) is not None:

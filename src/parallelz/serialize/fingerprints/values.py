@@ -33,6 +33,7 @@ from parallelz.serialize.modules.uploads import Upload
 from parallelz.serialize.reducers import unsendable
 from parallelz.serialize.reducers.annotations import reduce_forward_ref
 from parallelz.serialize.reducers.arrays import array_type
+from parallelz.serialize.reducers.sentinels import SENTINELS
 from parallelz.serialize.reducers.shared import attach_array
 from parallelz.serialize.reducers.table import by_name, imported_class, reducers
 from parallelz.serialize.reducers.tensors import reduce_tensor
@@ -102,6 +103,7 @@ class ValueHasher:
             **reducers(is_bare=False),
             **({} if tensor is None else {tensor: reduce_tensor}),  # also in shared memory
             **dict.fromkeys(unsendable.kinds, unsendable.reduce_unsendable),
+            **dict.fromkeys(SENTINELS, lambda k: (object, (k.__module__, k.__name__, repr(k)))),
             object: lambda _: (object, ()),
             memoryview: lambda view: (memoryview, (view.tobytes(), view.format, view.shape)),
             Upload: lambda upload: (Upload, (upload.digest,)),

@@ -354,8 +354,11 @@ class _Kept:
 
     @property
     def is_reusable(self) -> bool:
-        is_watched = self.snapshot is None or self.snapshot.is_complete
-        return is_watched and self.definition.payload.nbytes <= _KEPT_BYTES_MAX
+        """Whether changes would be noticed, and it is small enough to keep its data alive."""
+        return self.snapshot is None or (
+            self.snapshot.is_complete
+            and self.snapshot.nbytes + self.definition.payload.nbytes <= _KEPT_BYTES_MAX
+        )
 
     def is_unchanged(self) -> bool:
         """Return whether it is still valid; a new one warns of changed constants."""

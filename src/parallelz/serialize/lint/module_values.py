@@ -23,7 +23,7 @@ from parallelz.serialize.by_value import inherited
 from parallelz.serialize.by_value.inherited import script_globals
 from parallelz.serialize.by_value.walk import functions_in, helpers_of, walk
 from parallelz.serialize.bytecode import CHANGING_METHODS, facts_of
-from parallelz.serialize.inspection import goes_by_value, is_importable
+from parallelz.serialize.inspection import globals_of, goes_by_value, is_importable
 from parallelz.serialize.lint.module_constants import (
     Constant,
     Literal,
@@ -123,10 +123,8 @@ def _named_in(function: FunctionType, readers: frozenset[str]) -> Iterator[Modul
     home = function.__globals__.get("__name__") or ""
     if is_importable(function):
         readers = readers | {home}
-    found = [
-        (name, function.__globals__.get(name))
-        for name in facts_of(function.__code__).global_names
-    ]
+    namespace = globals_of(function) if is_own(home) else function.__globals__
+    found = [(name, namespace.get(name)) for name in facts_of(function.__code__).global_names]
     words = facts_of(function.__code__).words
     for name, value in [*found, *_imported_by(function, words)]:
         if isinstance(value, ModuleType):

@@ -1,4 +1,4 @@
-"""Preserves the identity of sentinels, as in ``MISSING = object()``.
+"""Preserves the identity of sentinels, such as ``object()`` or ``sentinel("MISSING")``.
 
 Each function, class and argument that refers to such an object is pickled separately. With a
 new object each time, ``x is MISSING`` would be false if `x` and `MISSING` had arrived
@@ -7,10 +7,14 @@ separately.
 
 from __future__ import annotations
 
+import builtins
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any
 from uuid import uuid4
+
+SENTINELS = frozenset([object, getattr(builtins, "sentinel", object)])
+"""Their types. Python 3.15 has added the second one."""
 
 KEPT_COUNT_MAX = 10_000
 
@@ -27,6 +31,20 @@ def reduce_sentinel(sentinel: object) -> tuple[object, ...]:
 
 def _sentinel(name: str) -> object:
     return known_as(name, object)
+
+
+def reduce_named_sentinel(sentinel: Any) -> tuple[object, ...]:  # noqa: ANN401 - of Python 3.15
+    """Like `reduce_sentinel`, for a `sentinel()` that the receiver cannot import."""
+    return (
+        _named_sentinel,
+        (name_of(sentinel), sentinel.__module__, sentinel.__name__, repr(sentinel)),
+    )
+
+
+def _named_sentinel(key: str, module: str, name: str, text: str) -> object:
+    found = known_as(key, lambda: vars(builtins)["sentinel"](name, repr=text))
+    found.__module__ = module
+    return found
 
 
 def name_of(unique: object) -> str:

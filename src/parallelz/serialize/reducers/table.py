@@ -18,6 +18,8 @@ from random import Random, SystemRandom
 from types import BuiltinFunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
+from cloudpickle import list_registry_pickle_by_value
+
 from parallelz.serialize.reducers.arrays import (
     array_type,
     reduce_bare_array,
@@ -27,7 +29,12 @@ from parallelz.serialize.reducers.arrays import (
 )
 from parallelz.serialize.reducers.decorated import reduce_compiled
 from parallelz.serialize.reducers.files import reduce_mapped, reduce_open_file
-from parallelz.serialize.reducers.sentinels import reduce_sentinel
+from parallelz.serialize.reducers.lazy_imports import LAZY_IMPORTS, reduce_lazy_import
+from parallelz.serialize.reducers.sentinels import (
+    SENTINELS,
+    reduce_named_sentinel,
+    reduce_sentinel,
+)
 from parallelz.serialize.reducers.shared import reduce_handle
 from parallelz.serialize.reducers.tensors import reduce_shared_tensor
 
@@ -128,7 +135,8 @@ def _make_tables(
     table: dict[type, Reducer] = {
         MethodType: _reduce_method,
         BuiltinFunctionType: _reduce_method,
-        object: reduce_sentinel,
+        **dict.fromkeys(SENTINELS, _reduce_sentinel),
+        **dict.fromkeys(LAZY_IMPORTS, reduce_lazy_import),
         **dict.fromkeys([*_types_of_generators(), *derived], _reduce_generator),
         SystemRandom: lambda _: (SystemRandom, ()),  # it has no state
         **{kind: each for at, each in _OF_LIBRARIES.items() if (kind := imported_class(*at))},
@@ -207,6 +215,19 @@ def _hidden_generators() -> list[object]:
 
 def _reduce_method(method: MethodType | BuiltinFunctionType) -> object:
     return by_name(method) or method.__reduce__()
+
+
+def _reduce_sentinel(sentinel: Any) -> object:  # noqa: ANN401 - one of `SENTINELS`
+    if type(sentinel) is object:
+        return reduce_sentinel(sentinel)
+    home, name = sentinel.__module__, sentinel.__name__
+    is_copied = home in MAIN_MODULES or any(
+        f"{home}.".startswith(f"{each}.") for each in list_registry_pickle_by_value()
+    )
+    found = None if is_copied else sys.modules.get(home)
+    for part in name.split("."):
+        found = getattr(found, part, None)
+    return name if found is sentinel else reduce_named_sentinel(sentinel)
 
 
 def _reduce_generator(generator: object) -> object:

@@ -1,0 +1,48 @@
+"""Completes the lazy imports of Python 3.15, whose placeholders cannot be sent."""
+
+from __future__ import annotations
+
+import contextlib
+import operator
+import sys
+import types
+from collections.abc import Iterable, Set
+from typing import Any
+
+from parallelz.system.signal_errors import pass_on_signal_error
+
+LAZY_IMPORTS = (types.LazyImportType,) if hasattr(types, "LazyImportType") else ()
+"""The type of the placeholders, if this Python has it."""
+
+
+def resolve_imports(namespace: dict[str, Any], names: Iterable[str], words: Set[str]) -> None:
+    """Import what these variables stand for, as their first use would.
+
+    A placeholder stays if its import fails, because the code may never get to use it.
+
+    Parameters
+    ----------
+    words
+        The attributes that the code uses, as ``dom`` after ``lazy import xml.dom``.
+    """
+    for name in names if LAZY_IMPORTS else ():
+        value: Any = namespace.get(name)
+        try:
+            if type(value) in LAZY_IMPORTS:
+                namespace[name] = value = value.resolve()
+            if type(value) is types.ModuleType:
+                _import_submodules(f"{value.__name__}.", words)
+        except Exception as error:  # noqa: BLE001 - importing may raise anything
+            pass_on_signal_error(error)
+
+
+def _import_submodules(prefix: str, words: Set[str]) -> None:
+    for name in list(getattr(sys, "lazy_modules", ())):
+        if name.startswith(prefix) and words >= {*name.removeprefix(prefix).split(".")}:
+            with contextlib.suppress(ImportError):  # names of ``lazy from`` are listed, too
+                __import__(name)
+
+
+def reduce_lazy_import(placeholder: Any) -> tuple[object, ...]:  # noqa: ANN401 - see `LAZY_IMPORTS`
+    """Return how to pickle the imported object instead, or raise the error of the import."""
+    return (operator.getitem, ((placeholder.resolve(),), 0))
