@@ -180,4 +180,6 @@ def _assigned_by(attributes: Mapping[str, Node]) -> _Assigned | None:
                     return None
                 code: CodeType = marshal.loads(marshalled.value)
                 assigned[name] = facts_of(code).bound_attributes
+            case _:
+                pass
     return assigned
