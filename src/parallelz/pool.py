@@ -17,8 +17,9 @@ from msgspec.structs import replace
 
 from parallelz.client.client import Client
 from parallelz.client.initializers import add_step
-from parallelz.client.views.pool import ViewPool, check_initializer
+from parallelz.client.views.pool import ViewPool
 from parallelz.client.views.pool_jobs import Jobs
+from parallelz.client.views.pool_setup import check_initializer
 from parallelz.client.wire.outgoing.definitions import Fixed
 from parallelz.cluster import Cluster
 from parallelz.errors import ClientClosed, ClusterError

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import subprocess
 import sys
 
 import pytest
@@ -69,6 +70,10 @@ def set_rate(value):
     global rate
     rate = state["rate"] = value
 
+def load_plugin():
+    import plugin_of_pools
+    set_rate(state["plugin"])
+
 def rates():
     return rate, state.get("rate")
 """
@@ -128,6 +133,8 @@ def test_a_pool_builds_on_the_setup_of_its_client(connect, main):
 
 def test_pools_do_not_share_the_variables_of_a_module(connect, tmp_path, monkeypatch):
     (tmp_path / "rates_of_pools.py").write_text(MODULE)
+    plugin = "import rates_of_pools; rates_of_pools.state['plugin'] = 3"
+    (tmp_path / "plugin_of_pools.py").write_text(plugin)
     monkeypatch.syspath_prepend(tmp_path)
     module, rc = importlib.import_module("rates_of_pools"), connect()
     try:
@@ -137,8 +144,50 @@ def test_pools_do_not_share_the_variables_of_a_module(connect, tmp_path, monkeyp
         ):
             assert [k.apply(module.rates) for k in (one, two, one)] == [(1, 1), (2, 2), (1, 1)]
         assert rc[:].apply_sync(module.rates) == [(0, None)] * 2
+        for _ in range(2):
+            with rc.pool(initializer=module.load_plugin) as pool:
+                assert pool.apply(module.rates) == (3, 3)
     finally:
         del sys.modules["rates_of_pools"]
+
+
+def test_the_initializer_of_a_pool_is_in_the_keys_of_its_cached_results(
+    connect, main, tmp_path
+):
+    exec(
+        "def use(n): decimal.getcontext().prec = n\n"
+        "def third(x): return str(decimal.Decimal(x) / 3)",
+        vars(main),
+    )
+    rc, found = connect(), []
+    for digits in (1, 2, 1):
+        with rc.pool(initializer=main.use, initargs=[digits]) as pool:
+            result = pool.view.map_async(main.third, [1], cache=tmp_path)
+            found.append((*result.get(), result.cached_count))
+    assert found == [("0.3", 0), ("0.33", 0), ("0.3", 1)]
+
+
+OTHER_PROGRAM = """
+import parallelz, sys
+with parallelz.Client(sys.argv[1]) as rc:
+    assert rc[:].apply_sync(sizes) == [{None}] * 2
+    assert rc[:]["tariff"] == [1, 1]
+    rc.add_initializer(set_up, 50)
+    rc[:].push({"tariff": 2}, persist=True, block=True)
+    rc[:].push({"shared": 3}, block=True)
+    assert rc[:].apply_sync(lambda: (sizes(), price())) == [({50}, 2)] * 2
+"""
+
+
+def test_a_setup_outlasts_that_of_another_program(connect, main):
+    rc = connect()
+    rc.add_initializer(main.set_up, 5)
+    rc[:].push({"tariff": 1}, persist=True, block=True)
+    subprocess.run(
+        [sys.executable, "-c", SCRIPT + OTHER_PROGRAM, rc.connection.origin], check=True
+    )
+    assert rc[:].apply_sync(main.sizes) == [{5}] * 2
+    assert rc[:].pull(["tariff", "shared"], block=True) == [[1, 3]] * 2
 
 
 def test_two_clients_keep_their_setups_and_share_ordinary_values(connect, main):

@@ -28,7 +28,7 @@ from joblib.parallel import BatchedCalls
 
 from parallelz.client.results.output.echo import OutputEcho
 from parallelz.client.views.executor import TaskFuture
-from parallelz.client.views.pool import check_initializer, with_initializer
+from parallelz.client.views.pool_setup import check_initializer, with_initializer
 from parallelz.client.views.view import View
 from parallelz.client.wire.outgoing.definitions import distinct_name
 from parallelz.compat.paths import JOBLIB_ALIAS

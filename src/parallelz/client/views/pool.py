@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import operator
 import warnings
 import weakref
@@ -12,7 +11,6 @@ from itertools import chain
 from pickle import PickleError
 from typing import Any, NamedTuple, NoReturn, Self, SupportsIndex, TypeVar
 
-from parallelz.client.initializers import add_initializer
 from parallelz.client.results.map_results import as_arguments
 from parallelz.client.results.outcomes import is_parallelz_error
 from parallelz.client.results.task_group import cancel_soon, note_cancellation, places_of
@@ -24,13 +22,11 @@ from parallelz.client.views.partition import (
     numbering_items,
 )
 from parallelz.client.views.pool_jobs import Callback, Jobs, PoolIterator, PoolResult
-from parallelz.client.views.view import View
+from parallelz.client.views.pool_setup import check_initializer, initialize, with_initializer
 from parallelz.client.wire.closing import exit_handler
-from parallelz.client.wire.connection import Connection
-from parallelz.client.wire.outgoing.initializers import Initializers
 from parallelz.client.wire.outgoing.slicing import are_in_memory
 from parallelz.client.wire.pending.submission import Submission
-from parallelz.errors import CompositeError, RemoteError, SerializationError, as_original
+from parallelz.errors import SerializationError
 from parallelz.serialize.functions.whole_script import with_script
 from parallelz.serialize.lazy_input.undo_log import list_as_read
 from parallelz.serialize.lazy_input.variables import watching_variables
@@ -43,7 +39,6 @@ from parallelz.warning_categories import UnclosedPoolWarning
 __tracebackhide__ = is_parallelz_error
 
 T = TypeVar("T")
-V = TypeVar("V", bound=View)
 
 CHUNKS_PER_ENGINE = 64
 """A long map has about this many chunks per engine, unless the user gives a chunksize."""
@@ -87,7 +82,7 @@ class ViewPool:
         if release is None:
             self.view, release = with_initializer(view, initializer, initargs)
         elif initializer is not None:  # the pool has the client to itself
-            _initialize(connection, connection.initializers, initializer, initargs)
+            initialize(connection, connection.initializers, initializer, initargs)
         self._jobs = Jobs(connection, release)
         weakref.finalize(self, _close_dropped, self._jobs).atexit = False
 
@@ -337,45 +332,6 @@ class ViewPool:
 def call_unpacked(function: Callable[..., T], arguments: Iterable[object]) -> T:
     """Make one call of a `starmap` whose items cannot be turned into columns."""
     return function(*arguments)
-
-
-def check_initializer(initializer: object) -> None:
-    """Raise TypeError unless this is a callable or None."""
-    if initializer is not None and not callable(initializer):
-        raise TypeError("initializer must be a callable")
-
-
-def with_initializer(
-    view: V, initializer: Callable[..., object] | None, initargs: Iterable[object]
-) -> tuple[V, Callable[[], None]]:
-    """Return a view whose tasks alone see what an initializer sets, and how to release that."""
-    if initializer is None:
-        return view, lambda: None
-    view, connection = copy.copy(view), view._connection
-    view._pool_steps = steps = connection.initializers.open_pool()
-    release = partial(connection.initializers.close_pool, steps)
-    try:
-        _initialize(connection, steps, initializer, initargs, view.targets)
-    except BaseException:
-        release()
-        raise
-    return view, release
-
-
-def _initialize(
-    connection: Connection,
-    steps: Initializers,
-    initializer: Callable[..., object],
-    initargs: Iterable[object],
-    targets: int | str | Sequence[int] | None = None,
-) -> None:
-    """Run an initializer on these engines now, and on others before their first task."""
-    call = wanting_writable((PLAIN, tuple(initargs), {}))
-    try:
-        return add_initializer(connection, initializer, call, steps, targets)
-    except RemoteError as error:
-        first = error.failures[0] if isinstance(error, CompositeError) else error
-    raise as_original(first)
 
 
 def _as_raised(error: Exception) -> Exception:

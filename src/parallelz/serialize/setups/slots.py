@@ -133,7 +133,7 @@ class Reach:
     Parameters
     ----------
     function
-        Its package counts as the user's code, even if it is installed.
+        Its module counts as the user's code, even if it is installed.
     given
         Other objects that the step may use.
     words
@@ -149,8 +149,10 @@ class Reach:
         self, function: object, given: Iterable[object], words: Iterable[str] = ()
     ) -> None:
         home = getattr(getattr(function, "func", function), "__module__", None)
-        self._packages = {*MAIN_MODULES, *importable.placed, str(home).partition(".")[0]}
-        self._packages -= {"parallelz", *sys.stdlib_module_names}
+        self._packages = {*MAIN_MODULES, *importable.placed}
+        is_ours = str(home).partition(".")[0] in {"parallelz", *sys.stdlib_module_names}
+        self._home = "" if is_ours else home
+        self._imported = set(sys.modules)
         self._words = {"__init__", "__new__", "__call__", "__post_init__", *words}
         self._tables: dict[int, tuple[Any, dict[str, object]]] = {}  # of modules and classes
         self._contents: dict[Slot, list[object]] = {}
@@ -173,8 +175,11 @@ class Reach:
                 is_import = old is MISSING and type(new) is ModuleType  # happens only once
                 if old is not new and not is_import and not name.startswith("__"):
                     yield kind(holder, name), old
+        # An import may have added to a registry, and would not do that again for other setups.
+        has_imported = any(map(self._is_own, sys.modules.keys() - self._imported))
         for slot, items in self._contents.items():
-            if not are_same(slot.read(), items):
+            present = slot.read()
+            if not are_same(present[: len(items)] if has_imported else present, items):
                 yield slot, items
         if _Directory().read() != self._directory:
             yield _Directory(), self._directory
@@ -235,7 +240,7 @@ class Reach:
         yield from map(sys.modules.get, facts.imports)
 
     def _is_own(self, module: object) -> bool:
-        return str(module).partition(".")[0] in self._packages
+        return module == self._home or str(module).partition(".")[0] in self._packages
 
     def _note_table(self, holder: type | Mapping[str, object]) -> None:
         if (

@@ -86,7 +86,9 @@ def _initialize(
     links: Links = kwargs.pop(LINKS, ())
     given = given_to(function, args)
     # Arguments are the step's own copies, but their code may lead to shared state.
-    code = [each if callable(each) else type(each) for each in (*given, *kwargs.values())]
+    code: list[object] = [
+        each if callable(each) else type(each) for each in (*given, *kwargs.values())
+    ]
     homes = [sys.modules.get(module) for module, _, _ in links]
     with _watched(setup, partial(Reach, function, [*code, *homes])), _linked(links, given):
         function(*args, **kwargs)
