@@ -28,6 +28,8 @@ def restored_profile(release: Path, directory: Path) -> Path:
     history = profile / "parallelz.sqlite"
     history.touch(0o600)
     history.write_bytes(gzip.decompress((release / "sqlite/history.sqlite.gz").read_bytes()))
+    for file in release.glob("sqlite/parallelz.sqlite-items-*"):
+        copy_private(file, profile)
     return profile
 
 

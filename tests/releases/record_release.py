@@ -123,6 +123,7 @@ def record_sqlite(target: Path) -> None:
         (count,) = db.execute("SELECT count(*) FROM tasks WHERE run = 2").fetchone()
         assert count == 0, "the journal has become rows; try again when the machine is idle"
     history = (profile / "parallelz.sqlite").read_bytes()
+    keep(target / "sqlite", *profile.glob("parallelz.sqlite-items-*"))  # part of the journal
     python(work, "release_history.py", "sqlite", "expected.json")
     keep_observations(target / "sqlite", work)
     keep_compressed(target / "sqlite/history.sqlite.gz", history)
