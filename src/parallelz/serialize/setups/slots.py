@@ -218,7 +218,7 @@ class Reach:
             return list(value.__bases__)
         if kind in _RECORDS or self._is_own(kind.__module__):
             with contextlib.suppress(AttributeError):  # it has slots
-                return kind, kind.__getattribute__(value, "__dict__")
+                return kind, value.__getattribute__("__dict__")
             return [kind]
         return _wrapped_by(value)
 
