@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import assert_never
 
+from parallelz.controller.final_answers import FinalAnswers
 from parallelz.controller.history.lookups import LookUps
 from parallelz.controller.history.recording import Recording
 from parallelz.controller.history.saving import Saving
@@ -53,10 +54,8 @@ from parallelz.ids import (
 from parallelz.protocol.answers import Progress
 from parallelz.protocol.buffers import Buffer
 from parallelz.protocol.envelope import Sender
-from parallelz.protocol.first_errors import with_first_error
 from parallelz.protocol.messages import (
     TRACE_TAG,
-    BatchEnded,
     BatchFinished,
     DefineFunction,
     DropTasks,
@@ -78,7 +77,7 @@ from parallelz.protocol.messages import (
     TaskOptions,
     TraceTasks,
 )
-from parallelz.protocol.slices import Items, Pickles, payload_of, with_frames
+from parallelz.protocol.slices import Items, Pickles, with_frames
 from parallelz.store.restored import RestoredTask
 
 
@@ -120,14 +119,14 @@ class Tasks:
         self._later: deque[Event] = deque()  # events caused by actions
         self._is_to_place = False
         self._flush = flush
-        # The task and the answer that were sent early, until the core has booked them.
+        # The task that was sent early, until the core has booked it.
         self._sent_early: PlaceBatch | None = None
-        self._answered_id: TaskId | None = None
         self._tallies = Tallies()
         self._saving = Saving(recording.notify, recording.unix_time_s)
         later = self._later.append
         self.data = HostData(scheduler, sessions, recording, limits, later, self._rerun)
         self._inputs, self._locations = self.data.inputs, self.data.locations
+        self._answers = FinalAnswers(sessions, recording, self._saving, self._inputs)
         scheduler.roster.function_of = self.function_of
         self.lookups = LookUps(scheduler, sessions, recording, later)
 
@@ -394,7 +393,7 @@ class Tasks:
             TaskEnded(event.task_id, "ok", *ran, outputs=event.outputs, retries=task.run_count)
         )
         self._flush(now_s)
-        self._answered_id = event.task_id
+        self._answers.sent_early = event.task_id
 
     def _catch_up(self, now_s: float) -> None:
         """Handle the events and the changes of values that other actions have caused."""
@@ -540,7 +539,7 @@ class Tasks:
             if task_id in self.data.lineage.reruns:
                 self.data.lineage.rerun_ended(action, said, buffers)
             else:
-                self._end_task(action, task_id, said, buffers, work.options)
+                self._answers.of_task(action, task_id, said, buffers, work.options)
 
     def _succeed(
         self, event: BatchFinished, frames: Sequence[Buffer], actions: Sequence[Action]
@@ -562,13 +561,13 @@ class Tasks:
             return rest
         run_count, engine_id = ends[0].run_count, ends[0].engine_id
         if count == len(event.data) and all(end.run_count == run_count for end in ends):
-            self._answer(event, frames, engine_id, run_count)
+            self._answers.of_batch(event, frames, engine_id, run_count)
             return rest
         places = dict(zip(event.each_number, itertools.count()))
         for end in ends:
             start = places[end.number]
             part = event.part(start, start + end.count, frames)
-            self._answer(*part, end.engine_id, end.run_count)
+            self._answers.of_batch(*part, end.engine_id, end.run_count)
         return rest
 
     def _succeed_after_retry(
@@ -580,79 +579,7 @@ class Tasks:
         for place, task_id in enumerate(
             action.task_ids(), event.each_number.index(action.number)
         ):
-            self._end_task(action, task_id, *event.single(place, frames), options)
-
-    def _answer(
-        self,
-        finished: BatchFinished,
-        frames: Sequence[Buffer],
-        engine_id: EngineId,
-        run_count: int,
-    ) -> None:
-        """Answer the client with results of tasks that had the same number of runs."""
-        retries = max(run_count - 1, 0)
-        ended = BatchEnded(
-            finished.first_number,
-            engine_id,
-            finished.started_s,
-            finished.completed_s,
-            finished.data,
-            retries,
-            finished.numbers,
-            finished.head,
-            len(frames),
-        )
-        client_id = finished.session_id
-        if self._saving.ending:
-            self._saving.save_batch(client_id, ended, frames)
-        if self._inputs.wanted:
-            items = with_frames(finished.data, frames)
-            for place, number in enumerate(finished.each_number):
-                if (task_id := task_id_of(client_id, number)) in self._inputs.wanted:
-                    result = KeptResult(*payload_of(items[place], finished.head))
-                    self._inputs.offer(task_id, result)
-        client = self._sessions.by_id.get(client_id)
-        if client is not None:
-            client.bulk.put(ended, frames)
-        engine = self._sessions.by_engine.get(engine_id)
-        self._recording.batch_ended(client_id, ended, frames, engine, client)
-
-    def _end_task(
-        self,
-        action: EndBatch,
-        task_id: TaskId,
-        said: TaskFinished | None,
-        buffers: Sequence[Buffer],
-        options: TaskOptions | None,
-    ) -> None:
-        data, error, outputs, times_s = b"", action.error, None, (0.0, 0.0)
-        if said is not None:
-            outputs, times_s = said.outputs, (said.started_s, said.completed_s)
-        elif action.ran_s is not None:
-            now_s = self._recording.unix_time_s()
-            times_s = now_s - action.ran_s, now_s
-        if said is not None and action.by_result:
-            data, error = said.data, said.error
-            if action.status == "ok" and task_id in self._inputs.wanted:
-                self._inputs.offer(task_id, KeptResult(data, buffers))
-        else:
-            buffers = ()
-        if action.first_error:
-            error = with_first_error(error, action.first_error)
-        status, engine_id = action.status, action.engine_id
-        retries = max(action.run_count - 1, 0)
-        ended = TaskEnded(
-            task_id, status, engine_id, *times_s, data, len(buffers), error, outputs, retries
-        )
-        if self._saving.ending:
-            self._saving.save([(ended, buffers)])
-        session = self._sessions.by_id.get(action.session_id)
-        if task_id == self._answered_id:
-            self._answered_id = None
-        elif session is not None:
-            session.bulk.put(ended, buffers)
-        engine = self._sessions.by_engine.get(action.engine_id)
-        self._recording.ended(ended, buffers, engine, session, options)
+            self._answers.of_task(action, task_id, *event.single(place, frames), options)
 
     def _forget(self, action: EndBatch) -> None:
         """Drop the payloads of tasks, and their inputs unless other tasks need them."""

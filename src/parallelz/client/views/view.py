@@ -6,10 +6,9 @@ import copy
 import functools
 import time
 from abc import ABC, abstractmethod
-from array import array
-from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, MutableMapping, Sequence
 from contextlib import AbstractContextManager
-from itertools import chain, cycle, islice, repeat
+from itertools import cycle, islice, repeat
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, ClassVar, Literal, Never, Self, SupportsIndex, cast, overload
@@ -69,6 +68,7 @@ from parallelz.client.views.remote import (
     remote,
 )
 from parallelz.client.views.seeds import Seed, Streams, streams_of
+from parallelz.client.views.task_numbers import TaskNumbers
 from parallelz.client.wire.connection import Connection
 from parallelz.client.wire.outgoing.definitions import Fixed, Function, UserFunction
 from parallelz.client.wire.outgoing.initializers import Initializers
@@ -133,9 +133,8 @@ class View(ABC):
         self._client = client
         self._connection: Connection = client.connection
         self._aim(None if isinstance(targets, str) else targets)
-        # The first number and the end of each range of this view's tasks. There may be millions
-        # if several views take turns, so they must not be objects.
-        self._runs = array("q")
+        self._numbers = TaskNumbers()
+        self._note = self._numbers.note
         self._block: bool = client.block
 
     def __repr__(self) -> str:
@@ -812,27 +811,10 @@ class View(ABC):
 
     # -- tasks and control -----------------------------------------------------------------
 
-    def _note(self, submission: Submission) -> Submission:
-        """Add tasks to the history of the view, and return them."""
-        first, runs = submission.first_number, self._runs
-        end = first + submission.count
-        # Nothing is called between the condition and its consequence, so no other thread can
-        # come between them. A lock would take longer.
-        if runs and runs[-1] == first:
-            runs[-1] = end
-        else:
-            runs.extend((first, end))
-        return submission
-
-    def _numbers(self) -> Iterator[int]:
-        """Yield the numbers of all tasks of this view."""
-        runs = self._runs[:]  # because other threads may submit
-        return chain.from_iterable(map(range, runs[::2], runs[1::2]))
-
     @property
     def history(self) -> list[TaskId]:
         """The ids of all tasks of this view, in order of submission; see `Client.history`."""
-        numbers = islice(self._numbers(), self._history_start, None)
+        numbers = islice(self._numbers, self._history_start, None)
         return [task_id_of(self._connection.session_id, number) for number in numbers]
 
     @history.setter
@@ -843,7 +825,7 @@ class View(ABC):
     def outstanding(self) -> set[TaskId]:
         """The ids of unfinished tasks of this view."""
         session_id, awaited = self._connection.session_id, self._connection.ledger.awaited
-        return {task_id_of(session_id, each) for each in self._numbers() if each in awaited}
+        return {task_id_of(session_id, each) for each in self._numbers if each in awaited}
 
     @property
     def results(self) -> MutableMapping[str, object]:
@@ -897,9 +879,7 @@ class View(ABC):
         See `Client.get_result`.
         """
         if ids is None:
-            if not self._runs:
-                raise IndexError("this view has submitted nothing yet")
-            ids = task_id_of(self._connection.session_id, self._runs[-1] - 1)
+            ids = task_id_of(self._connection.session_id, self._numbers.last())
         return cast("AsyncResult", self.client.get_result(ids, self._is_blocking(block)))
 
     def purge_results(self, jobs: Jobs = None, targets: Targets = None) -> None:

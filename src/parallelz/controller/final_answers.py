@@ -1,0 +1,119 @@
+"""Passes the ends of tasks on to saved maps, waiting tasks, clients and the history."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from parallelz.controller.history.recording import Recording
+from parallelz.controller.history.saving import Saving
+from parallelz.controller.host_data.inputs import Inputs
+from parallelz.controller.links.sessions import Sessions
+from parallelz.controller.work import KeptResult
+from parallelz.core.events import (
+    EndBatch,
+)
+from parallelz.ids import (
+    EngineId,
+    TaskId,
+    task_id_of,
+)
+from parallelz.protocol.buffers import Buffer
+from parallelz.protocol.first_errors import with_first_error
+from parallelz.protocol.messages import (
+    BatchEnded,
+    BatchFinished,
+    TaskEnded,
+    TaskFinished,
+    TaskOptions,
+)
+from parallelz.protocol.slices import payload_of, with_frames
+
+
+class FinalAnswers:
+    """Makes and delivers the final answer for each task.
+
+    Attributes
+    ----------
+    sent_early
+        The task whose client has its answer already, until the core has booked it.
+    """
+
+    def __init__(
+        self, sessions: Sessions, recording: Recording, saving: Saving, inputs: Inputs
+    ) -> None:
+        self._sessions, self._recording = sessions, recording
+        self._saving, self._inputs = saving, inputs
+        self.sent_early: TaskId | None = None
+
+    def of_batch(
+        self,
+        finished: BatchFinished,
+        frames: Sequence[Buffer],
+        engine_id: EngineId,
+        run_count: int,
+    ) -> None:
+        """Answer the client with results of tasks that had the same number of runs."""
+        retries = max(run_count - 1, 0)
+        ended = BatchEnded(
+            finished.first_number,
+            engine_id,
+            finished.started_s,
+            finished.completed_s,
+            finished.data,
+            retries,
+            finished.numbers,
+            finished.head,
+            len(frames),
+        )
+        client_id = finished.session_id
+        if self._saving.ending:
+            self._saving.save_batch(client_id, ended, frames)
+        if self._inputs.wanted:
+            items = with_frames(finished.data, frames)
+            for place, number in enumerate(finished.each_number):
+                if (task_id := task_id_of(client_id, number)) in self._inputs.wanted:
+                    result = KeptResult(*payload_of(items[place], finished.head))
+                    self._inputs.offer(task_id, result)
+        client = self._sessions.by_id.get(client_id)
+        if client is not None:
+            client.bulk.put(ended, frames)
+        engine = self._sessions.by_engine.get(engine_id)
+        self._recording.batch_ended(client_id, ended, frames, engine, client)
+
+    def of_task(
+        self,
+        action: EndBatch,
+        task_id: TaskId,
+        said: TaskFinished | None,
+        buffers: Sequence[Buffer],
+        options: TaskOptions | None,
+    ) -> None:
+        """Answer the client for one task; `said` is the report of its engine, if any."""
+        data, error, outputs, times_s = b"", action.error, None, (0.0, 0.0)
+        if said is not None:
+            outputs, times_s = said.outputs, (said.started_s, said.completed_s)
+        elif action.ran_s is not None:
+            now_s = self._recording.unix_time_s()
+            times_s = now_s - action.ran_s, now_s
+        if said is not None and action.by_result:
+            data, error = said.data, said.error
+            if action.status == "ok" and task_id in self._inputs.wanted:
+                self._inputs.offer(task_id, KeptResult(data, buffers))
+        else:
+            buffers = ()
+        if action.first_error:
+            error = with_first_error(error, action.first_error)
+        status, engine_id = action.status, action.engine_id
+        retries = max(action.run_count - 1, 0)
+        ended = TaskEnded(
+            task_id, status, engine_id, *times_s, data, len(buffers), error, outputs, retries
+        )
+        if self._saving.ending:
+            self._saving.save([(ended, buffers)])
+        session = self._sessions.by_id.get(action.session_id)
+        if task_id == self.sent_early:
+            self.sent_early = None
+        elif session is not None:
+            session.bulk.put(ended, buffers)
+        engine = self._sessions.by_engine.get(action.engine_id)
+        self._recording.ended(ended, buffers, engine, session, options)
