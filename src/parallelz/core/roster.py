@@ -248,8 +248,8 @@ class Roster:
             or (options.max_runtime_s and self.has_job_ends)
         )
         is_marked = batch.refused or batch.home or batch.failures or self.watched
-        is_marked = is_marked or self.throttled or batch.runs_alone
-        if batch.engine_ids is None and not (is_picky or is_marked):
+        has_run_out = self.throttled or batch.runs_alone
+        if batch.engine_ids is None and not (is_picky or is_marked or has_run_out):
             return self.open
         needs = needs_of(batch)
         if self.watched and (function := self.key_of(batch)) in self.watched:
