@@ -9,7 +9,7 @@ import zlib
 from collections.abc import Callable
 from functools import partial
 from types import ModuleType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from parallelz.serialize.by_value.contents import (
     CODE,
@@ -82,7 +82,7 @@ class _Pickler(pickle.Pickler):
         self._table = reducers(is_bare=True)
         self._are_plain: dict[type, bool] = {}
 
-    def reducer_override(self, obj: object) -> object:
+    def reducer_override(self, obj: object) -> Any:  # noqa: ANN401 - a reduce value
         kind, table = type(obj), self._table
         if kind not in self._are_plain:
             self._are_plain[kind] = is_plain_instance(obj)

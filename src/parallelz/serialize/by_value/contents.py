@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain, compress, islice, repeat, starmap
 from types import FunctionType, GetSetDescriptorType, MemberDescriptorType, SimpleNamespace
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from parallelz.serialize.by_value.type_forms import KINDS
 from parallelz.serialize.by_value.walk import ATOMS
@@ -26,7 +26,7 @@ from parallelz.serialize.mutable_members import Members, is_mutable
 from parallelz.serialize.reducers.arrays import array_type, number_types, reduce_bare_array
 from parallelz.serialize.reducers.decorated import CACHED
 from parallelz.serialize.reducers.shared import home_of_handles
-from parallelz.serialize.reducers.table import reducers, serializers
+from parallelz.serialize.reducers.table import imported_class, reducers, serializers
 
 CODE = (FunctionType, CACHED, type)
 
@@ -34,8 +34,18 @@ Reader = Callable[[Sequence[Any]], Iterable[object]]
 """Returns parts of many objects of one class, such as the keys of dicts."""
 
 _HOOKS = ("__reduce__", "__reduce_ex__", "__getnewargs__", "__getnewargs_ex__", "__getstate__")
+_CONSTANTS = (
+    ("builtins", "range"),
+    ("datetime", "date"),
+    ("datetime", "timedelta"),
+    ("datetime", "timezone"),
+    ("decimal", "Decimal"),
+    ("pathlib", "PosixPath"),
+    ("pathlib", "WindowsPath"),
+    ("re", "Pattern"),
+)
 _WITH_OWN_RULES = sys.stdlib_module_names - {"__main__", "argparse"}
-_UNSET = b"the value of an empty slot"
+_UNSET = b"the value of an empty slot"  # an atom, so that it is no part of anything
 _ROW_LENGTH_MAX = 16
 _flat = chain.from_iterable
 _classes: Reader = partial(map, type)
@@ -131,7 +141,7 @@ class Contents:
             self.groups.append(Group(objects, parts, lengths))
         if kind not in _READERS:
             self.classes.add(kind)
-        return [*(parts | {_classes: [kind]} if _classes in parts else parts).values()]
+        return [[kind] if read is _classes else each for read, each in parts.items()]
 
     def _skips_rows(self, rows: list[tuple[object, ...]]) -> bool:
         """Only count short tuples of atoms, which is faster than finding the repeated ones."""
@@ -180,7 +190,8 @@ def is_code_by_value(obj: object) -> bool:
 def atoms() -> frozenset[type]:
     """Return the types whose objects never change, and have no code or members in them."""
     numbers = () if array_type() is None else number_types()
-    return ATOMS.union(numbers, [datetime.date, datetime.timedelta, range])
+    others = {*numbers, *filter(None, starmap(imported_class, _CONSTANTS))}
+    return cast("frozenset[type]", ATOMS | others.difference(serializers))
 
 
 def _by_class(level: list[list[object]], skipped: frozenset[type]) -> dict[type, list[object]]:
@@ -235,6 +246,7 @@ _IMMUTABLE: dict[type, list[Reader]] = {
     datetime.datetime: [_attribute("tzinfo")],
 }
 _READERS: dict[type, list[Reader]] = {**_CONTAINERS, **_IMMUTABLE, SimpleNamespace: [_vars]}
+_OF_NAMED_TUPLES = vars(Group)["__getnewargs__"].__code__  # all have the same
 
 
 def _readers_of(sample: object) -> list[Reader]:
@@ -254,17 +266,18 @@ def _readers_of(sample: object) -> list[Reader]:
 
 def is_plain_instance(sample: object) -> bool:
     """Return whether all objects of this one's class are pickled by pickle's default rule."""
-    kind: type = type(sample)
+    kind: Any = type(sample)
     if _has_own_rule(kind):
         return False
     defined: dict[str, object] = {}
     for base in reversed(kind.__mro__):
         defined |= {} if base in (object, tuple) else vars(base).copy()
     arguments = getattr(defined.get("__getnewargs__"), "__code__", None)
-    if is_named_tuple := arguments is Group.__getnewargs__.__code__:
+    if is_named_tuple := arguments is _OF_NAMED_TUPLES:
         del defined["__getnewargs__"]
+    is_container = issubclass(kind, tuple | list | dict)
     if (
-        not (is_named_tuple if issubclass(kind, tuple | list | dict) else is_mutable(kind))
+        not (is_named_tuple if is_container else is_mutable(kind))
         or not defined.keys().isdisjoint([*_HOOKS, "__getattribute__", "__class__"])
         or type(defined.get("__dict__")) not in (GetSetDescriptorType, type(None))
     ):

@@ -209,7 +209,7 @@ class Graph(Variable):
             # As bytes, because `serialize.modules.user_modules` searches the pickle for names
             # of modules.
             load = partial(payload.load, data or bytes(views.pop(0)), views)
-        has_arrays = array_type() in map(type, self.own.values())
+        has_arrays = array_type() in set(map(type, self.own.values()))
         has_links = len(self.outside) > len(self.code)
         is_fixed = self.is_shared or self.is_bare or not (has_arrays or has_links)
         # A new list each time, because its code may read this value, and needs it complete.
@@ -301,7 +301,7 @@ class Splitter:
         return payload.dump(obj, self, links=links), list(final.values())
 
     def _survey(
-        self, obj: object, stubs: list[Link], known: Sequence[Summary]
+        self, obj: object, stubs: Sequence[Link], known: Sequence[Summary]
     ) -> tuple[Payload | None, Members]:
         """Return an object's pickle, unless known values were left out, and its members."""
         memo: list[object] = []
