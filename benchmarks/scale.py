@@ -23,11 +23,12 @@ import psutil
 import parallelz
 from benchmarks.parts import Figures, measure_parts
 from benchmarks.stand_ins import stand_ins
-from benchmarks.traffic import MEASURED, World, durations
+from benchmarks.traffic import World, durations
 
 ROUNDS = 3
 IDLE_S = 0.3  # without CPU time; then the recorder counts as idle
 BUSY_SHARE = 0.9
+CLIENT_S = 1e-5  # for each item in the simulation; enough for small records
 TASK_STEPS_S = (0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1.0, 3.0, 10.0)
 # Engines, and for how long the simulated map would keep them busy.
 SIMULATED = ((2, 1), (64, 2), (256, 10), (1024, 30), (4096, 60), (10_000, 120))
@@ -154,15 +155,13 @@ def simulated() -> Figures:
     """The shortest tasks, in seconds, that keep engines 90 % busy in simulated time."""
     figures: Figures = {}
     for (count, map_s), is_even in itertools.product(SIMULATED, (True, False)):
-        steps_s = (step_s for step_s in TASK_STEPS_S if step_s > count * MEASURED.task_s)
+        steps_s = (step_s for step_s in TASK_STEPS_S if step_s > count * CLIENT_S)
         title = f"{count} engines for {map_s} s, {'even' if is_even else 'uneven'}"
         figures[title] = None
         for task_s in steps_s:
             drawn = durations(task_s, is_even=is_even)
-            if (
-                World(count, drawn, round(count * map_s / task_s)).run().busy_share
-                >= BUSY_SHARE
-            ):
+            world = World(count, drawn, round(count * map_s / task_s), pickling_s=CLIENT_S)
+            if world.run().busy_share >= BUSY_SHARE:
                 figures[title] = task_s
                 break
     return figures

@@ -1,7 +1,7 @@
 """A map in simulated time: the real core and rule for reports, and models of all else.
 
 The controller is one process that pays for each message and task. The network adds a fixed
-latency, and each engine has a core of its own. The client and the recorder always keep up.
+latency, and each engine has a core of its own. The recorder always keeps up.
 """
 
 from __future__ import annotations

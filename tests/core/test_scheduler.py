@@ -187,6 +187,33 @@ def test_what_waits_behind_a_long_task_is_recalled_and_runs_elsewhere() -> None:
     assert placed(play(dropped([2, 3]), engine_session(0))) == [(2, 1), (3, 1)]
 
 
+def cancelled_stock() -> Play:
+    play = Play(1)
+    play(submit(0))
+    play.finish(0, 0, duration_s=0.001)
+    assert len(placed(play(submit_map(1, 600)))) > 300
+    actions = play(CancelTasks(1, [task(number) for number in range(1, 601)], 2.0))
+    orders = [type(action) for action in actions if isinstance(action, RecallTasks | StopTask)]
+    assert orders == [RecallTasks, StopTask]
+    return play
+
+
+def test_of_a_cancelled_stock_only_what_has_started_is_interrupted() -> None:
+    play = cancelled_stock()
+    answer = TasksDropped([task(number) for number in range(3, 601)], [task(1), task(2)])
+    actions = play(answer, engine_session(0))
+    assert [action.task_id for action in actions if isinstance(action, StopTask)] == [task(2)]
+
+
+def test_an_engine_that_falls_silent_amid_a_cancelled_stock_is_killed() -> None:
+    play = cancelled_stock()
+    play.finish(1, 0, duration_s=0.001)  # this was on its way; the next task holds the GIL
+    play.now_s += 1.9
+    assert play(Tick(), NOBODY) == []
+    play.now_s += 0.2
+    assert [type(action) for action in play(Tick(), NOBODY)] == [KillEngine]
+
+
 def test_direct_tasks_of_one_engine_keep_their_order_before_all_others() -> None:
     play = Play(1)
     play(submit(0))

@@ -68,6 +68,7 @@ class Engine:
         self.is_late = False  # its task takes too long or must stop: place nothing behind it
         # The last task that it reported as started when asked to return it.
         self.kept_id: TaskId | None = None
+        self.cancel_grace_s = 0.0  # for its cancelled stock; see `stopping.follow_up`
         self.failed_for: set[SessionId] = set()  # clients told that an initializer failed here
         self.may_be_needed = False  # a task was for it; see `EngineLoad`
         self.since_s = 0.0  # when the first task in `placed` moved to that position
@@ -398,7 +399,9 @@ class Roster:
         busy_count = len(self.engines) - self.idle_count
         pace_s = credit.pace_s(busy_count + min(taker_count, waiting_count + following_count))
         credit_s, period_s = PREFETCH_S, credit.period_s(pace_s)
-        is_short = 2 * task_s <= period_s and not is_piped
+        # The time limit of a task counts from the report of the one before.
+        is_timed = batch.options is not None and batch.options.max_runtime_s > 0
+        is_short = 2 * task_s <= period_s and not (is_piped or is_timed)
         if is_short and (batch.count > 1 or engine.credit_s > PREFETCH_S):
             each_s = task_s / engine_count
             waiting_s = (waiting_count + following_count) * each_s

@@ -266,6 +266,7 @@ class Scheduler:
                 self.board.end(batch, "ok", engine_id=engine.id, by_result=True)
         if engine is not None:
             self.roster.sort(engine)
+            stopping.follow_up(self.board, engine)
 
     def _finish(self, event: TaskFinished, source: SessionId) -> None:
         engine = self.roster.by_session.get(source)
@@ -283,6 +284,7 @@ class Scheduler:
             self._memory.note_end(task, engine, event)
         self._release(task, engine)
         self.roster.sort(engine)
+        stopping.follow_up(self.board, engine)
         if event.status == "ok":
             self.board.end(task, "ok", engine_id=engine.id, by_result=True)
         elif task.stop is Stop.CANCEL:
@@ -378,6 +380,7 @@ class Scheduler:
                 self.board.make_ready(batch, f"given back by {engine.id}", first=True)
         if event.kept:
             engine.kept_id = event.kept[-1]
+        stopping.follow_up(self.board, engine, event.kept)
         self.roster.sort(engine)
         self.board.check_direct_tasks(engine)
 

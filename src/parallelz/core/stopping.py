@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Container
+from collections.abc import Container, Sequence
 
 from parallelz.core.alarms import Alarm
 from parallelz.core.batch import Batch
@@ -25,7 +25,7 @@ from parallelz.protocol.messages import AbortTasks, CancelTasks
 INTERRUPT_GRACE_S = 2.0  # from interrupting a task that ran too long to killing its engine
 CANCEL_GRACE_MAX_S = 3600.0
 ORDER_S = 2e-5  # how long it takes to cancel a task; the grace begins after that
-PLACED_ORDER_S = 1e-4  # in addition, if the task is on an engine
+PLACED_ORDER_S = 1e-4  # in addition, for an order to an engine, or a task that it gives back
 
 ORDERS_COUNT_MAX = 100_000
 RANGES_COUNT_MAX = 1000  # per client, for different sets of engines
@@ -128,13 +128,41 @@ def cancel(
         batch.ask_to_stop(Stop.CANCEL)
         if batch.engine_id is None and batch.state is not ENDED:
             board.end(batch, "aborted")
-    placed_count = sum(batch.count for batch in batches if batch.engine_id is not None)
-    grace_s += len(event.task_ids) * ORDER_S + placed_count * PLACED_ORDER_S
-    for batch in batches:
-        if batch.engine_id is not None:
-            engine = board.roster.engines[batch.engine_id]
-            for task in board.tasks.apart(batch):
-                interrupt(board, task, engine, grace_s)
+    placed = [(batch, batch.engine_id) for batch in batches if batch.engine_id is not None]
+    stock_count = max(
+        (board.roster.engines[each].placed.count for _, each in placed), default=0
+    )
+    grace_s += len(event.task_ids) * ORDER_S + max(len(placed), stock_count) * PLACED_ORDER_S
+    recalls: dict[Engine, list[Batch]] = {}
+    for batch, engine_id in placed:
+        engine = board.roster.engines[engine_id]
+        if batch.count == 1:
+            interrupt(board, batch, engine, grace_s)
+        else:  # an order for each task of each stock would keep the controller busy for long
+            recalls.setdefault(engine, []).append(batch)
+    for engine, stock in recalls.items():
+        engine.cancel_grace_s = grace_s
+        board.recall(engine, engine.placed if engine.current in stock else stock)
+        follow_up(board, engine)
+
+
+def follow_up(board: Board, engine: Engine, kept: Sequence[TaskId] = ()) -> None:
+    """Interrupt those tasks of a cancelled stock that turn out to have started.
+
+    These are the ones that the engine has `kept`, and its first, because an engine cannot
+    answer while its task holds the GIL.
+    """
+    current = engine.current
+    if current is not None and current.stop is Stop.CANCEL:
+        kept = [current.id, *kept]
+    for task_id in kept:
+        batch = board.tasks.find(task_id)
+        if (
+            batch is not None
+            and (batch.stop, batch.engine_id) == (Stop.CANCEL, engine.id)
+            and task_id not in board.alarms.by_task
+        ):
+            _order_stop(board, board.tasks.alone(batch, task_id), engine, engine.cancel_grace_s)
 
 
 def _yet_to_arrive(board: Board, task_ids: list[TaskId], source: SessionId) -> list[TaskId]:
@@ -145,9 +173,14 @@ def _yet_to_arrive(board: Board, task_ids: list[TaskId], source: SessionId) -> l
 
 def interrupt(board: Board, task: Batch, engine: Engine, grace_s: float) -> None:
     """Interrupt a task if it runs, and recall what a kill of its engine would lose."""
-    is_current = engine.current is task
-    engine.is_late = engine.is_late or is_current
-    board.recall(engine, engine.placed if is_current else [task])
+    board.recall(engine, engine.placed if engine.current is task else [task])
+    _order_stop(board, task, engine, grace_s)
+
+
+def _order_stop(board: Board, task: Batch, engine: Engine, grace_s: float) -> None:
+    if engine.current is task:
+        engine.is_late = True
+        board.roster.sort(engine)
     board.actions.append(StopTask(engine.id, task.id, task.placed_count, grace_s))
     board.alarms.set(task.id, Alarm.KILL, board.now_s + grace_s)
 

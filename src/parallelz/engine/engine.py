@@ -195,7 +195,6 @@ class Engine:
         self._rescue_s = math.inf  # when the I/O thread looks for overdue results
         self._live = LiveSender(self._control, self._io_waker)
         self._monitor_s = 0.0
-        self._runner.monitor.on_work = self._io_waker.wake
         self._interrupts = Interrupts(self._runner, self._io_waker)
         self._orphaned_s = math.inf  # when the supervisor was found gone
         self.before_first_task: list[Callable[[], object]] = []
@@ -251,6 +250,7 @@ class Engine:
             signal.signal(number, handler)
         call_in_children(self.disown)
         lenders[:] = [self]
+        self._runner.monitor.on_work = self._io_waker.wake
         self._runner.monitor.install(self._session_id)
         output.on_news = relay.on_news = self._live.note
         output.install()
@@ -377,7 +377,7 @@ class Engine:
             else:
                 period_s = self._batch_runner.period_s(batch, queue)
                 self._arm()  # a short task may be followed by a long one
-                self._runner.monitor.begin(batch.function)
+                self._runner.monitor.begin(batch.function, batch.period_s)
                 last = self._batch_runner.run(batch, min(period_s, self._leftovers.turn_s))
                 self._runner.monitor.end_turn()
                 if last is not None:

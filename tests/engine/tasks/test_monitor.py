@@ -36,3 +36,19 @@ def test_an_idle_monitor_rests_until_a_task_begins(monkeypatch):
     assert task_monitor.tick() == monitor.LONG_S  # although the task is only about to run
     now_s, running = 5.2, "a task"
     assert task_monitor.tick() == monitor.PERIOD_S
+
+
+def test_short_items_get_one_look_in_a_period_unless_they_have_programs(monkeypatch):
+    has_child, calls = False, []
+    monkeypatch.setattr(monitor, "clock", lambda: 0.0)
+    monkeypatch.setattr(monitor, "_has_child", lambda: has_child)
+    task_monitor = monitor.TaskMonitor([], running=lambda: "an item")
+    task_monitor.on_work = lambda: calls.append("work")
+    for _ in range(2):
+        task_monitor.begin(abs, 0.8)
+        assert (task_monitor.tick(), calls) == (0.8, [])
+    task_monitor.begin()
+    assert (task_monitor.tick(), calls) == (monitor.LONG_S, ["work"])
+    for has_child in (True, False):  # noqa: B007 - `_has_child` reads it
+        task_monitor.begin(abs, 0.8)
+        assert task_monitor.tick() == monitor.PERIOD_S

@@ -53,9 +53,9 @@ class TaskMonitor:
     Attributes
     ----------
     is_resting
-        Whether `tick` has asked for a long pause, because the engine is idle.
+        Whether `tick` has asked for a pause of more than `LONG_S`.
     on_work
-        Called when a task begins during that pause. It must bring about a `tick`.
+        Called when a task cannot wait for its end. It must bring about a `tick`.
     """
 
     def __init__(
@@ -65,6 +65,8 @@ class TaskMonitor:
         self._running = running
         self.on_work: Callable[[], object] = lambda: None
         self.is_resting = False
+        self._period_s = 0.0  # see `begin`
+        self._has_programs = False  # any task so far has had one
         self._lock = threading.RLock()
         self._owner = ""
         self._killed = KilledPrograms()
@@ -94,6 +96,8 @@ class TaskMonitor:
         @functools.wraps(execute)
         def attended(*args: object, **options: object) -> object:
             self.attend()
+            self._has_programs = True
+            self._end_rest()
             self._killed.note_start(args[0])
             return execute(*args, **options)
 
@@ -109,8 +113,12 @@ class TaskMonitor:
 
     # -- the main thread -------------------------------------------------------------------
 
-    def begin(self, function: object = None) -> None:
-        """Prepare for a single task, or for a turn of items that call `function`."""
+    def begin(self, function: object = None, period_s: float = 0.0) -> None:
+        """Prepare for a single task, or for a turn of items that call `function`.
+
+        Items need no look sooner than their results are due, `period_s`, unless they may start
+        programs, whose memory only a look can measure.
+        """
         if function is None or function is not self._function:
             self._function, self._short_count = function, 0
             self.attend()
@@ -120,6 +128,11 @@ class TaskMonitor:
             with contextlib.suppress(OSError), open("/proc/self/clear_refs", "wb", 0) as file:
                 file.write(b"5")
         self._began_s = clock()
+        self._period_s = 0.0 if self._has_programs else min(period_s, IDLE_PERIOD_S)
+        if self._period_s <= LONG_S:
+            self._end_rest()
+
+    def _end_rest(self) -> None:
         if self.is_resting:
             self.on_work()
 
@@ -152,8 +165,7 @@ class TaskMonitor:
         """Take the programs and the directory so far as the engine's, and not the task's."""
         self._began_s, self._earlier_pid = clock(), processes.latest_pid()
         self._directory = working_directory()
-        if self.is_resting:
-            self.on_work()
+        self._end_rest()
 
     @contextlib.contextmanager
     def suspended(self) -> Iterator[None]:
@@ -251,13 +263,16 @@ class TaskMonitor:
             now_s = clock()
             self.is_resting = True  # first, so that no `begin` goes unnoticed
             is_idle, ran_s = self._running() is None, now_s - self._began_s
-            self.is_resting = is_idle and ran_s >= IDLE_PERIOD_S
             if is_idle:
+                self.is_resting = ran_s >= IDLE_PERIOD_S
                 output.read_descriptors(is_last=True)
                 return IDLE_PERIOD_S if self.is_resting else LONG_S
             has_child = _has_child()
-            if not (has_child or self._ending or ran_s >= LONG_S - EARLY_S):
-                return LONG_S - ran_s
+            self._has_programs |= has_child
+            if not (self._has_programs or self._ending or ran_s >= LONG_S - EARLY_S):
+                self.is_resting = self._period_s > LONG_S
+                return self._period_s if self.is_resting else LONG_S - ran_s
+            self.is_resting = False
             if ran_s >= PERIOD_S / 2:
                 self.attend()
                 output.read_descriptors()
