@@ -115,7 +115,7 @@ def hundreds(count: int = 256, map_s: float = 5) -> Figures:
 
 
 def thousands(
-    count: int = 2000, map_s: float = 30, tasks_s: Sequence[float] = (0.5, 0.1)
+    count: int = 2000, map_s: float = 30, tasks_s: Sequence[float] = (0.5,)
 ) -> Figures:
     """A real controller with 2,000 stand-ins over TCP, for maps that would take 30 s."""
     with stand_ins(count) as cluster:

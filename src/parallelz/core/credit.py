@@ -53,9 +53,12 @@ def credit_s(pace_s: float, waiting_s: float, placed_s: float) -> float:
     return max(ample_s, min(2 * pace_s, waiting_s + placed_s))
 
 
-def part_s(work_s: float) -> float:
+def part_s(work_s: float, engine_count: int) -> float:
     """Return the smallest useful part of this work; more parts would take too long to send."""
-    return math.sqrt(work_s * MESSAGE_S)
+    warm_s = math.sqrt(work_s * MESSAGE_S)
+    # The more engines take turns, the colder their caches are, which matters for tiny parts.
+    cold_s = warm_s * math.sqrt(math.log2(engine_count))
+    return max(warm_s, min(cold_s, PREFETCH_S))
 
 
 def pause_s(placed_s: float, engine_count: int) -> float:

@@ -422,7 +422,7 @@ class Roster:
             least_s = min(pace_s, following_count * task_s / engine_count / 2)
             if engine.placed:
                 taker_count, least_s = engine_count, credit_s / 2
-            least_s = max(least_s, credit.part_s((waiting_count + self.load_count) * task_s))
+            least_s = max(least_s, credit.part_s(waiting_count * task_s, engine_count))
             share_count = math.ceil(waiting_count / taker_count)
             count = min(count, max(share_count, round(least_s / task_s)))
             if batch.count < credit.MARGIN * count:  # the rest is not worth a message
