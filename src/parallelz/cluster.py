@@ -529,7 +529,7 @@ class Cluster:
             self._scaling = JobReplacer(self._engine_sets, place, self.connect_client_sync)
         return set_id
 
-    def connect_client_sync(self, /, **options: Any) -> Client:  # noqa: ANN401
+    def connect_client_sync(self, **options: Any) -> Client:  # noqa: ANN401
         """Return a new `Client` of this cluster, with these options. You must close it."""
         client = Client(cluster=self, **options)
         client.connection.why_no_engines = self._engine_sets.why_no_engines
@@ -744,7 +744,7 @@ class Cluster:
     restart_engines = awaited(restart_engines_sync)
     signal_engines = awaited(signal_engines_sync)
     start_cluster = awaited(start_cluster_sync)
-    connect_client = awaited(connect_client_sync)
+    connect_client = awaited(connect_client_sync)  # type: ignore[arg-type]
     start_and_connect = awaited(start_and_connect_sync)
     wait_for_engines = awaited(wait_for_engines_sync)
     stop_engine = awaited(stop_engine_sync)

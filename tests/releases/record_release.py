@@ -150,6 +150,7 @@ def record_sweep(target: Path) -> None:
     work.mkdir()
     for name in ("release_sweep.py", "release_lab.py"):
         shutil.copy(HERE / name, work)
+    (work / "computed.txt").symlink_to(os.devnull)  # or the results would depend on that file
     python(work, "release_sweep.py")
     keep(target / "sweep", work / "sweep.json")
     for file in work.glob("cache/**/*"):

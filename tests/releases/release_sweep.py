@@ -1,7 +1,7 @@
 """A program with seeds and a cache, which a release runs first and the tests run again.
 
-It uses the folder ``cache`` and writes ``sweep.json``, both in the current directory. Each call
-that is computed adds a line to ``computed.txt``. Cached functions use no installed package,
+It uses the folder ``cache`` and writes ``sweep.json``, both in the current directory. There,
+``computed.txt`` must lead to the null device. Cached functions use no installed package,
 because its version would be part of their keys. Changing one of them changes its keys, too.
 """
 
@@ -82,6 +82,6 @@ def cached(rc):
 
 if __name__ == "__main__":
     with parallelz.Cluster(n=1, store="none") as rc:
-        seen = {"numbers": numbers(rc), "cached": cached(rc)}
+        seen = {"cached": cached(rc), "computed": len(rc.history), "numbers": numbers(rc)}
     seen["python"] = platform.python_version()  # is part of every key
     Path("sweep.json").write_text(json.dumps(seen, indent=1) + "\n")

@@ -98,7 +98,7 @@ def test_everything_that_pickles_name_exists() -> None:
 
 
 def test_every_moved_name_has_a_successor() -> None:
-    paths = [f"parallelz.{old}" for old in moved_modules.MOVED]
+    paths = [f"parallelz.{old}".replace(".:", ":") for old in moved_modules.MOVED]
     assert list(filter(None, map(fault_of, paths))) == []
 
 

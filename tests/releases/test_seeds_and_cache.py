@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -21,10 +22,10 @@ def test_the_same_program_draws_the_same_numbers_and_computes_nothing(sweep, tmp
         path.chmod(0o700)  # git does not keep permissions
     for name in ("release_sweep.py", "release_lab.py"):
         shutil.copy(HERE / name, tmp_path)
+    (tmp_path / "computed.txt").symlink_to(os.devnull)
     subprocess.run([sys.executable, "release_sweep.py"], cwd=tmp_path, check=True)
 
     then, now = (json.loads((each / "sweep.json").read_text()) for each in (sweep, tmp_path))
     assert now["numbers"] == then["numbers"]
     assert now["cached"] == then["cached"]
-    computed = [file.read_text() for file in tmp_path.glob("computed.txt")]
-    assert bool(computed) == (now["python"] != then["python"]), computed
+    assert bool(now["computed"]) == (now["python"] != then["python"])

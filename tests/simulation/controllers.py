@@ -17,6 +17,7 @@ from random import Random
 from parallelz.controller.controller import Controller
 from parallelz.controller.history.recording import Recording
 from parallelz.controller.membership import Verdict
+from parallelz.controller.options import ControllerLimits
 from parallelz.core.placement import SCHEMES, LeastLoad, Room
 from parallelz.errors import ParallelzError
 from parallelz.protocol.buffers import Buffer
@@ -171,6 +172,7 @@ class Controllers:
             controller_id=f"controller-{life}",
             scheduler=scheduler,
             resume=resume,
+            limits=ControllerLimits(sleep_grace_s=120.0),
         )
         return scheduler, controller
 

@@ -35,6 +35,14 @@ class ControllerLimits(msgspec.Struct, frozen=True, omit_defaults=True):
             to_grace,
         ),
     ] = 60.0
+    sleep_grace_s: Annotated[
+        float,
+        Option(
+            "seconds for which a cluster without a history keeps the results of a silent client"
+            " on another host",
+            to_grace,
+        ),
+    ] = 7 * 24 * 3600.0
     held_grace_s: Annotated[
         float,
         Option(

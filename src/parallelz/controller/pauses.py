@@ -61,7 +61,8 @@ class Pauses:
         has_history = self._recording.has_history
         sender = client.bulk.sender
         has_results = self._tasks.are_left(client.id) or sender.waiting or sender.kept_count
-        if not client.is_stopped and (has_history or not has_results):
+        may_sleep = now_s < client.silent_since_s + self._limits.sleep_grace_s
+        if not (client.is_stopped or (may_sleep and has_results and not has_history)):
             return False
         others = [
             each
