@@ -2,12 +2,12 @@
 
 The history contains everything that a task needs: its pickled arguments, the definition of its
 function and its options. So a client can run the task again even if it does not have the
-function. Nothing is unpickled here.
+function. Neither the function nor its arguments are unpickled here.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
@@ -30,7 +30,10 @@ from parallelz.errors import NotRecorded
 from parallelz.ids import Digest, EngineId, TaskId
 from parallelz.serialize.functions.definitions import Definition
 from parallelz.serialize.payload import Payload
+from parallelz.serialize.stored.calls import steps_of_others
 from parallelz.store.restored import PAGE_BYTES_MAX, REFUSAL, RestoredFunction, frames_in
+from parallelz.system.warn_user import warn_user
+from parallelz.warning_categories import CorrectnessWarning
 
 FUNCTIONS_COUNT_MAX = 100  # ids per request
 
@@ -57,6 +60,7 @@ def resubmit(connection: Connection, jobs: Jobs) -> AsyncResult:
     engine_ids = [_engines_of(connection, task_id, records[task_id]) for task_id in task_ids]
     holds = _inputs_of(connection, {i for each in options if each for i in each.inputs})
     payloads = _payloads_of(connection, records)
+    _warn_of_earlier_setup(connection, definitions.values())
     tasks = []
     for task_id, own in zip(task_ids, options, strict=True):
         call = None
@@ -71,6 +75,17 @@ def resubmit(connection: Connection, jobs: Jobs) -> AsyncResult:
         submission.is_stored = True
     places = [(submission, 0) for submission in submissions]
     return AsyncResult(connection, places, "resubmit", is_single=is_one(chosen, task_ids))
+
+
+def _warn_of_earlier_setup(connection: Connection, definitions: Iterable[Definition]) -> None:
+    titles = {k for each in definitions for k in steps_of_others(each, connection.session_id)}
+    if titles:
+        warn_user(
+            "resubmit: these tasks keep what an earlier client has set with"
+            f" {' and '.join(sorted(titles))}. To use your present values instead, call their"
+            " function again",
+            CorrectnessWarning,
+        )
 
 
 def _definitions_of(

@@ -9,6 +9,8 @@ import sys
 
 import pytest
 
+from parallelz.warning_categories import CorrectnessWarning
+
 pytestmark = pytest.mark.process
 
 SCRIPT = """
@@ -151,6 +153,24 @@ def test_pools_do_not_share_the_variables_of_a_module(connect, tmp_path, monkeyp
         del sys.modules["rates_of_pools"]
 
 
+@pytest.mark.parametrize(
+    ("name", "change"),
+    [("late_call", "m.set_rate(n)"), ("late_assignment", "m.rate = m.state['rate'] = n")],
+)
+def test_pools_do_not_share_a_module_that_an_initializer_imports_first(
+    connect, main, tmp_path, monkeypatch, name, change
+):
+    (tmp_path / f"{name}.py").write_text(MODULE)
+    monkeypatch.syspath_prepend(tmp_path)
+    exec(f"def use(n): import {name} as m; {change}", vars(main))
+    exec(f"def rates(): import {name} as m; return m.rates()", vars(main))
+    rc = connect()
+    with rc.pool(initializer=main.use, initargs=[1]) as one:
+        assert rc[:].apply_sync(main.rates) == [(0, None)] * 2
+        with rc.pool(initializer=main.use, initargs=[2]) as two:
+            assert [k.apply(main.rates) for k in (one, two, one)] == [(1, 1), (2, 2), (1, 1)]
+
+
 def test_the_initializer_of_a_pool_is_in_the_keys_of_its_cached_results(
     connect, main, tmp_path
 ):
@@ -213,7 +233,8 @@ def test_the_setup_of_a_resubmitted_task_is_its_alone(connect, main, persist):
     earlier.close()
     rc.clear()
     rc[:].push({"tariff": 30}, persist=persist, block=True)
-    assert rc.resubmit([each.msg_ids[0] for each in tasks]).get() == [10, {5}]
+    with pytest.warns(CorrectnessWarning, match="earlier client .* the initializer set_up"):
+        assert rc.resubmit([each.msg_ids[0] for each in tasks]).get() == [10, {5}]
     assert rc[:].apply_sync(main.price) == [30, 30]
     assert rc[:].apply_sync(main.sizes) == [{None}] * 2
 

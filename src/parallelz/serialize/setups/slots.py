@@ -165,6 +165,10 @@ class Reach:
         self._directory = _Directory().read()
         self._environment = dict(os.environ)
 
+    def add(self, modules: Iterable[ModuleType]) -> None:
+        """Include modules that the step has imported, perhaps by a computed name."""
+        self._walk([*modules])
+
     def changes(self) -> Iterator[tuple[Slot, State]]:
         """Yield the slots that the step has set, with their earlier states."""
         yield from self._bound.items()  # even if it has assigned the value that they had
@@ -175,7 +179,7 @@ class Reach:
                 is_import = old is MISSING and type(new) is ModuleType  # happens only once
                 if old is not new and not is_import and not name.startswith("__"):
                     yield kind(holder, name), old
-        # An import may have added to a registry, and would not do that again for other setups.
+        # An import that `imports` does not see may have added to a registry, for all setups.
         has_imported = any(map(self._is_own, sys.modules.keys() - self._imported))
         for slot, items in self._contents.items():
             present = slot.read()

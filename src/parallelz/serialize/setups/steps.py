@@ -29,6 +29,7 @@ from parallelz.serialize.modules.bundles import NO_MODULES
 from parallelz.serialize.modules.importer import importable
 from parallelz.serialize.namespace.injected import current_injected_globals
 from parallelz.serialize.references import resolve_references
+from parallelz.serialize.setups.imports import around_imports
 from parallelz.serialize.setups.setup import Setup
 from parallelz.serialize.setups.slots import Reach
 from parallelz.serialize.writable_arrays import WRITABLE, writable_call
@@ -125,10 +126,23 @@ def _watched(setup: Setup, find_reach: Callable[[], Reach]) -> Iterator[None]:
         yield
         return
     reach = find_reach()
+    imported: list[ModuleType] = []
+
+    @contextlib.contextmanager
+    def unwatched(module: ModuleType) -> Iterator[None]:
+        """Leave the effects of an import to all setups, because it happens only once."""
+        nonlocal reach
+        setup.take(reach.changes())
+        yield
+        imported.append(module)
+        reach = find_reach()
+        reach.add(imported)
+
     try:
         with (
             importable.settings.overriding(setup.settings),
             injected_globals.unbound(reach.only_assigned),
+            around_imports(unwatched),
         ):
             yield
     finally:

@@ -75,6 +75,13 @@ def with_steps_of(
     return definition
 
 
+def steps_of_others(stored: Definition, client: str) -> Iterator[str]:
+    """Yield the titles of the steps that neither this client nor its pools have made."""
+    for wrapper in _wrappers_of(stored):
+        if isinstance(wrapper, WithSteps) and wrapper.client.partition(POOL_MARK)[0] != client:
+            yield from (step.title for step in wrapper.steps)
+
+
 def _wrappers_of(definition: Definition) -> Iterator[WithSteps | definitions._WithClasses]:
     """Yield the classes and steps around a function, without unpickling the function."""
     data, frames = definition.payload
