@@ -134,7 +134,7 @@ def test_after_any_change_a_cached_map_equals_a_plain_one(project, way, seed, ca
         assert values == [*map(function(source), range(2))], steps
         assert outputs == {path: path.read_text() for path in Path("out").iterdir()}, steps
         steps.append(change_one(draw, project))
-    assert not caplog.text
+    assert ["may be stale" in text for text in caplog.messages] == [True] * (way == "program")
 
 
 @pytest.mark.parametrize(
@@ -272,6 +272,16 @@ def test_the_folder_of_a_program_counts_although_it_has_the_log(project, solver,
     os.remove("b/i1")
     assert project.run(f, cases) == (["1", "2"], 1)
     assert not caplog.text
+
+
+def test_a_hit_warns_once_if_a_program_ran_in_the_working_directory(project, caplog):
+    f = function("def f(n): return subprocess.getoutput('sh solve')")
+    write("solve", "cat input")
+    write("input", 1)
+    assert project.run(f, [0]) == (["1"], 0)
+    assert not caplog.text
+    assert [project.run(f, [0]) for _ in range(2)] == [(["1"], 1)] * 2
+    assert caplog.text.count("may be stale") == 1
 
 
 def test_logs_of_other_tasks_in_the_folder_of_a_program_do_not_count(project, caplog):

@@ -42,6 +42,7 @@ Stamps = Mapping[Use, bytes]
 _NOTES = b"N"  # no result begins like this
 _ANY: State = (b"any", b"")  # of a folder whose files count one by one
 _NO_REPORT = Report({}, [], {}, {}, is_opaque=False, cwd="", objection="")
+_UNCHECKED_KEY = auxiliary_key(b"unchecked folder")  # see `Report.has_unchecked_folder`
 
 
 class Entries:
@@ -54,11 +55,17 @@ class Entries:
     """
 
     def __init__(
-        self, cache: Cache, name: str, keys: CallKeys, warn: Callable[[str], object]
+        self,
+        cache: Cache,
+        name: str,
+        keys: CallKeys,
+        warn: Callable[[str], object],
+        warn_once: Callable[[str], object],
     ) -> None:
         self.shelf = cache.shelf(name, keys.digest)
         self.cwd = working_directory()
         self._name, self._keys, self._warn = name, keys, warn
+        self._warn_once = warn_once  # takes a whole text; `warn` takes why nothing is stored
         self._memory: Path = cache.digests_folder
         self.stamps = self.stamps_of([keys.context])[0]
         self._outputs: set[str] = set()  # among the function's strings, as stored by this
@@ -124,7 +131,17 @@ class Entries:
             found.append(outcome)
         for place, stored in zip(noted, self.shelf.find(noted.values()), strict=True):
             found[place] = stored or ""
+        if noted and self._has_unchecked_folder():
+            self._warn_once(
+                f"cached results of {self._name} may be stale: it starts a program in a general"
+                " folder, such as your working directory, where only the files that it names"
+                " are checked. If the program reads others, name them in the function, or run"
+                " it in its own folder with cwd="
+            )
         return found
+
+    def _has_unchecked_folder(self) -> bool:
+        return self.shelf.find([_UNCHECKED_KEY]) != [None]
 
     def _shared_change(self, cwd: str, key: bytes, has: Callable[..., bool]) -> str:
         """Return how the files that the function names differ from a record of them."""
@@ -177,6 +194,8 @@ class Entries:
             except CannotCache as error:
                 self._warn(str(error))
                 continue
+            if report.has_unchecked_folder and not self._has_unchecked_folder():
+                programs.marks[_UNCHECKED_KEY] = (b"unchecked", ())
             notes = _NOTES + marshal.dumps((self.cwd, shared[dropped], uses), 2)
             records += [(auxiliary_key(key, notes), stored), (key, (notes, ()))]
         records += programs.marks.items()

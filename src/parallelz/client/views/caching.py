@@ -135,7 +135,9 @@ class CachedCalls:
             self._keys, _ = pickling(None, make)
             if self._keys.reads_environment and _sets_environment(origins):
                 self._keys.reads_environment = False  # the initializer is in the key
-            self._entries = Entries(self._cache, name, self._keys, self._warn)
+            self._entries = Entries(
+                self._cache, name, self._keys, self._warn, self._use.warn_once
+            )
             self._shelf = self._entries.shelf
             self._former: FormerEntries | None = None
             if self._cache.has_shelves(name, other_than=DIGEST_START):

@@ -88,6 +88,7 @@ class Files:
         self.folders: set[str] = set()  # that strings name
         self.created: tuple[str, ...] = ()  # the absolute paths of new folders
         self.is_opaque = False
+        self.has_program_in_common_folder = False
 
     def name_of(self, path: Any) -> str:  # noqa: ANN401 - any kind of path
         """Return the name of a path relative to where the task began, if it is relative."""
@@ -195,6 +196,8 @@ class Files:
         paths = [os.path.join(cwd, word) for word in words if word]
         self._pass_on(paths, stack)
         self._note_folders([cwd or os.curdir, *paths])
+        if words and self.here.is_common(self.name_of(cwd or os.curdir)):
+            self.has_program_in_common_folder = True
         # Any word may be a program, as after mpirun or in a pipeline.
         search = os.pathsep.join(os.get_exec_path(env))
         programs = (shutil.which(word, path=search) for word in {*words} if os.sep not in word)

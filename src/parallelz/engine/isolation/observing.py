@@ -229,7 +229,8 @@ class Observer:
                 objection = f"{name} has too many files to check them for changes"
             else:
                 worked.append((name, report))
-        if not (uses or copies or files.folders or objection):
+        is_unchecked = files.has_program_in_common_folder and not worked
+        if not (uses or copies or files.folders or objection or is_unchecked):
             return None
         folders = {name: here.inode(name) for name in files.folders}
         is_opaque = files.is_opaque or "netCDF4" in sys.modules
@@ -242,6 +243,7 @@ class Observer:
             here.cwd,
             objection,
             tuple(worked),
+            is_unchecked,
         )
 
 

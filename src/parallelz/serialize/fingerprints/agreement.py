@@ -71,6 +71,7 @@ class Report(NamedTuple):
     cwd: str
     objection: str  # why the result must not be stored
     program_folders: tuple[tuple[str, FolderReport], ...] = ()  # where programs have worked
+    has_unchecked_folder: bool = False  # its programs have no folder of their own
 
 
 class Reported:

@@ -127,7 +127,7 @@ class Surroundings:
             if self.status(name) is not None:
                 if self.stamp((SIZE, name)) != FOLDER:
                     yield CONTENT, name
-                elif are_paths or not self._is_common(name):
+                elif are_paths or not self.is_common(name):
                     yield TREE, name
             elif is_pattern and root_of(name) != os.sep and any(self._matches(name)):
                 yield TREE, name
@@ -145,7 +145,8 @@ class Surroundings:
         except OSError:
             return None
 
-    def _is_common(self, name: str) -> bool:
+    def is_common(self, name: str) -> bool:
+        """Return whether a folder has files of all kinds, as the working directory does."""
         folder = os.path.join(os.path.normpath(self.path(name)), "")
         common = (self.cwd, _expanduser("~"), tempfile.gettempdir(), "/tmp", "/dev/shm")
         return any(f"{each}/".startswith(folder) for each in common)
