@@ -424,6 +424,7 @@ class Engine:
     def _check_others(self) -> None:
         """Do any other work that is due between two tasks."""
         stop_alarm()
+        self._stop_if_asked()  # the next task would get no signal, and so no checkpoint
         if relay.has_news:  # the client is about to show the widgets of this task
             self._live.send_soon()
         if self._between:
@@ -551,6 +552,11 @@ class Engine:
         if is_asked or self._runner.running is None:
             self.stop(TERMINATED)
 
+    def _stop_if_asked(self) -> None:
+        """Obey the supervisor's SIGTERM even if a task has replaced the handler."""
+        if self._started.phase is Phase.LEAVING and not self._stop_reason:
+            self.stop(TERMINATED)
+
     def stop(self, reason: str, exit_code: int = 0) -> None:
         """See `Lender`."""
         self._stop_reason = self._stop_reason or reason
@@ -601,8 +607,7 @@ class Engine:
 
     def _must_serve(self) -> bool:
         """Return whether the engine keeps running, or its last task is using its grace."""
-        if self._started.phase is Phase.LEAVING and not self._stop_reason:
-            self.stop(TERMINATED)  # a task has replaced the handler
+        self._stop_if_asked()
         if self._stop_reason != TERMINATED or self._orphaned_s < math.inf:
             return not self._stop_reason
         if self._grace is None:
@@ -654,8 +659,8 @@ class Engine:
                     signal.pthread_kill(self._main_thread_id, signal.SIGINT)
             case StopEngine():
                 self._must_crash = message.restart
+                self.stop(message.reason)  # first, or `_stop_if_asked` might give its reason
                 self._started.enter(Phase.LEAVING)  # so that it is not replaced
-                self.stop(message.reason)
             case Goodbye():
                 logger.info("= the controller said goodbye: %s", message.reason)
             case Refused():

@@ -65,3 +65,30 @@ def test_a_job_waits_for_handlers_and_programs_and_then_ends(tmp_path):
             assert trained.get(TIMEOUT_S) == "saved"
             assert isinstance(plain.exception(TIMEOUT_S), EngineError)
             job.wait(TIMEOUT_S)
+
+
+@pytest.mark.filterwarnings("ignore:tasks wait")
+def test_no_task_starts_after_a_quick_checkpoint(tmp_path):
+    def train(number):
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+        try:
+            (tmp_path / f"begun{number}").touch()
+            time.sleep(10 * TIMEOUT_S if number == 0 else 0)
+        except SystemExit:
+            return "saved"
+        return "complete"
+
+    with Cluster(n=1, profile_dir=tmp_path / "profile") as rc:
+        (file,) = (tmp_path / "profile").rglob("*engine*.json")
+        command = [sys.executable, "-m", "parallelz.engine.process", f"--file={file}"]
+        with subprocess.Popen([*command, "-n", "1", "--pass-signals"]) as job:
+            try:
+                rc.wait_for_engines(2, TIMEOUT_S)
+                first, second = (rc[1].apply_async(train, number) for number in range(2))
+                wait_until(rc, (tmp_path / "begun0").exists)
+            finally:
+                job.terminate()
+            assert first.get(TIMEOUT_S) == "saved"
+            assert isinstance(second.exception(TIMEOUT_S), EngineError)
+            assert not (tmp_path / "begun1").exists()
+            job.wait(TIMEOUT_S)
