@@ -93,3 +93,17 @@ def test_an_activated_python_is_used_if_it_has_parallelz(run, tmp_path):
     assert run(activate).stdout == run("", python="~/my env/python3").stdout == "activated\n"
     fake.write_text("#!/bin/sh\nexit 1")
     assert run(activate, "os.sys.executable").stdout == f"{sys.executable}\n"
+
+
+def test_a_job_keeps_a_large_environment(tmp_path):
+    (tmp_path / ".bash_profile").write_text(PROFILE)
+    given = "it's $HOME \\ `x`\nparallelz_end\n"
+    paths = {f"PATH{number}": "/spack:" * 3000 for number in range(8)}
+    script = start_script(ARGUMENTS, python="", setup="true", directory="", is_job=True)
+    printed = subprocess.check_output(
+        ["sh", "-c", script],
+        input="os.getenv('GIVEN')\n",
+        env={"HOME": str(tmp_path), "PATH": "/usr/bin:/bin", "GIVEN": given, **paths},
+        text=True,
+    )
+    assert printed == f"{given}\n"

@@ -11,24 +11,30 @@ SETUP_HELP = "lines for a login shell to run first, such as module load solver"
 DEFAULT_PYTHON = "the one that `setup` activates, or else the same path as here"
 
 # A profile may print, read the input, change the directory and reset the environment. The
-# script is passed in a variable, because other users can read command lines.
+# script is passed in a variable, because other users can read command lines. The environment
+# is passed on a descriptor, because Linux limits a variable to 128 KiB.
 _LOG_IN = """\
 parallelz_kept=$(export -p) parallelz_path=$PATH parallelz_directory=$PWD
 parallelz_script={script}
-export parallelz_kept parallelz_path parallelz_directory parallelz_script
+export parallelz_path parallelz_directory parallelz_script
 parallelz_shell=$(command -v bash || echo sh)
-exec "$parallelz_shell" -l -c 'eval "$parallelz_script"' setup 7<&0 8>&1 </dev/null >&2"""
+exec "$parallelz_shell" -l -c 'eval "$parallelz_script"' setup \\
+    7<&0 8>&1 </dev/null >&2 6<<parallelz_end
+$parallelz_kept
+parallelz_end
+"""
 
 # What a job has got from the user or the batch system overrides the defaults of the profile.
 _KEEP_VARIABLES = """\
 parallelz_login=$PATH
-eval "$parallelz_kept" 2>/dev/null
+eval "$(command -p cat <&6)" 2>/dev/null
 parallelz_path=$parallelz_login"""
 
 _AFTER_PROFILE = """\
 PATH=$PATH:$parallelz_path
 cd "$parallelz_directory" 2>/dev/null
-unset parallelz_kept parallelz_path parallelz_directory parallelz_script
+exec 6<&-
+unset parallelz_path parallelz_directory parallelz_script
 parallelz_before=$(command -v python3)"""
 
 # As at a prompt, lines are collected until they are a complete command. `set -e` would overlook
