@@ -172,10 +172,12 @@ class TaskMonitor:
         """Put the running task aside while other tasks run in the block."""
         state = self._began_s, self._earlier_pid, self._peak_bytes, self._stopped
         self._peak_bytes, self._stopped = 0, None
+        kill_s = self._kill_s
         try:
             yield
         finally:
             self._began_s, self._earlier_pid, self._peak_bytes, self._stopped = state
+            self._kill_s = kill_s
 
     def _end(self) -> None:
         # This runs after most items, with cold caches, so it calls no Python.
