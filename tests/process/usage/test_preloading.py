@@ -6,6 +6,7 @@ import os
 import signal
 import sys
 import time
+import warnings
 
 import numpy as np
 import numpy.random
@@ -106,6 +107,23 @@ def test_variables_that_are_set_after_the_import(new_cluster):
             UserWarning, match="NPY_DISABLE_CPU_FEATURES, which numpy may ignore"
         ):
             rc[0].apply_sync(lambda: os.environ.update(NPY_DISABLE_CPU_FEATURES="AVX2"))
+
+
+def test_a_path_to_another_copy_of_a_library_warns(new_cluster, tmp_path):
+    changes = {
+        "restored": "sys.path.insert(0, folder); import numpy; sys.path.pop(0)",
+        "slice": "sys.path[:0] = [folder]",
+        "sum": "sys.path = [folder] + sys.path",
+    }
+    with new_cluster() as rc:
+        with warnings.catch_warnings(record=True, action="always") as caught:
+            path = rc[0].apply_sync(lambda: sys.path.insert(0, "harmless") or sys.path)
+        assert (type(path), path[0], caught) == (list, "harmless", [])
+        for name, change in changes.items():
+            (folder := tmp_path / name).mkdir()
+            (folder / "numpy.py").touch()
+            with pytest.warns(UserWarning, match=f"{name}/numpy.py on sys.path"):
+                rc[0].execute(f"import sys; folder = {str(folder)!r}; {change}", block=True)
 
 
 def test_startup_code_precedes_all_imports(new_cluster, tmp_path):

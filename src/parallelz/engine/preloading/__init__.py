@@ -1,6 +1,6 @@
 """Imports libraries once for all engines of a supervisor, without changing any result.
 
 `choice` decides which modules to preload, and `importing` checks that engines can share them.
-`variables` deals with environment variables that an engine sets after that import.
+`variables` and `search_path` deal with settings that an engine changes after that import.
 The process that does the importing is `supervisor.fork_server`.
 """

@@ -31,6 +31,7 @@ from parallelz.engine.isolation import inheriting
 from parallelz.engine.options import PASSED_ON
 from parallelz.engine.preloading import importing
 from parallelz.engine.preloading.choice import shared_modules
+from parallelz.engine.preloading.search_path import watch_search_path
 from parallelz.engine.preloading.variables import watch_variables
 from parallelz.engine.runtime import hints
 from parallelz.engine.slots import Slot
@@ -302,6 +303,7 @@ class _Server:
             os.set_inheritable(file, False)  # noqa: FBT003
         hints.is_replacement = request.is_replacement
         watch_variables(self._modules, self._environment)
+        watch_search_path(self._modules)
         plan = self._plan._replace(
             depot_dir=Path(request.depot_dir) if request.depot_dir else None
         )
